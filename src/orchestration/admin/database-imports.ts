@@ -187,7 +187,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
       child.once('error', reject);
       child.once('close', (code, signal) => {
         if (signal === null) return resolve(code);
-        // The import command installs its SIGTERM handler before it creates a project. If SIGTERM killed the command,
+        // The import command installs its SIGTERM handler before it creates anything. If SIGTERM killed the command,
         // it therefore left nothing to clean up.
         const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
         return reject(new StrataError('unavailable', `the import was terminated (${signal}): ${left}`));

@@ -236,8 +236,8 @@ async function newLog(
         // Request the safekeeper's status first. That makes it open the timeline's files and find where the WAL ends.
         await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
-        // Read the term history only after the LSN at which the new member's log will start, so that the history covers
-        // all WAL before that LSN.
+        // Read the term history only after fetching the LSN at which the new member's log will start, so that the
+        // history covers all WAL before that LSN.
         const { history, flushLsn } = await client.status(tenantId, timelineId);
         if (flushLsn < resumeLsn) throw new StrataError('unavailable', 'its WAL was rebuilt concurrently');
         if (latest === undefined || resumeLsn > latest.resumeLsn) latest = { resumeLsn, history };

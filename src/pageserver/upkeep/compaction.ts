@@ -63,11 +63,11 @@ export class Compaction {
   );
   /**
    * The timeline with a running large compaction. `#small` tracks the small compactions that started alongside it. The
-   * next queued task that replaces layers waits for them.
+   * next queued task that replaces or evicts layers waits for them.
    */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;
-  /** The most recently queued task that replaces layers. Such tasks run one at a time. */
+  /** The most recently queued task that replaces or evicts layers. Such tasks run one at a time. */
   #last: Promise<unknown> = Promise.resolve();
   /** For each timeline, the highest revision number that a compaction has used in layer file names. */
   readonly #revisions = new WeakMap<Timeline, number>();

@@ -40,8 +40,8 @@ test('the shim compiles with glibc 2.28, and loads with its dynamic linker', { s
 test('the Node addons compile with glibc 2.28', { skip: noOldestSysroot }, async () => {
   for (const sources of [SOCKETS_SOURCES, TRIM_SOURCES]) {
     const undefinedSymbols = execFileSync('nm', ['-Du', await buildForOldest(sources)], { encoding: 'utf8' });
-    // Node provides the Node-API functions at load time. Any other undefined symbol without a version was not found in
-    // this glibc.
+    // Node provides the Node-API and libuv functions at load time. Any other undefined symbol without a version was not
+    // found in this glibc.
     assert.doesNotMatch(undefinedSymbols, /^ +U (?!napi_|node_api_|uv_)[^@\n]+$/m);
   }
 });
