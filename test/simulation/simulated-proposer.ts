@@ -38,10 +38,7 @@ export interface ProposerWorld {
   /** Opens a connection to an acceptor, replacing any earlier connection. */
   connect(proposer: SimulatedProposer, acceptor: number): string;
   send(connection: string, acceptor: number, message: ToAcceptor): void;
-  /**
-   * Called when the leader has settled a joint safekeeper configuration, so that the final set of members can safely
-   * follow.
-   */
+  /** Called when the leader has settled a safekeeper configuration, so that another set of members may follow. */
   settled(proposer: SimulatedProposer, version: number): void;
   /** Called when the proposer becomes leader, and when its start position is committed. */
   advanced(proposer: SimulatedProposer): void;

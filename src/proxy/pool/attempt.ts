@@ -33,7 +33,7 @@ export class Attempt {
   isAnswered = false;
   /** True if the client has sent a cancel request. */
   isCancelled = false;
-  /** The prepared statements that the client's Bind messages have named since it took the server connection. */
+  /** The prepared statements that the client's Bind messages have named in this attempt, before any response. */
   bound: Statement[] = [];
   /** An error from Postgres that is withheld from the client, and dropped if the pool retries the client's messages. */
   heldError: Buffer | undefined;

@@ -315,7 +315,7 @@ function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boo
 
 /**
  * Returns true if the server connection has a prepared statement that the client can use, or if a Parse since the last
- * Sync has shown that the statement's result columns changed.
+ * Sync has shown that the statement's parameter types or result columns changed.
  */
 function isDecided(server: ServerConnection, prepared: Prepared): boolean {
   const parsed = server.statements.find(prepared);

@@ -70,8 +70,8 @@ function isTemporary(tree: unknown): boolean {
 }
 
 /**
- * A sequence may be restarted at a large value, for example `max(id) + 1`. The parser returns an integer of this size
- * as a float.
+ * Detects a RESTART beyond the first shard's range of sequence values, for example at `max(id) + 1`. The parser returns
+ * an integer of this size as a float.
  */
 function restartsBeyondFirstBlock(tree: unknown): boolean {
   if (typeof tree !== 'object' || tree === null) return false;

@@ -28,7 +28,7 @@ export interface Use {
 }
 
 export class Usage {
-  /** The shard key columns that the statement uses. Its conditions must fix all of them to the same value. */
+  /** The shard key columns that the statement uses. Its conditions or written values must fix all to one value. */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
   /** The statement's IN lists. They determine a shard key only for columns that no equality condition fixes. */
   readonly lists: InList[] = [];

@@ -98,7 +98,7 @@ suite('a host with little memory and disk space', () => {
     await waitUntil(() => platform.postmasters().length <= 2, 'the computes are within the limit again');
   });
 
-  test('after a restart, the least recently used compute caches are removed to fit the disk', async () => {
+  test('after a restart, the least recently used compute caches are removed to fit the budget', async () => {
     for (const { uri, id } of [b, c]) {
       await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 1', uri);
       await platform.cli(['endpoints', 'suspend', id]);

@@ -212,7 +212,7 @@ describe('the serverless driver', () => {
     assert.match(await (await fetch(`${origin}/sql`)).text(), /not supported for \/sql: use POST/);
   });
 
-  test('every SQL-over-HTTP error is JSON with a code, on the Postgres and API ports', async () => {
+  test('every HTTP error is JSON with a code, on the Postgres and API ports', async () => {
     const head = 'host: localhost\r\nconnection: close';
     const upgrade = 'host: localhost\r\nconnection: upgrade\r\nupgrade: websocket';
     const requests = [

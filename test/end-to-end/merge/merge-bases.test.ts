@@ -114,7 +114,7 @@ test('a cherry-pick becomes the merge base for the rows that it picked', async (
   await branches.delete('picking');
 });
 
-test('a cherry-pick is the merge base only for the cells that it changed', async () => {
+test('a cherry-pick is the merge base only for cells it changed, and rules do not guess others', async () => {
   await branches.run(
     'main',
     'CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells ' +

@@ -6,7 +6,7 @@ import { kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('rows renumbered by a merge keep their identity in later merges, until the source has them', async () => {
+test('renumbered rows keep their identity in later merges, until the source has the new IDs', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -35,7 +35,7 @@ test('rows renumbered by a merge keep their identity in later merges, until the 
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // A value that the source writes to a new column would stay with the row's ID from before renumbering, so it
+  // A value that `posting` writes to a new column would stay with the row's ID from before renumbering, so it
   // conflicts.
   const back = { into: 'posting', preview: true };
   await branches.run(

@@ -45,7 +45,7 @@ async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>
   return () => client.query('ROLLBACK');
 }
 
-test('a merge rolls back for a client that waits for its row lock, and then retries', async (t) => {
+test('a merge rolls back for a client waiting for its row lock, retries, and keeps its notes', async (t) => {
   await changeBoth('once');
   await branches.run('once', "ALTER TYPE mood ADD VALUE 'better'");
   const before = await likes();

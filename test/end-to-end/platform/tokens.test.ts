@@ -57,7 +57,7 @@ describe('tokens with a short lifetime', () => {
     }
   });
 
-  test('passwords for WAL streaming outlive tokens, also those of earlier releases', async () => {
+  test('WAL streaming passwords outlive tokens, and those of earlier releases keep working', async () => {
     const { stdout } = await platform.cli(['wal', 'connection-string', 'main']);
     const [, port, user, password] = /port=(\d+) user=(\w+) password=(\S+)/.exec(stdout)!;
     assert(decodeJwt(password!).exp! * 1000 > Date.now() + 9 * 365 * 24 * 3600_000);

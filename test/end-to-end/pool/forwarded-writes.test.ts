@@ -80,7 +80,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 1'), 1);
   });
 
-  test('a transaction moves to the primary if it writes first, and fails if it read first', async () => {
+  test('a transaction is forwarded if it writes first, and a write after a read gets a hint', async () => {
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
     await client.query('INSERT INTO notes VALUES (200)');
     assert.deepEqual((await client.query('SHOW transaction_isolation')).rows, [

@@ -71,7 +71,7 @@ test('doctor reports a copy of a reference table that differs', async () => {
   assert.deepEqual(await findings(), []);
 });
 
-test('IDs within a shard key increase and stay unique when splits are undone, even partly', async () => {
+test('a shard key's IDs increase and stay unique if a split's undo succeeds, fails or is killed', async () => {
   await shop.sql(`
     CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial);
     CREATE SEQUENCE job_ids;
