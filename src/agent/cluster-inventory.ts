@@ -1,4 +1,4 @@
-/** Reads the roles and databases of a running compute's Postgres cluster (api/agent.ts). */
+/** Reads the parts of a running compute's Postgres cluster that a diff does not show (api/agent.ts). */
 import type { Client } from 'pg';
 import type { ClusterInventory, UncomparedRows } from '../api/agent.ts';
 import { NO_PASSWORD } from '../compute/admin/admin.ts';

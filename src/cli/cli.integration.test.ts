@@ -886,7 +886,7 @@ test('a point in history parses as an LSN or as a time with an explicit UTC offs
   for (const wrong of ['', '0/', '123', '2026-01']) assert.throws(() => point(wrong), /--at .* LSN/, wrong);
 });
 
-test('a connection string becomes libpq variables, overriding inherited ones', () => {
+test('a connection string becomes libpq variables, replacing those for another server', () => {
   const retained = { HOME: '/home/me', PGTZ: 'UTC', PGAPPNAME: 'shown' };
   const uri = 'postgresql://a%20b:p%40@[::1]:5/d%2Fb?sslmode=require&options=endpoint%3Dep-x';
   const others = { PGHOSTADDR: '192.0.2.1', PGSERVICE: 'production', PGSSLROOTCERT: '/ca.crt', PGREQUIREPEER: 'me' };

@@ -41,7 +41,7 @@ export interface ComputeEnvironment {
   readonly bases: Bases;
   /** Other ports of the platform's services, to which sessions may not connect. */
   readonly servicePorts?: readonly number[];
-  /** The CPU affinity that Postgres shares with the proposer. Undefined leaves placement to the kernel's scheduler. */
+  /** The CPU that Postgres' walsender shares with the proposer. Undefined leaves placement to the kernel. */
   readonly processors?: SharedCpu | undefined;
   /** The tokens that give the compute access to its timeline in storage. */
   readonly access: TimelineAccess;

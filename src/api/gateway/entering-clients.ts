@@ -51,8 +51,7 @@ export class EnteringClients {
     };
     const keepAwake = (): void => {
       entering.keepsAwake = true;
-      // A suspend waits only for clients that are logging in, not for a client whose connection this compute relays to
-      // another.
+      // A suspend waits only for clients that are logging in, not for one that only keeps the endpoint awake.
       left();
     };
     return { settled, keepAwake };

@@ -36,7 +36,7 @@ const PONG = encodeFrame(FRAME.pong);
 const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
-/** The maximum RPC frame size for a peer whose token permits none of this server's methods. */
+/** The maximum RPC frame size for a peer whose token's scope is not a role that this server has methods for. */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
 

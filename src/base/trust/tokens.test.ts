@@ -90,7 +90,7 @@ async function hold(context: TestContext) {
   return { state, passSeconds };
 }
 
-test('a token is renewed after a day, even if the machine has slept or its clock has jumped', async (context) => {
+test('a token is renewed after a day, and within a second of a machine sleep or clock jump', async (context) => {
   const { state, passSeconds } = await hold(context);
   let nowMs = START_MS;
   context.mock.method(Date, 'now', () => nowMs);

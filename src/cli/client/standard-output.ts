@@ -14,7 +14,7 @@ export function exitWhenReaderStops(): void {
 export async function pipeToStandardOutput(source: AsyncIterable<Uint8Array>): Promise<void> {
   // Ignore the error event, because the callback of write() gets the same error.
   process.stdout.off('error', onError).on('error', () => {});
-  // Avoid `pipeline()`, which would close `process.stdout` when the input ends.
+  // Wrap `process.stdout`, because `pipeline()` would close it when the input ends.
   const output = new Writable({ write: (chunk: Buffer, _, callback) => void process.stdout.write(chunk, callback) });
   await pipeline(source, output).catch(throwUnlessBrokenPipe);
 }

@@ -64,7 +64,7 @@ interface Entry extends ReportedCompute {
   readonly spec?: ComputeSpec;
 }
 
-/** The start or stop of this compute that is in progress, if any. */
+/** A start or stop of a compute that is in progress. */
 interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timelineId' | 'readOnly'> {
   readonly node: ClusterNode;
   readonly spec?: ComputeSpec | undefined;

@@ -73,8 +73,8 @@ export function openClusterMetadata(
   const metadata = openMetadata({
     dataDirectory,
     place,
-    // A cluster can store its metadata in any Postgres server: its control plane sends no WAL, so no commit waits for
-    // the metadata database.
+    // Metadata in Postgres does not limit a cluster to one safekeeper: its control plane sends no WAL, so no commit
+    // waits for the metadata database.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,
     platformSecret,

@@ -89,8 +89,8 @@ function ownedObjects({ catalog, column }: CatalogColumn): string {
 }
 
 /**
- * Only a superuser can own a foreign-data wrapper or an event trigger, so the new owner is made a superuser until the
- * commit.
+ * Postgres transfers a foreign-data wrapper or an event trigger only to a superuser, so the new owner is made a
+ * superuser until the commit.
  */
 async function reassign(client: Client, objects: readonly OwnedObject[], heir: string) {
   const [holder, name] = [`strata_import_${randomBytes(8).toString('hex')}`, escapeIdentifier(heir)];

@@ -25,7 +25,7 @@ export interface TransferOptions {
 const PROGRESS_INTERVAL_MS = 2_000;
 const LOCK_WAIT_SECONDS = 1_800;
 
-/** Installs a build of an extension package. Returns false if it was already installed. */
+/** Installs a build of an extension package or of the Postgres tools. Returns false if it was already installed. */
 export async function installBuild(
   build: Build,
   options: TransferOptions,

@@ -45,7 +45,10 @@ const LOOK_MS = 500;
  * are few, because each pass costs a commit.
  */
 const LOOK_MS_MAX = 10_000;
-/** Written pages are made evictable once they fill this fraction of the cache's size limit. */
+/**
+ * The fraction of the cache's size limit that makes a pass worthwhile. Checks back off after a pass that made less
+ * evictable, and the page map grows only after more than this was written outside it.
+ */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;
 const STORED_TIMEOUT_MS = 60_000;

@@ -376,8 +376,8 @@ export interface CacheUse {
   readonly misses: number;
   readonly evictions: number;
   /**
-   * The number of written pages that the page map does not cover yet. `pages` does not count them until the page map
-   * has grown.
+   * The number of writes to pages that the page map does not cover yet. `pages` does not count those pages until the
+   * page map has grown.
    */
   readonly writtenBeyond: number;
 }

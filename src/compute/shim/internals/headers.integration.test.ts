@@ -49,7 +49,7 @@ for (const major of PG_VERSIONS) {
 
 const newest = PG_VERSIONS.findLast((major) => headersOf(major) !== undefined) ?? PG_VERSIONS[0]!;
 
-test("the shim's header check detects a wrong offset, value or type", { skip: noGcc || noHeaders(newest) }, (t) => {
+test('the header check detects a wrong offset, field, value or type', { skip: noGcc || noHeaders(newest) }, (t) => {
   const copy = mkdtempSync(join(tmpdir(), 'strata-headers-'));
   t.after(() => rmSync(copy, { recursive: true, force: true }));
   cpSync(import.meta.dirname, copy, { recursive: true });

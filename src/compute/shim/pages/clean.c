@@ -78,9 +78,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until no process has paused eviction with `evict_hold`, and returns false on timeout. A page that `pages_pin`
- * pinned before such a pause may be about to be marked evictable. A page pinned during a pause does not become
- * evictable before the pause ends.
+ * Waits until every `evict_hold` has been released, and returns false on timeout. A page that `pages_pin` pinned before
+ * a hold began may be about to be marked evictable. A page pinned during a hold does not become evictable before the
+ * hold ends.
  */
 static bool await_holds(void)
 {

@@ -174,8 +174,8 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return clean_open(path);
 	if (is_relation(path)) {
 		/*
-		 * Eviction of the file's pages stays disabled permanently, because the shim cannot tell when stdio has finished
-		 * reading.
+		 * This hold is never released, because the shim cannot tell when stdio has finished reading. From now on, no
+		 * pinned or written page of any file becomes evictable.
 		 */
 		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';

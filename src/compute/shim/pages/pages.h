@@ -116,8 +116,8 @@ static inline uint64_t page_lsn(const void *page)
 enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
 
 /*
- * Returns whether a block is in, or missing from, the base or the local file. `block` must be within the page map
- * entry's block count.
+ * Returns whether a block is in, or missing from, the base or the local file, or is claimed (IN_TRANSIT). `block` must
+ * be within the page map entry's block count.
  */
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
 /* Marks the absent blocks of [first, end), so that they are no longer read from the base. */

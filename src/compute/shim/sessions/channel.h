@@ -26,7 +26,7 @@ void channel_send(char kind, const void *payload, size_t length);
 void channel_flush(void);
 /* Drops the client's messages up to the next message from the connection pool to the shim. */
 void channel_discard(void);
-/* Sends an empty message of this kind to the connection pool, and waits for its response. The wait can be canceled. */
+/* Sends `question` to the connection pool, and waits for a response of the same kind. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
 /*

@@ -88,10 +88,7 @@ enum pin {
 	PIN_SEED,
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
-	/*
-	 * The reasons that tie a pooled client to its backend. After PIN_LOAD or a later reason, the backend can never
-	 * serve another client.
-	 */
+	/* After PIN_LOAD or a later reason has tied a pooled client to its backend, that backend never serves another. */
 	PIN_LOAD,
 	PIN_LIBRARY,
 	PIN_ISN,

@@ -312,7 +312,7 @@ static void become(const char *arguments)
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
-	/* Limit the privileges of a superuser's session, because deferred triggers would run as the session's user. */
+	/* Use a security-restricted operation in a superuser's session, or deferred triggers would run as that user. */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
 	fires_as_client = strcmp(rest, UNTIL_TRIGGERS) == 0;
