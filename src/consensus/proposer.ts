@@ -53,8 +53,8 @@ import { compareLogs, contradiction, highestCommonPoint, lastLogTerm } from './t
 export type ProposerAction =
   | { readonly kind: 'send'; readonly peer: number; readonly message: VoteRequest | Elected | Renew }
   /**
-   * Tells an acceptor that lacks the timeline's log to create it. `incarnation` identifies the acceptor that reported
-   * the log missing. The acceptor responds with its greeting.
+   * Tells an acceptor that lacks the timeline's log to create it. `incarnation` identifies the acceptor process that
+   * reported the log missing. The acceptor responds with its greeting.
    */
   | {
       readonly kind: 'create';
@@ -117,7 +117,7 @@ interface Peer {
   generation: number;
   configurationVersion: number;
   isBlank: boolean;
-  /** The ID that the safekeeper sent when it reported that it lacks the timeline's log. */
+  /** The ID of the safekeeper process that reported that it lacks the timeline's log. */
   incarnation: string;
   /**
    * The generation (a counter of disk losses) that a majority of the other safekeepers must confirm before this

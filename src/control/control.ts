@@ -421,8 +421,8 @@ export class Control implements WakeService {
           'the platform stopped during the merge, which was applied either completely or not at all: merge again',
         );
         break;
-      // An interrupted suspend counts as complete, because no compute survives a restart (see `reconcile`). An endpoint
-      // deletion is resumed separately.
+      // An interrupted suspend counts as complete, because `reconcile` has marked the endpoints without a running
+      // compute as idle. An endpoint deletion is resumed separately.
       case 'suspend_compute':
       // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
       // start applies them.

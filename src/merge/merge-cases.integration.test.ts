@@ -1544,7 +1544,7 @@ test('a merge adds a note for a table without a key whose rows were cherry-picke
   assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
 });
 
-test('a merge warns of columns that reference a large object that either side unlinked', async () => {
+test('a merge notes the columns that reference a large object that either side unlinked', async () => {
   const { notes } = await merge('unlinked', [
     {
       base:

@@ -24,7 +24,7 @@ async function writtenLsn(client: Client): Promise<Lsn> {
   return parseLsn(rows[0]!.lsn);
 }
 
-test('the limit on unreplicated WAL blocks a large transaction, but not readers or a stop', async (context) => {
+test('the unreplicated WAL limit blocks a large write, but not readers or an immediate stop', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-wal-room-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);

@@ -89,7 +89,10 @@ export class OwnWal {
     return isLasting && members.length === 1 && newMembers === undefined;
   }
 
-  /** Fsyncs the WAL in a new compute's directory. Call before starting Postgres, which flushes any later WAL itself. */
+  /**
+   * Fsyncs the WAL in a starting compute's directory. Call before starting Postgres, which flushes any later WAL
+   * itself.
+   */
   async prepare(instanceDir: string): Promise<void> {
     const computesDir = dirname(dirname(instanceDir));
     const wal = join(instanceDir, 'data', 'pg_wal');

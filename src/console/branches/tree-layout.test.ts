@@ -29,7 +29,7 @@ function shown(view: Partial<typeof VIEW>): string[] {
   );
 }
 
-test('the branch tree nests children, default branch first, with parentless ones at the root', () => {
+test('the branch tree nests children, default branch first, with orphans at the root', () => {
   assert.deepEqual(shown({}), ['m', '-x1', '-bb2', '--ccc1', 'lost']);
 });
 

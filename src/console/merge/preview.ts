@@ -20,11 +20,11 @@ interface Decisions {
 }
 
 interface Loaded {
-  /** The reviewer's conflict resolutions that were sent with the latest merge preview request. */
+  /** The reviewer's merge options and conflict resolutions that were sent with the latest merge preview request. */
   readonly decisions?: Decisions;
   readonly error?: unknown;
   readonly isSourceChanged?: boolean;
-  /** The conflict resolutions and the response of the latest successful merge preview request. */
+  /** The merge options, conflict resolutions and response of the latest successful merge preview request. */
   readonly last?: { readonly decisions: Decisions; readonly answer: MergeAnswer } | undefined;
 }
 
@@ -34,8 +34,8 @@ export interface Preview {
   readonly answer: MergeAnswer | undefined;
   readonly error: unknown;
   /**
-   * The error of a failed merge attempt. It is shown until the reviewer's next conflict decision, unless a change of
-   * the source branch explains it.
+   * The error of a failed merge attempt. It is shown until the reviewer changes an option or a resolution, or refreshes
+   * the preview, unless a change of the source branch explains it.
    */
   readonly failure: unknown;
   readonly isLoading: boolean;

@@ -272,7 +272,7 @@ function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: st
   );
 }
 
-/** SQL condition on `merges` or `settled_conflicts`: the row has the given source and target branches. */
+/** SQL condition on `merges` or `settled_conflicts`: the row has the given source and target timelines. */
 function isBetween(fromTimelineId: string, intoTimelineId: string): Condition {
   const eb = expressionBuilder<Tables, 'merges' | 'settled_conflicts'>();
   return eb('from_timeline_id', '=', fromTimelineId).and('into_timeline_id', '=', intoTimelineId);

@@ -27,7 +27,7 @@ export interface AuditEntry {
   readonly project_id: string | null;
   /** JSON with the IDs and names of the changed or created objects, under the API's field names. */
   readonly entity: string;
-  /** JSON with the names of the fields in the audited request's body. */
+  /** JSON with the names of the audited request's query parameters and body fields. */
   readonly fields: string;
   readonly status: number;
   readonly error: string | null;

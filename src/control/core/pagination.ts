@@ -26,7 +26,7 @@ export function decodeCursor(cursor: string): CursorKey {
     const key: unknown = JSON.parse(Buffer.from(cursor, 'base64url').toString());
     if (Array.isArray(key) && key.every(isKeyPart)) return key;
   } catch {
-    // A cursor with invalid JSON is rejected by the check below, like any other invalid cursor.
+    // A cursor with invalid JSON is rejected by the `throw` below, like any other invalid cursor.
   }
   throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(cursor)}`);
 }

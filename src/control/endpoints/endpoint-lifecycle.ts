@@ -372,7 +372,8 @@ export class EndpointLifecycle {
       const isSettled = this.#catalog.isInSync(branch) && !isShard(branch);
       if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
-        // Ensure that storage has the role and password changes that the primary applied at its start.
+        // Ensure that storage has the changes that the primary applied at its start, such as new passwords or resolved
+        // prepared transactions.
         await storage.headLsn(branch.timeline_id);
         const deadlineMs = performance.now() + FOLLOWABLE_TIMEOUT_MS;
         while (!(await storage.canBeFollowed(branch.timeline_id)) && performance.now() < deadlineMs) {

@@ -38,8 +38,8 @@ export interface RestoredBranch {
 export interface ReplacementSteps {
   readonly backupName: string | undefined;
   /**
-   * A check that runs before a restore takes effect, while the branch is stopped and storage has all of its commits. If
-   * the check rejects, the branch is left unchanged.
+   * A check that runs before the branch's data is replaced, while the branch is stopped and storage has all of its
+   * commits. If the check rejects, the branch is left unchanged.
    */
   readonly check: () => Promise<void>;
   /** Called in the metadata transaction that swaps the timelines of the branch and its backup. */

@@ -53,6 +53,6 @@ export interface BrokerHost {
   verify?(database: Database): Promise<void>;
   /** Wakes the compute of a spare test database. By default, the API starts its endpoint. */
   warm?(database: Database): Promise<void>;
-  /** Returns instructions for connecting to the preserved database of a failed test. */
+  /** Returns instructions for connecting to a preserved test database. */
   describeKept(database: Database): string;
 }

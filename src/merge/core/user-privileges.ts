@@ -17,7 +17,7 @@ import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /**
- * Like the setting `KEEP`, this makes the shim stop the session from leaving its current role. The shim then also
+ * Like the statement `KEEP`, this makes the shim stop the session from leaving its current role. The shim then also
  * rejects calls to functions that users can influence.
  */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;

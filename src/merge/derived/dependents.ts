@@ -40,8 +40,8 @@ export interface Changes {
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
   /**
-   * A function whose body does not show what it uses normally counts as depending on everything. If it is volatile, it
-   * counts as depending only on the objects that it names.
+   * A function whose body does not show what it uses normally counts as depending on everything. With this option, a
+   * volatile one counts as depending only on the objects that it names.
    */
   readonly skipsVolatile?: boolean;
 }

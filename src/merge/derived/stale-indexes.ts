@@ -9,7 +9,7 @@ import type { Owned } from '../core/owners-path.ts';
 export interface StaleIndex {
   /** The table of the index. */
   readonly table: Owned;
-  /** The statements that drop stale indexes before the rows are merged. */
+  /** The statements to run before the rows are merged. They drop the index, or reindex it if it must stay. */
   readonly before: readonly string[];
   readonly after: readonly string[];
 }

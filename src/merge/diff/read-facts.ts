@@ -93,8 +93,8 @@ export async function readFacts(
     const publish = [...(fact.payload['publish'] as readonly string[]), ALL_SEQUENCES];
     facts.set(encodeId(fact.id), { ...fact, payload: { ...fact.payload, publish } });
   }
-  // Read the options of foreign servers, tables and user mappings separately. pg-delta uses one placeholder for all
-  // secret values, and omits other roles' user mappings, which users cannot read.
+  // Read the options of foreign data wrappers, servers, tables and user mappings separately. pg-delta uses one
+  // placeholder for all secret values, and omits other roles' user mappings, which users cannot read.
   for (const { id, options } of await asPlatformWith(rights, [client], () => readJson<WithOptions>(client, OPTIONS))) {
     const fact: Fact | undefined =
       id.kind === 'userMapping'

@@ -25,7 +25,7 @@ const HASH_CHARACTERS = 11;
  */
 type PickedRow = ReadonlyMap<number, string | null> | null;
 
-/** The key, as JSON, of a row that changed since it was cherry-picked. */
+/** The key, as JSON, of the row that the change affects. */
 export function keyOfChange({ table: { key, columns } }: TablePair, change: RowChange): string {
   const row = change.kind === 'insert' ? change.after : change.before;
   return JSON.stringify(key.map((name) => row[columns.indexOf(name)]));

@@ -15,7 +15,7 @@ import { hasChangedTable } from './dropped-data.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface AlignedPartitions {
-  /** The partition attach and detach statements that already ran in the merge's target. */
+  /** The statements that already ran in the merge's target, such as those that detach partitions. */
   readonly detached: readonly string[];
   /**
    * The statements that attach partitions in the target after the rows are merged. Postgres then checks that the rows

@@ -83,9 +83,7 @@ export class Conversions {
     return false;
   }
 
-  /**
-   * Returns the type change statements that the merge actually ran, in place of the planned ones whose casts failed.
-   */
+  /** Returns the planned statements, with each type change whose cast failed replaced by what actually ran. */
   executed(planned: readonly string[]): string[] {
     return planned.flatMap((statement) => this.#replaced.get(statement) ?? statement);
   }
