@@ -6,9 +6,10 @@ import { join } from 'node:path';
 import { run } from 'node:test';
 import { parseArgs } from 'node:util';
 import { forEachLimited } from '../../src/base/concurrency/all-done.ts';
+import { buildNativeLibrary } from '../../src/base/native-library.ts';
 import { provideInstallation } from '../../src/compute/process/installation.ts';
-import { buildShim } from '../../src/compute/shim/build.ts';
 import { PG_VERSIONS } from '../../src/postgres/version.ts';
+import { NATIVE_LIBRARIES } from '../../tools/native-libraries.ts';
 import { writeBatches } from './batch.ts';
 import { cleanCommit, saveTestedCommit, TESTED_COMMIT_FILE } from './changes.ts';
 import { readDurations, saveDurations } from './durations.ts';
@@ -115,13 +116,13 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   process.once('SIGINT', () => process.exit(130));
   process.env['STRATA_TEST_SCRATCH'] = scratch;
   process.env['STRATA_TEST_SEED'] ??= '1';
+  // After a change to the C code, several platforms would compile it at once, and unit tests may not run a compiler.
+  await Promise.all(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, scratch)));
   if (tiers.has('integration') || tiers.has('end-to-end')) {
     // Download Postgres once. On a new machine, each of the first test files would otherwise download it.
     await Promise.all(PG_VERSIONS.map((pgVersion) => provideInstallation({ pgVersion }, console.error)));
   }
   if (tiers.has('end-to-end')) {
-    // Compile the shim once. Otherwise several platforms would compile it at once, and miss their start deadline.
-    await buildShim(scratch);
     // Run the platforms from the built package, which starts faster than the sources.
     execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
     process.env['STRATA_MAIN'] = 'dist/main.js';
