@@ -13,7 +13,10 @@ const SETTINGS = { fsync: 'off', autovacuum: 'off', jit: 'off', shared_buffers: 
 export class ClusterCopies implements AsyncDisposable {
   readonly #all: VanillaPostgres[] = [];
 
-  /** Creates a copy of `parent`, which is restarted for it, or a new cluster if there is no parent. */
+  /**
+   * Starts a copy of the cluster `parent`, or a new cluster if there is no parent. The parent is stopped during the
+   * copy, and then started again.
+   */
   async create(parent?: VanillaPostgres): Promise<VanillaPostgres> {
     const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
     this.#all.push(postgres);
@@ -32,7 +35,10 @@ export class ClusterCopies implements AsyncDisposable {
   }
 }
 
-/** Computes what the pageserver would report: the files that differ, and the positions of the rows that differ. */
+/**
+ * Computes the changed pages of two copies of a cluster, in place of the pageserver's change tracking. Returns the
+ * relation files that differ, and the positions of the rows that differ.
+ */
 export async function changedPagesOf(
   clusters: readonly [VanillaPostgres, VanillaPostgres],
   database: string,

@@ -13,7 +13,7 @@ export interface TestHost {
   readonly address: string;
   /** The data directory as the host's processes see it. */
   readonly dataDir: string;
-  /** The data directory as the test process sees it. */
+  /** The host's data directory, as the test process sees it from outside the host's mount namespace. */
   readonly realDataDir: string;
   /** A command prefix that runs the command on the host, without changing its process ID. */
   readonly prefix: readonly string[];
@@ -75,7 +75,8 @@ export class TestHosts {
     ip(`-n ${namespace} address add ${address}/24 dev eth0`);
     for (const device of ['eth0', 'lo']) ip(`-n ${namespace} link set ${device} up`);
     mkdirSync(dataDir, { mode: 0o711 });
-    // `ip netns exec` has its own mount namespace, in which the host's directory is mounted over those of all hosts.
+    // Hide the other hosts' directories by mounting this host's directory over their common parent. The mount is
+    // private, because `ip netns exec` has its own mount namespace.
     const cover = ['sh', '-c', 'mount --bind "$0" "$1" && shift && exec "$@"', dataDir, this.#root];
     return {
       ...{ address, dataDir, realDataDir: join(dataDir, name) },

@@ -25,7 +25,10 @@ const CONTROL_PLANES = ['control', 'control-2'];
 
 /** Tolerates many missed heartbeats, because a process that is short of CPU can be silent for seconds. */
 const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
-/** The environment of a control plane that declares a node down as early as in production. */
+/**
+ * Environment variables that give a test's control plane the production limit of missed heartbeats before a node counts
+ * as down.
+ */
 export const REAL_HEARTBEATS = { STRATA_TEST_MISSED_HEARTBEATS: '' };
 
 export interface ClusterOptions {
@@ -338,7 +341,8 @@ export class TestCluster {
       assert.equal(await init.exited, 0, init.output);
     } else await setUp(this);
     await this.launch('control', PATIENT);
-    // The control plane numbers the nodes of a role in the order in which they enroll.
+    // Start the nodes of a role one at a time, so that their numbers are predictable. The control plane numbers them in
+    // the order in which they enroll.
     const launchInOrder = async (role: NodeRole, count: number): Promise<void> => {
       for (let number = 1; number <= count; number++) {
         await (await this.launch(`${role}-${number}`)).printed(/joined the cluster|the cluster is waiting/);
@@ -352,7 +356,10 @@ export class TestCluster {
   }
 }
 
-/** Computes the run directory as platform-directory.ts does, but for a path that may exist only on its host. */
+/**
+ * Returns the run directory that platform-directory.ts derives from `dataDir`. Does not access `dataDir`, which may be
+ * visible only on its simulated host.
+ */
 function runDirectoryFor(dataDir: string): string {
   const name = createHash('sha256').update(dataDir).digest('hex').slice(0, 12);
   return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);

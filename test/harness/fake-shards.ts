@@ -14,12 +14,12 @@ type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unkn
 
 export class FakeShards implements ComputeShards {
   /**
-   * The recorded calls to the fake agent, such as `adopt ep-…`. `drain` blocks a shard's writes but allows reads, and
-   * `close` blocks both.
+   * The recorded calls to the fake agent, such as `adopt ep-…`. A `drain` entry means that the shard's writes were
+   * blocked. A `close` entry means that its reads were blocked too.
    */
   readonly calls: string[] = [];
   readonly callsOfVersion7 = new Set<string>();
-  /** Runs before each call takes effect. */
+  /** A hook that a test can set. It runs before each call to the fake agent takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
   /** The blocking sessions that the next attempts to drain a shard report, in order. */
   readonly blockers: string[][] = [];
@@ -27,7 +27,10 @@ export class FakeShards implements ComputeShards {
   readonly preparedNames = new Map<string, string[]>();
   /** Commit decisions by transaction name. The default is `rollback`. */
   readonly decisions = new Map<string, Decision>();
-  /** For each timeline, how many more calls of `clean`, the cleanup after a shard split, return false. */
+  /**
+   * By timeline: how many more calls of `clean` report that rows of other shards remain. `clean` deletes such rows
+   * after a shard split.
+   */
   readonly foreignBatches = new Map<string, number>();
   readonly #specs: Map<string, ComputeSpec>;
   readonly #changeCatalog: ChangeCatalog;
@@ -35,7 +38,7 @@ export class FakeShards implements ComputeShards {
   readonly #changes = new Map<string, CatalogChange>();
   readonly #closed = new WeakSet<ComputeSpec>();
 
-  /** `specs` holds the specs of the running computes. */
+  /** `specs` has the `ComputeSpec` of each running fake compute, by endpoint ID. */
   constructor(specs: Map<string, ComputeSpec>, changeCatalog: ChangeCatalog) {
     this.#changeCatalog = changeCatalog;
     this.#specs = specs;

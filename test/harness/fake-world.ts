@@ -211,7 +211,10 @@ export class FakeStorage implements Storage {
     });
   }
 
-  /** Every commit changes the first block of relation 16384. */
+  /**
+   * Reports the changed pages in an LSN range. This fake pretends that every commit changes the first block of relation
+   * 16384.
+   */
   async changes({ timelineId, fromLsn, toLsn, withRanges }: ChangesRequest): Promise<ChangesPage> {
     const changed = this.#get(timelineId).commits.some(({ lsn }) => lsn > fromLsn && lsn <= toLsn);
     const fork = { spc: 1663, db: 16_383, rel: 16_384, fork: 0 };
@@ -282,14 +285,14 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   readonly specs = new Map<string, ComputeSpec>();
   /** Every start, suspend, kill and catalog call, in order. */
   readonly calls: string[] = [];
-  /** The last specification of roles and databases that each endpoint's compute was given. */
+  /** By endpoint ID: the `CatalogSpec` (roles and databases) that was last applied to its fake compute. */
   readonly catalogs = new Map<string, CatalogSpec>();
-  /** The roles and databases of each timeline. */
+  /** The roles and databases that exist in the fake Postgres, by timeline ID. */
   readonly clusters = new Map<string, ClusterCatalog>();
-  /** The schema dump of each timeline. */
+  /** The schema dump that a fake compute returns, by timeline ID. */
   readonly schemas = new Map<string, string>();
   readonly samples = new Map<string, ActivitySample>();
-  /** The subscriptions that a compute finds when it is told to disable subscriptions. */
+  /** The names of the subscriptions that a fake compute finds when it is told to disable subscriptions. */
   readonly copiedSubscriptions: string[] = [];
   /** Errors that the next compute starts throw, in order. */
   readonly startFailures: Error[] = [];
@@ -452,8 +455,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   }
 
   /**
-   * Applies a catalog spec as a real compute does: the first role and database are created once, and passwords are set
-   * only for existing roles.
+   * Applies a `CatalogSpec` to the fake Postgres as a real compute would. The project's first role and database are
+   * created only once. Passwords are set only for roles that exist.
    */
   #apply(endpointId: string, catalog: CatalogSpec): ClusterCatalog {
     this.catalogs.set(endpointId, catalog);

@@ -34,7 +34,10 @@ export async function startLinkServer() {
     return { cluster: issuer.trust.installation, role, roots: issuer.trust.roots!, token };
   };
   let lastPort = 0;
-  /** Opens a node's link to the control plane. The node's own address is only recorded, never connected to. */
+  /**
+   * Opens a node's link to the control plane. The node's own port is made up, because the control plane only records it
+   * and never connects to it.
+   */
   const dial = async (role: NodeRole, options: Partial<ControlLinkOptions> = {}): Promise<ControlLink> => {
     const link = new ControlLink({
       ...{ role, host: LOOPBACK, port: ++lastPort, control: [control], version: '1', progress: () => {}, log },

@@ -36,8 +36,9 @@ const START_TIMEOUT_MS = 60_000;
 const run = promisify(execFile);
 
 /**
- * Arguments for tests of the quorum, and for tests that delete a compute's directory. With a single safekeeper, commits
- * do not wait for it, and the compute's directory may hold their only copy (see compute/wal/own-wal.ts).
+ * The `strata start` arguments for three safekeepers. Tests of the quorum need them, and so do tests that delete a
+ * compute's directory. Commits do not wait for a single safekeeper, so that directory could hold their only copy (see
+ * compute/wal/own-wal.ts).
  */
 export const QUORUM: readonly string[] = ['--safekeepers', '3'];
 
@@ -89,7 +90,7 @@ export class TestPlatform {
     const dataDir = options.dataDir ?? mkdtempSync(join(tmpdir(), 'strata-test-'));
     const args = [...versionArgs(options.args ?? []), ...(options.args ?? [])];
     if (options.dataDir === undefined) {
-      chmodSync(dataDir, 0o711); // The mode that `strata start` gives a new data directory.
+      chmodSync(dataDir, 0o711); // Use the mode that `strata start` gives a new data directory.
       await TestPlatform.#fill(dataDir, args.join(' ').replaceAll(OF_EACH_START, '').trim());
     }
     const ports = [await unusedPort(), await unusedPort(), await unusedPort()] as const;
@@ -203,7 +204,8 @@ export class TestPlatform {
   /** Stops the platform and removes all its files. */
   async destroy(): Promise<void> {
     await this.stop();
-    // `platform.json` and the shared memory directory remain only if the platform did not stop cleanly.
+    // If the platform did not stop cleanly, its shared memory directory remains and must be removed too.
+    // `platform.json`, which remains only in that case, has the path.
     const killed = join(this.dataDir, 'platform.json');
     const left = existsSync(killed)
       ? [(JSON.parse(readFileSync(killed, 'utf8')) as { sharedMemoryDir: string }).sharedMemoryDir]

@@ -1,7 +1,7 @@
 /**
  * Builds, merges and compares the databases of the random merge tests, on one Postgres for each test file. Many schemas
- * share a database, because a merge of all of them costs little more than one. Each has its seed in its name, and runs
- * alone with STRATA_TEST_RUNS=1.
+ * share a database, because merging all of them costs little more than merging one. Each schema's name contains its
+ * seed. To repeat one schema alone, set STRATA_TEST_SEED to that seed and STRATA_TEST_RUNS=1.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -15,7 +15,7 @@ import type { DisjointSchema } from '../../src/merge/testing/random-disjoint.tes
 import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-/** Number of random schemas of each of the two kinds. */
+/** Number of random schemas that each random merge test checks. */
 const SCHEMAS = rounds(100, 200);
 const AT_ONCE = 50;
 
@@ -127,8 +127,9 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Di
 }
 
 /**
- * Generates a duplicate of each check constraint, and of each constraint that Postgres did not enforce while the merge
- * wrote rows. Adding the duplicate validates all rows.
+ * A query that generates statements which add existing constraints a second time, so that Postgres validates all rows.
+ * It covers check constraints, and the foreign keys and deferrable constraints that Postgres did not enforce while the
+ * merge wrote rows.
  */
 const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid))
   FROM pg_constraint

@@ -9,7 +9,10 @@ const TABLES = `SELECT nspname, relname, c.oid::regclass::text FROM pg_class c $
 const grants = (acl: string): string =>
   `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) ` +
   `FROM aclexplode(${acl}))`;
-/** According to the Postgres manual, a replica identity whose index was dropped behaves like NOTHING. */
+/**
+ * A table's effective replica identity. One whose index was dropped counts as NOTHING, which is how it behaves
+ * according to the Postgres manual.
+ */
 const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid
   AND indisreplident)
   THEN 'n' ELSE relreplident END`;

@@ -5,7 +5,10 @@ import type { Issuer } from '../../src/base/trust/issuer.ts';
 import type { TokenHolder } from '../../src/base/trust/credentials.ts';
 import type { Claims, Scope } from '../../src/base/trust/scopes.ts';
 
-/** The resource IDs that each operation should target in the test of token scopes. */
+/**
+ * The IDs of the timeline, tenant and project that the test's scoped tokens are for. The operations under test should
+ * use these IDs.
+ */
 export const TARGET = { timelineId: '1'.repeat(32), tenantId: '2'.repeat(32), projectId: 'own-project' };
 
 const { timelineId, projectId } = TARGET;

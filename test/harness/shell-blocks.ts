@@ -5,7 +5,7 @@ import { join, resolve } from 'node:path';
 
 export const REPOSITORY = resolve(import.meta.dirname, '../..');
 
-/** The `sh` code blocks of a page, or of one of its second-level sections. */
+/** Returns the `sh` code blocks of a Markdown page, or only of its second-level section `heading`. */
 export function shellBlocks(page: string, heading?: string): string[] {
   const whole = readFileSync(join(REPOSITORY, page), 'utf8');
   const text = heading === undefined ? whole : whole.split(/^## /m).find((part) => part.startsWith(`${heading}\n`));

@@ -1,6 +1,6 @@
 /**
- * Real Postgres clusters for the shim's tests: a full data directory, and cold copies of it that have everything but
- * the relations' pages.
+ * Creates real Postgres clusters for the shim's tests. A "full" cluster is an ordinary data directory. A "cold" cluster
+ * is a copy of it without the pages of its relations.
  */
 import {
   appendFileSync,

@@ -12,7 +12,10 @@ import {
 } from '../../src/api/pages.ts';
 import { listen } from '../../src/base/net/rpc.ts';
 
-/** Returns `count` × 8192 bytes. An error that it throws is sent to the client. */
+/**
+ * Supplies the fake pageserver's pages: 8192 bytes for each page of the range. An error that it throws is sent to the
+ * client.
+ */
 export type PageSource = (range: PageRange) => Buffer;
 
 export type Fault = 'none' | 'disconnect' | 'short' | 'wrong-id' | 'wrong-length' | 'error' | 'slow';

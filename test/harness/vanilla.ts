@@ -60,7 +60,7 @@ export class VanillaPostgres implements AsyncDisposable {
     initdb(this.installation, this.dataDir, args);
   }
 
-  /** `settings` are added to the command line, `env` to the environment. */
+  /** Starts Postgres. `settings` are added to its command line, and `env` to its environment. */
   async start(
     settings: Readonly<Record<string, string>> = {},
     env: Readonly<Record<string, string>> = {},

@@ -1,6 +1,6 @@
 /**
- * The simplest in-memory timeline that meets the contract: a map with every version of every key. Tests use it as the
- * reference for real stores.
+ * A minimal in-memory timeline: a map with every version of every key. Tests use it as the reference for the real page
+ * stores.
  */
 
 import assert from 'node:assert/strict';

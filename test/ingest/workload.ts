@@ -1,4 +1,4 @@
-/** SQL workloads that produce every kind of WAL record with effects beyond its block references. */
+/** SQL workloads that produce every kind of WAL record that changes more than the pages that it references. */
 
 import type { Client } from 'pg';
 
@@ -115,7 +115,7 @@ async function transactions(client: Client): Promise<void> {
       BEGIN INSERT INTO nested VALUES (i); IF i % 3 = 0 THEN RAISE division_by_zero; END IF;
       EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);
-  // First one transaction whose subtransactions span two clog pages, then many single transactions.
+  // Run one transaction whose subtransactions span two clog pages. Then run many transactions without subtransactions.
   await client.query(`DO $$ BEGIN FOR i IN 1..33000 LOOP
       BEGIN INSERT INTO many VALUES (i); EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);

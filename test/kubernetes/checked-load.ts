@@ -7,7 +7,7 @@ import { generator, History, prepare, type Seen, startWriters } from '../harness
 import { eventually } from './commands.ts';
 import { connect, type Database, type Release, sql } from './release.ts';
 
-/** A connection through a killed node stays silent, so clients need timeouts. */
+/** Client options with timeouts, because a connection through a killed node hangs without an error. */
 const IMPATIENT = { connectionTimeoutMillis: 5000, query_timeout: 5000 };
 const PROBE_INTERVAL_MS = 250;
 const PATIENCE_MS = 90_000;
@@ -70,7 +70,7 @@ export class CheckedLoad {
   async check(when: string): Promise<void> {
     await this.progress();
     await this.checkPrimary(when);
-    // The pages of a new branch come from the pageserver, and not from the cache of the primary.
+    // Check a new branch too, because it reads its pages from the pageserver and not from the primary's cache.
     const seen = this.#history.snapshot();
     const branch = await this.#release.createBranch(this.database);
     await this.#compare(branch, seen, `${when}, on a new branch`);

@@ -1,4 +1,7 @@
-/** Programs, waiting and measurements for the Kubernetes tests, which run inside `cluster run`. */
+/**
+ * Helpers that run programs, wait for conditions and report measurements in the Kubernetes tests. Those tests run
+ * inside `cluster run`.
+ */
 import { execFile } from 'node:child_process';
 import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';

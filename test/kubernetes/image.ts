@@ -103,7 +103,7 @@ async function buildOnce(name: string, build: (scratch: string) => Promise<void>
   if ((await idOf(name)) !== undefined) return;
   console.error(`building ${name} …`);
   const scratch = join(CACHE, 'scratch');
-  // Stay on one file system, because an interrupted debootstrap leaves mounts.
+  // Do not let `rm` cross mount points, because an interrupted debootstrap leaves mounts in this directory.
   await run('rm', ['-rf', '--one-file-system', scratch]);
   await build(scratch);
   await run('rm', ['-rf', '--one-file-system', scratch]);
@@ -165,7 +165,7 @@ function buildah(...args: string[]): Promise<string> {
 
 /** Runs a program, and resolves to its output. With `'shown'`, the output goes to standard error instead. */
 async function run(program: string, args: readonly string[], output?: 'shown'): Promise<string> {
-  // buildah keeps the Dockerfile's cache mounts in TMPDIR.
+  // Point buildah's TMPDIR into the image cache, because buildah stores the Dockerfile's cache mounts there.
   const env = program === 'buildah' ? { ...process.env, TMPDIR: join(CACHE, 'tmp') } : process.env;
   const child = spawn(program, args, { env, stdio: ['ignore', output ? 2 : 'pipe', output ? 2 : 'pipe'] });
   let [stdout, stderr] = ['', ''];

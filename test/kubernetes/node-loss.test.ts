@@ -1,4 +1,4 @@
-/** Each node is killed in turn, under the checker of acknowledged commits. */
+/** Kills each Kubernetes node in turn while clients write, and checks that no acknowledged commit is lost. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { CheckedLoad } from './checked-load.ts';
@@ -44,7 +44,8 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
   const pageserver = (await placeOneOn(node, 'pageserver'))[others].metadata.name;
   await release.api('POST', `/projects/${load.database.projectId}/move`, { pageserver });
 
-  // The control plane chooses among the spare pods, which the chart spreads over the nodes.
+  // The control plane may choose a spare pod on any node. To move the compute to `node`, delete its pod and the spares
+  // on other nodes.
   const compute = await release.podOf(load.database);
   if (nodeOf(compute) !== node) {
     await whileCordoned(NODES, async () => {

@@ -1,4 +1,7 @@
-/** Planned operations and an outage of the Kubernetes API, under the checker of acknowledged commits. */
+/**
+ * Tests that no acknowledged commit is lost during planned operations on a Helm release, or during an outage of the
+ * Kubernetes API.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -56,7 +56,7 @@ test('a compute pod never serves more than one project', async () => {
   assert.notEqual(used[0], used[1]);
   await release.suspend(second);
   await release.suspend(first);
-  await readRow(second); // The pod of the first project still exists, and is idle.
+  await readRow(second); // The second project must not reuse the first project's pod, which still exists and is idle.
   assert.notEqual(nameOf(await release.podOf(second)), used[0]);
 });
 

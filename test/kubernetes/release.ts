@@ -222,7 +222,8 @@ export class Release {
         nodes.map((node) => `${node.pod} ${node.state}`).sort(),
         pods.map(({ metadata }) => `${metadata.name} ${metadata.deletionTimestamp ?? 'up'}`).sort(),
       );
-      // A compute pod that an endpoint has claimed is still labelled as a spare for a few seconds.
+      // Wait until the control plane and the pod labels agree on the number of spares. A pod keeps its spare label for
+      // a few seconds after an endpoint has claimed it.
       assert.equal(
         nodes.filter((node) => node.is_spare).length,
         pods.filter(({ metadata }) => metadata.labels['strata/state'] === 'spare').length,

@@ -37,7 +37,9 @@ export interface LeftStore {
   readonly seed: number;
   /** The last LSN that the page store confirmed as durable to the crash test's writer process. */
   readonly confirmedLsn: number;
-  /** The in-memory model of the page store, which the check advances to the store's last record. */
+  /**
+   * An in-memory timeline with the expected contents. `checkStore` advances it to the last record in the page store.
+   */
   readonly model: ModelTimeline;
   readonly what: string;
 }

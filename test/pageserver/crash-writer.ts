@@ -25,8 +25,8 @@ export const ROOT = '1'.padStart(32, '0');
 export const START_LSN = 0x100000;
 export const RECORD_BYTES = 8;
 /**
- * Number of blocks of each relation. Relations never shrink, because blocks that they regrow would have to be
- * reinitialized (see ingest.ts).
+ * Number of blocks of each relation. The test never shrinks a relation, because the blocks would have to be
+ * reinitialized when it grows again (see ingest.ts).
  */
 const BLOCKS = 40;
 /** One in this many records replaces all blocks of `COPIED_REL`. */
@@ -35,7 +35,7 @@ const COPIED_REL = 16385;
 /** The amount of history to retain, in bytes of WAL. */
 const HISTORY_BYTES = 600 * RECORD_BYTES;
 
-/** The values that the initial import stores at START_LSN. */
+/** The keys and values with which the test timeline begins, at START_LSN. */
 export const IMPORTED: readonly [Key, Buffer][] = [
   [databaseKey(1663, 0), Buffer.from('first')],
   ...[16384, 16385, 16386].map((rel): [Key, Buffer] => [
@@ -65,7 +65,7 @@ function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   });
 }
 
-/** Writes the record that ends at `lsn` to the timeline. */
+/** Writes to the timeline the synthetic WAL record that `seed` generates for the end position `lsn`. */
 export async function writeRecord(timeline: Timeline, seed: number, lsn: number): Promise<void> {
   const bulk = bulkOf(seed, lsn);
   if (bulk.length > 0) await timeline.putBulk(inPieces(bulk), lsn);

@@ -134,7 +134,10 @@ static void die(void)
 		pause();
 }
 
-/* Kills the process if FAULT_DEATH is due. Call before each change to the disk. */
+/*
+ * Kills the process if the FAULT_DEATH fault is selected and its countdown has ended. Call before each change to the
+ * disk.
+ */
 static void may_die_on_file(int file)
 {
 	if (fails_on_file(FAULT_DEATH, file))
@@ -196,7 +199,7 @@ static size_t length_of(const struct iovec *parts, int count)
 	return length;
 }
 
-/* A short vectored write writes only the first buffer. */
+/* Injects write faults into a vectored write. A short write is simulated by writing only the first buffer. */
 #define WRITEV_FAULTS(file, parts, count)        \
 	do {                                         \
 		size_t length = length_of(parts, count); \

@@ -27,7 +27,10 @@ export function encodePoke(how: 'derived' | 'record' | 'init', offset: number, b
   return how === 'derived' ? encodeDerived(1, poke) : encodeRecord(poke, 1, 0, how === 'init');
 }
 
-/** Applies a poke (set one byte, increment the next) to a page. This is the tests' `Replay` function. */
+/**
+ * Applies a poke, the tests' small page edit, which sets one byte and increments the next. The tests use this function
+ * in place of WAL redo (`Replay`).
+ */
 export function replayPoke(page: Buffer, value: Buffer): void {
   const change = decodeValue(value);
   if (change.kind === 'image' || change.kind === 'tombstone') throw new Error('not a poke');

@@ -55,7 +55,7 @@ export async function measureScale(
   world.leader.attachments.close();
 }
 
-/** Builds the real table of computes, which adopts them from the reports of stub agents. */
+/** Builds a real `ComputeTable`, and fills it with the computes that stub agents report in their heartbeats. */
 function runningComputes(projectCount: number) {
   const agents = Array.from({ length: AGENTS }, (_agent, at) => {
     const computes = Array.from({ length: COMPUTES_PER_AGENT }, (_compute, index) => {

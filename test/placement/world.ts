@@ -1,7 +1,7 @@
 /**
- * Runs the control plane's real placement, failover and heartbeat code against simulated nodes. A step is a quarter of
- * a tick. Calls and replies are delayed and reordered, and a call can still run after its connection or its leader is
- * gone.
+ * Runs the control plane's real placement, failover and heartbeat code against simulated nodes. Time advances in ticks
+ * of the heartbeat timer, and messages are delivered in four steps per tick. Calls and replies are delayed and
+ * reordered. A call can still run after its connection or the control plane that sent it is gone.
  */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
@@ -24,7 +24,9 @@ import { Random } from '../simulation/random.ts';
 
 export interface Host {
   readonly row: NodeRow;
-  /** The generation of each tenant that the host holds. A restart replaces the map. */
+  /**
+   * The tenants that are attached to this simulated pageserver, each with its generation. A restart replaces the map.
+   */
   held: Map<string, number>;
   /** Until this tick, the host is dead, stopped or partitioned. */
   silentUntil: number;
@@ -59,8 +61,8 @@ export class World {
   readonly tenantIds: string[] = [];
   leader: LeaderParts & { readonly attachments: Attachments; hadMajority: boolean };
   /**
-   * A network partition in which the leading control plane reaches only the host `reached`. `healthy` lists the nodes
-   * that it heard from just before.
+   * A network partition in which the leading control plane reaches only the host `reached`. `healthy` lists the hosts
+   * that it heard from just before the partition.
    */
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;

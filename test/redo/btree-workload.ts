@@ -39,8 +39,8 @@ async function fullPagesOfPostingLists(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX bt_full_k ON bt_full (k) WITH (fillfactor = 100)`);
   await sql(`INSERT INTO bt_full SELECT i * 7919 % 300 FROM generate_series(1, 6000) i`);
 
-  // With a single key value, a page can split between a posting list and the new item that results from splitting that
-  // list.
+  // Give all rows the same key. An insertion then splits a posting list into two items, and the page can split between
+  // those two.
   await sql(`CREATE TABLE bt_same (k int)`);
   await sql(`INSERT INTO bt_same SELECT 1 FROM generate_series(1, 30000) i`);
   await sql(`DELETE FROM bt_same WHERE ctid::text ~ '[357],'`);
@@ -66,7 +66,8 @@ async function deepTree(sql: Sql): Promise<void> {
   }
   await sql(`DELETE FROM bt_deep WHERE k < (SELECT max(k) FROM bt_deep)`);
   await sql(`VACUUM bt_deep`);
-  // A deleted page is reused only after a VACUUM finds that no transaction can still see it.
+  // Consume a transaction ID and vacuum again, so that the deleted pages can be reused. That requires a VACUUM which
+  // finds that no transaction can still see them.
   await sql(`SELECT txid_current()`);
   await sql(`VACUUM bt_deep`);
   await sql(`INSERT INTO bt_deep SELECT ${key('99000 + i')} FROM generate_series(1, 60) i`);

@@ -28,8 +28,8 @@ export interface AccessMethodRedo {
   /** The redo that must still be applied to a page after it was restored from the WAL record's full-page image. */
   readonly redoOnImage?: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   /**
-   * A page mask that hides fewer bytes, for comparing replayed pages with data files. Those also have the fields that
-   * Postgres sets after writing the WAL record.
+   * Replaces `mask` when replayed pages are compared with Postgres' data files. It hides fewer bytes, because the files
+   * also have the fields that Postgres sets after writing the WAL record.
    */
   readonly fileMask?: (page: Buffer, blk: number, version: PgVersion) => void;
 }
@@ -104,7 +104,8 @@ export function* readRecords(directory: string, startLsn: Lsn, version: PgVersio
       try {
         record = reader.next();
       } catch {
-        return; // Segments are preallocated, so the bytes after the last record are not WAL.
+        // A read error means the end of the WAL, because the rest of the preallocated segment has no valid record.
+        return;
       }
       if (record === undefined) break;
       yield record;
@@ -182,7 +183,7 @@ export function compareWithFiles(
     if (!files.has(path)) files.set(path, existsSync(path) ? readFileSync(path) : undefined);
     const expected = files.get(path)?.subarray(blk * 8192, blk * 8192 + 8192);
     if (expected === undefined || expected.length !== 8192) continue;
-    // SP-GiST can reinitialize an empty page without WAL, and then not use it.
+    // Skip pages without an LSN. SP-GiST can reinitialize an empty page without writing WAL, and then leave it unused.
     if (pageLsn(expected) === 0) continue;
     compared++;
     if (pageLsn(expected) !== pageLsn(page)) {

@@ -22,7 +22,7 @@ async function postingTrees(sql: Sql): Promise<void> {
   await sql(`DELETE FROM gin_tree WHERE ctid::text ~ '[37],'`);
   await sql(`VACUUM gin_tree`);
   await sql(`INSERT INTO gin_tree SELECT ARRAY[1, 2 + i % 5], '' FROM generate_series(1, 1500) i`);
-  // Insert thousands of rows at once into a freshly built index, whose leaves are full.
+  // Insert thousands of rows at once into a freshly built GIN index, whose leaf pages are full.
   await sql(`CREATE TABLE gin_big (k int[])`);
   await sql(`INSERT INTO gin_big SELECT ARRAY[1] FROM generate_series(1, 60000) i`);
   await sql(`CREATE INDEX gin_big_k ON gin_big USING gin (k) WITH (fastupdate = on)`);

@@ -278,7 +278,7 @@ export async function concurrentWorkload({ sql, connect }: WorkloadSessions): Pr
     for (let step = session; Date.now() < until; step++) {
       const statements = 1 + (step % 4);
       if (statements > 1) await client.query('BEGIN');
-      // IDs increase within a transaction, so that sessions cannot deadlock.
+      // Each transaction changes rows in ascending order of ID, so that sessions cannot deadlock.
       const first = (step * 7919) % 3500;
       for (let i = 0; i < statements; i++) {
         await client.query({

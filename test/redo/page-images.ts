@@ -25,7 +25,7 @@ export interface Image {
   readonly page: Buffer;
 }
 
-/** Yields a timeline's own records up to `endLsn`, in one batch per chunk of WAL. */
+/** Reads a timeline's WAL records from `startLsn` to `endLsn`, and yields one batch per chunk of WAL. */
 export async function* readRecords(source: {
   port: number;
   token: string;
@@ -64,8 +64,9 @@ export function imagesOf(record: WalRecord): Image[] {
 }
 
 /**
- * Describes how two pages differ under the masks, or returns undefined. `isSettled` means that no change is in
- * progress, so visibility map pages must have identical bits.
+ * Describes how two pages differ, or returns undefined if they are equal. Ignores the bytes that Postgres masks in its
+ * WAL consistency checks. `isSettled` means that no change is in progress, so visibility map pages must have identical
+ * bits.
  */
 export function differenceOf(
   ours: Buffer,

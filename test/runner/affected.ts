@@ -15,7 +15,9 @@ export interface Affected {
 
 const IMPORT = /(?:\bfrom |\bimport ?\(?)'(\.[^']+)'/g;
 
-/** Selects from `files` the tests that `npm test` runs, and the tests that the changed `paths` can affect. */
+/**
+ * Returns the test files to run after a change to `paths`: those of `npm test`, and those that the change can affect.
+ */
 export function affectedBy(paths: readonly string[], files: readonly string[], table = ROWS): Affected {
   const sources = paths.filter((path) => !isTestFile(path));
   const rows = table.filter((row) => sources.some((path) => matches(path, row.paths)));
@@ -23,16 +25,16 @@ export function affectedBy(paths: readonly string[], files: readonly string[], t
   const users = withImporters(paths);
   const isSelected = (file: string): boolean =>
     unlisted.length > 0 || isQuick(file) || users.has(file) || rows.some((row) => matches(file, row.tests));
-  // A changed test also runs on the other Postgres major versions. Otherwise it would first fail on them at the next
-  // change to the shim.
+  // If a test file itself has changed, run it on all Postgres major versions that the table lists for it. Otherwise a
+  // failure on those versions would appear only at the next change to the shim.
   const runsOnEveryMajor = (file: string): boolean =>
     (paths.includes(file) ? table : rows).some((row) => matches(file, row.onEveryMajor ?? []));
   return { files: files.filter(isSelected), onEveryMajor: files.filter(runsOnEveryMajor), unlisted };
 }
 
 /**
- * Returns one message for each test file that no change to the product selects, and for each entry that matches no
- * file.
+ * Checks the test selection table (areas.ts). Returns a message for each test file that no change to the product would
+ * select, and for each path in the table that matches no file.
  */
 export function tableViolations(files: readonly string[], table = ROWS): string[] {
   const isAboutProduct = (row: Row): boolean => !row.paths.every((path) => path.startsWith('test/'));

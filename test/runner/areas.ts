@@ -21,7 +21,7 @@ const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end
 
 const CONSOLE = endToEnd('platform/console', 'shards/console');
 const PACKAGE = endToEnd('platform/install', 'platform/start');
-/** Tests of the stored data and of the code that reads it. */
+/** The tests that a change to a storage service selects: those of stored data, and of the code that reads it. */
 const STORAGE = [
   ...['src/pageserver/', 'src/orchestration/', 'src/platform/', 'src/compute/', 'src/cluster/'],
   ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
@@ -29,8 +29,8 @@ const STORAGE = [
   ...endToEnd('platform/consumption', 'platform/tokens'),
 ];
 /**
- * Tests that run a platform. Their directories are listed by name, so that a new directory must be classified
- * explicitly.
+ * The tests that start a platform. Their directories are listed one by one, so that a new test directory must be added
+ * to this file explicitly.
  */
 const PLATFORM = [
   ...['src/orchestration/', 'src/platform/', 'src/cluster/'],
@@ -58,7 +58,7 @@ export const ROWS: readonly Row[] = [
     tests: [],
   },
 
-  // Files that tests read or run.
+  // Documents and other files that tests read or run. A change to one selects those tests.
   {
     paths: ['README.md', 'docs/quickstart.md', 'docs/guides/merging.md'],
     tests: endToEnd('platform/tour', 'platform/slow-machine'),
@@ -109,20 +109,22 @@ export const ROWS: readonly Row[] = [
     tests: ['src/cluster/', 'src/orchestration/', 'src/platform/', 'tools/chart', ...endToEnd('cluster/')],
   },
 
-  // Storage. Diffs and merges ask the pageserver which pages have changed.
+  // The storage services. A change to the pageserver also selects the diff and merge tests, because those operations
+  // ask it which pages have changed.
   { paths: ['src/pageserver/'], tests: [...STORAGE, ...endToEnd('merge/', 'library/')] },
   {
     paths: ['src/consensus/', 'src/proposer/', 'src/safekeeper/', 'src/object-store/'],
     tests: [...STORAGE, 'src/consensus/', 'src/proposer/', 'src/safekeeper/', 'src/object-store/', 'test/simulation/'],
   },
 
-  // Code that every platform runs.
+  // Code that every running platform uses. A change to it selects all tests that start a platform.
   { paths: ['src/compute/', 'src/agent/'], tests: [...PLATFORM, 'src/compute/', 'src/agent/'] },
   { paths: ['src/compute/shim/'], tests: [], onEveryMajor: OWNER_AND_POOL },
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
   { paths: ['src/orchestration/', 'src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
 
-  // Data and scripts of tests. A module also selects the tests that import it.
+  // A change to the data or scripts in a test directory selects all tests of that directory. A changed module also
+  // selects the tests that import it.
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'library/', 'merge/', 'platform/', 'pool/', 'shards/')
     .concat(endToEnd('storage/'), 'test/simulation/')
     .map((area) => ({ paths: [area], tests: [area] })),

@@ -51,7 +51,7 @@ const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
 const TEST_TIMEOUT_MS = 600_000;
 /** Files that need an idle machine. They run last, one at a time. */
 const ALONE = new Set([
-  // A compute grows when it exceeds its CPU quota, which it cannot reach while other tests take the CPUs.
+  // This autoscaling test needs a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
   'test/end-to-end/compute/compute-size.test.ts',
 ]);
 
@@ -110,13 +110,15 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
   setPriority(constants.priority.PRIORITY_LOW);
   const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
-  chmodSync(scratch, 0o1777); // Use the mode of /tmp, because Postgres may run as another user.
+  // Make the directory writable for all users, like /tmp, because Postgres may run as another user.
+  chmodSync(scratch, 0o1777);
   process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
   // The default SIGINT action would skip the exit handler that removes the directory.
   process.once('SIGINT', () => process.exit(130));
   process.env['STRATA_TEST_SCRATCH'] = scratch;
   process.env['STRATA_TEST_SEED'] ??= '1';
-  // After a change to the C code, several platforms would compile it at once, and unit tests may not run a compiler.
+  // Compile the native libraries now. Otherwise, after a change to the C code, several platforms would compile them at
+  // once. Unit tests cannot compile them, because they must not start a process.
   await Promise.all(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, scratch)));
   if (tiers.has('integration') || tiers.has('end-to-end')) {
     // Download Postgres once. On a new machine, each of the first test files would otherwise download it.

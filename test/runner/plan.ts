@@ -38,8 +38,8 @@ export function planRun(request: Request): Plan {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
     const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
     if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-    // Once this commit is recorded as fully tested, CI no longer sees the changes before it. This run therefore
-    // includes the Postgres major versions that those changes select.
+    // Once this commit is recorded as fully tested, CI no longer selects tests for earlier changes. So this run must
+    // also include the runs on other Postgres major versions that those changes require.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
   }

@@ -29,7 +29,7 @@ export class Report {
   /** Reads the events of one job. Its output is printed only if it fails, or if the report is verbose. */
   async follow(job: Job, events: AsyncIterable<TestEvent>): Promise<void> {
     const startMs = performance.now();
-    // Only the generated files that run a batch of unit tests (batch.ts) have absolute paths.
+    // Recognize a batch of unit tests by its absolute path. Only the files that batch.ts generates have one.
     const isBatch = isAbsolute(job.file);
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];

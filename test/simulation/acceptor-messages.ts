@@ -10,7 +10,10 @@ export type ToAcceptor =
   | { readonly kind: 'greeting' }
   | { readonly kind: 'create'; readonly incarnation: string; readonly state: AcceptorState }
   | { readonly kind: 'read'; readonly fromLsn: number; readonly term: number }
-  /** Asks an acceptor (a simulated safekeeper) for the LSN at which a lost WAL may be recreated. */
+  /**
+   * Asks an acceptor (a simulated safekeeper) at which LSN the log may be recreated for another acceptor that has lost
+   * it.
+   */
   | { readonly kind: 'resume' }
   | ProposerMessage;
 
@@ -23,7 +26,8 @@ export type FromAcceptor =
   /** Response to a read if the acceptor has no log. A real proposer learns this from a broken connection. */
   | { readonly kind: 'read-refusal' }
   /**
-   * In the simulation, a vote reply carries the voter's whole log. A real compute gets that data from the pageserver.
+   * In the simulation, a vote reply has the voter's whole log in `image`, from which the new leader starts. A real
+   * compute gets that data from the pageserver.
    */
   | (VoteReply & { readonly image?: Buffer })
   | Exclude<AcceptorMessage, VoteReply>;

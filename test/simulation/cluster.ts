@@ -36,7 +36,10 @@ interface Faults {
   readonly changeEveryMs: number;
   /** Probability that the coordinator of a membership change dies at each step. */
   readonly changerDeathRate: number;
-  /** Probability that a proposer that has just won an election or begun to write can then reach only one acceptor. */
+  /**
+   * Probability that a proposer is partitioned from all acceptors but one, right after it has won an election or begun
+   * to write.
+   */
   readonly isolationRate: number;
 }
 
@@ -115,7 +118,10 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   #wipeCount = 0;
   #lateLogCount = 0;
   #unfinishedLogCount = 0;
-  /** Whether any proposer was ever established. The real control plane stores this fact. */
+  /**
+   * Whether any proposer has ever won an election and committed its start position. The real control plane stores this
+   * fact.
+   */
   #wasEstablished = false;
   isHealing = false;
 
@@ -292,8 +298,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   #startChanger(): void {
-    // A proposer that may still create the timeline's WAL on safekeepers assumes that it was never written. No
-    // safekeeper may leave the membership while such a proposer exists.
+    // Start no membership change while a proposer may still create the timeline's WAL on safekeepers. Such a proposer
+    // assumes that the WAL was never written, so no safekeeper may leave the membership.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     startChanger(`c${this.#changerCount++}`, this.#faults.changerDeathRate, this);
   }
@@ -323,8 +329,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * Wipes the disk of a random acceptor. A member is wiped only if all other members are complete and each of its sets
-   * has at least three members. A non-member may be wiped at any time.
+   * Wipes the disk of a random acceptor. A member is wiped only if all other members have their complete logs, and
+   * every member set that it belongs to has at least three members. A non-member may be wiped at any time.
    */
   #wipeOne(): void {
     const acceptor = this.random.pick(this.#acceptors);
@@ -335,8 +341,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       const sets = [members, newMembers ?? []].filter((set) => set.includes(acceptor.index));
       if (sets.some((set) => set.length < 3) || !others.every((other) => other.isWhole)) return;
     }
-    // A proposer that may still create the timeline's WAL on safekeepers assumes that it was never written. No member
-    // safekeeper loses its disk while such a proposer exists.
+    // Wipe no disk while a proposer may still create the timeline's WAL on safekeepers. Such a proposer assumes that
+    // the WAL was never written.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     this.#wipeCount++;
     if (acceptor.isUp) {
@@ -367,7 +373,10 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     this.#cutFor(pair);
   }
 
-  /** May cut a proposer off from all acceptors but one. Such a leader leaves log entries that no quorum ever had. */
+  /**
+   * At random, partitions a proposer from all acceptors but one. As a leader, it then writes log entries that never
+   * reach a quorum.
+   */
   #isolate(name: string): void {
     if (this.isHealing || !this.random.chance(this.#faults.isolationRate)) return;
     const reached = this.random.between(0, ACCEPTOR_COUNT - 1);
@@ -404,11 +413,12 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     for (const proposer of this.#proposers.values()) this.#tell(proposer);
     startChanger('last', 0, this);
     for (let round = 0; round < MAX_HEALING_ROUNDS; round++) {
-      // Start a new proposer if all are fenced, as the control plane would. A term from a candidate that never led can
-      // fence them.
+      // If all proposers are fenced, start a new one, as the control plane would. That can happen because even a
+      // proposer that never wins its election raises the term.
       if ([...this.#proposers.values()].every((proposer) => proposer.isFenced)) this.#startProposer();
       this.scheduler.runUntil(this.now + HEALING_ROUND_MS);
-      // Each remaining proposer may win an election once before a single leader is left.
+      // Repeat until a single leader is left. That can take several rounds, because each remaining proposer may win an
+      // election once.
       const [first, ...others] = [...this.#proposers.values()].filter((proposer) => !proposer.isFenced);
       const isStable = this.configuration.newMembers === undefined && this.isSettled(this.configuration.version);
       if (first?.isEstablished === true && others.length === 0 && isStable) {

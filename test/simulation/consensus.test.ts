@@ -11,8 +11,8 @@ import { type Bug, BUGS } from './simulated-acceptor.ts';
 const SEED_COUNT = 200;
 const MAX_SEEDS_FOR_BUG = 2_000;
 /**
- * The planted bugs that need removal of old WAL and pruning of histories. The other bugs are searched for without
- * removal, because their seeds were found that way.
+ * The planted bugs that appear only if acceptors remove old WAL and prune their term histories. The search for the
+ * other bugs turns removal off, because their known seeds were found without it.
  */
 const BUGS_OF_REMOVAL: readonly Bug[] = ['remove-unsaved', 'begin-past-commit', 'prune-at-commit'];
 /** The first seed to try for bugs that only one seed in hundreds reveals. */

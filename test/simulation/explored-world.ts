@@ -27,7 +27,10 @@ export interface Bounds {
   readonly restarts: number;
   /** Whether acceptors may prune the term history of committed entries at any time. */
   readonly prunes: boolean;
-  /** The successive member sets. A single empty set means that all acceptors are always members. */
+  /**
+   * The sets of acceptors that the membership moves through, in order. A single empty set means that all acceptors are
+   * always members.
+   */
   readonly memberSets: readonly (readonly number[])[];
   readonly maxStates: number;
 }
@@ -269,8 +272,8 @@ export class ExploredWorld {
     this.#crashes++;
     const { machine } = this.#acceptors[a]!;
     const { history, commitLsn, flushLsn } = machine;
-    // With the deliberately planted bug, a restarted acceptor forgets an election term that was not stored together
-    // with its log.
+    // With the planted bug, a restarted acceptor forgets the term in which it last voted, and falls back to the last
+    // term of its log.
     const term = this.#bug === 'vote-without-persisting' ? history[history.length - 1]!.term : machine.term;
     this.#acceptors[a]!.machine = new Acceptor<number>({
       nodeId: a,
@@ -442,7 +445,10 @@ export class ExploredWorld {
     return { ...message, configuration: NO_CONFIGURATION };
   }
 
-  /** Sends each acceptor one append at a time. The commit LSN travels with the next entry. */
+  /**
+   * Sends the proposer's next log entry to each acceptor that has no append in flight. A new commit LSN is sent only
+   * together with an entry.
+   */
   #pump(p: number): void {
     const { machine, requests, log } = this.#proposers[p]!;
     if (machine.phase === 'fenced') return;

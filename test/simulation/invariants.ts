@@ -52,8 +52,8 @@ export class Invariants {
 
   /** Records and checks that a leader's log, which begins at LOG_START, is committed up to `lsn`. */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
-    // A leader that has been superseded by a higher term may still commit the LSN at which its term began, but never
-    // more.
+    // A leader's first commit must include everything that was committed in lower terms. Higher terms are not checked:
+    // a superseded leader may still commit the LSN at which its term began, but never more.
     for (const [other, endLsn] of isStart ? this.#committedIn : []) {
       this.check(other >= term || lsn >= endLsn, `${proposer} starts at ${lsn}, ${endLsn} was committed before`);
     }

@@ -42,7 +42,8 @@ export interface OwnCopyResult {
   /** Number of times that WAL which only Postgres had flushed locally was appended to the safekeeper's log. */
   readonly broughtCount: number;
   /**
-   * Number of times that a compute's local WAL from an older term reappeared and added nothing to the safekeeper's log.
+   * Number of times that the lost local WAL of an earlier compute reappeared, and nothing of it was appended to the
+   * safekeeper's log.
    */
   readonly outdatedCount: number;
 }
@@ -65,8 +66,8 @@ class Copy {
   }
 
   /**
-   * Returns whether the safekeeper's log, from the start of this Postgres' local WAL on, holds only bytes that this
-   * Postgres wrote.
+   * Returns whether `log`, the safekeeper's log, matches what this compute's Postgres wrote. Bytes before `startLsn`
+   * are not compared.
    */
   isOf(log: Buffer): boolean {
     const from = this.startLsn - LOG_START;
@@ -117,7 +118,10 @@ class Host implements AcceptorWorld, ProposerWorld {
    * it may or may not exist.
    */
   #nextMark: { readonly term: number | undefined } | undefined;
-  /** A compute's local WAL whose directory was missing when an operator removed its marker file to accept the loss. */
+  /**
+   * The local WAL of an earlier compute. Its directory was missing, and an operator accepted the loss by removing the
+   * marker file for unsent WAL. The simulation may bring the WAL and the marker back later.
+   */
   #older: { readonly markTerm: number; readonly copy: Copy } | undefined;
   /** True if an operator removed the marker file for a compute's unsent WAL, so that acknowledged WAL may be lost. */
   #isGivenUp = false;
@@ -356,7 +360,7 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.#copy.disk.kill();
     yield* this.#bringBy(proposer);
     if (random.chance(0.5)) {
-      // Append the record that a clean shutdown writes.
+      // Simulate a clean shutdown of Postgres, which writes one last WAL record.
       const record = makeRecord(findEnd(proposer.log, LOG_START, Infinity, 0).lastStart, random);
       proposer.append(record);
       const { length } = proposer.log;

@@ -1,6 +1,6 @@
 /**
- * Simulates, for a range of seeds, faults while commits are durable only in the compute's local WAL. `npm run simulate
- * -- --own-copy` runs any number of seeds.
+ * Simulates faults with one safekeeper, where a commit is at first durable only in the compute's local WAL. Runs a
+ * fixed range of seeds. To run more, use `npm run simulate -- --own-copy`.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

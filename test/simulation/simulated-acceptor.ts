@@ -36,7 +36,7 @@ export const BUGS = [
 
 export type Bug = (typeof BUGS)[number];
 
-/** The unit in which old WAL is removed. */
+/** The size of a simulated WAL segment. Acceptors remove old WAL in whole segments. */
 const SEGMENT_BYTES = 256;
 const MAX_IO_MS = 8;
 const READ_BYTES = 120;
@@ -52,7 +52,7 @@ export interface AcceptorWorld {
   reply(from: SimulatedAcceptor, to: string, message: FromAcceptor): void;
   /** Returns the proposer connections that have completed the handshake with this acceptor and may still be open. */
   connectionsOf(acceptor: SimulatedAcceptor): Iterable<string>;
-  /** Called when an acceptor gets a log that begins after LOG_START. */
+  /** Called when an acceptor's log is created at a later LSN than LOG_START, where the simulated WAL begins. */
   lateLog(acceptor: SimulatedAcceptor): void;
 }
 
@@ -179,8 +179,8 @@ export class SimulatedAcceptor {
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
-    // The deliberately planted bug treats the term history entry that begins at the commit LSN as if part of its WAL
-    // were committed.
+    // With the planted bug, pruning goes one byte past the commit LSN. A term that begins exactly there is then wrongly
+    // treated as partly committed.
     acceptor.prune(acceptor.commitLsn + (this.#world.bug === 'prune-at-commit' ? 1 : 0));
   }
 
@@ -233,7 +233,8 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      // WAL before the LSN at which a recreated log begins is in the pageserver and the object store, or is not needed.
+      // Offload the committed WAL before `lsn`, which the recreated log will not have. In the real system, that WAL is
+      // in the pageserver and the object store, or is not needed.
       this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {
@@ -308,7 +309,8 @@ export class SimulatedAcceptor {
           this.#world.trace(this.#name, () => `writes its control file: ${describeState(action.state)}`);
           this.disk.startPersist(action.state);
           this.#io(() => {
-            // The planted bug omits the fsync of the directory, so a power cut may bring back the old file.
+            // The planted bug omits the directory's fsync after the control file is replaced, so a power cut may bring
+            // back the old control file.
             if (this.#world.bug !== 'lost-control-file-rename') this.disk.finishPersist(action.state);
           });
           break;

@@ -101,8 +101,8 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      // The safekeepers that stay in the membership must have the WAL first, because a small set of new members could
-      // not recreate it for them.
+      // Wait until every safekeeper that stays in the membership has the WAL. After the change, a small member set
+      // could not recreate the WAL for such a safekeeper.
       yield;
       continue;
     }
@@ -142,14 +142,17 @@ function* give(
     if (hasLog) continue;
     yield;
     const state = newLog(world, configuration);
-    if (state === undefined) return; // No safekeeper that knows the start LSN of the timeline's WAL is available.
+    if (state === undefined) return; // No member is available that knows the LSN at which the new log can begin.
     if (world.removesWal) yield;
     world.trace(`a${nodeId}`, () => `is given an empty log from ${state.commitLsn} on, in life ${incarnation}`);
     world.acceptor(nodeId).give(incarnation, state);
   }
 }
 
-/** Returns the initial state of a new member's log, as orchestration/quorum/membership-change.ts computes it. */
+/**
+ * Returns the initial log state for a safekeeper that joins the membership, as
+ * orchestration/quorum/membership-change.ts computes it.
+ */
 function newLog(world: ChangerWorld, configuration: Configuration): AcceptorState | undefined {
   const blank = blankState(LOG_START, configuration);
   if (!world.removesWal) return blank;
@@ -167,8 +170,9 @@ function newLog(world: ChangerWorld, configuration: Configuration): AcceptorStat
 }
 
 /**
- * Waits until the configuration is settled, and then returns true. Returns undefined if a new member has no log, which
- * needs a new round. Returns false after a timeout, or if another coordinator has changed the configuration.
+ * Waits until a leader has settled the joint configuration, and then returns true. Returns undefined if a new member
+ * has no log, so that the membership change must start over. Returns false after a timeout, or if another coordinator
+ * has changed the configuration.
  */
 function* settle(
   world: ChangerWorld,

@@ -127,8 +127,8 @@ export class SimulatedDisk {
   }
 
   /**
-   * Does what a restarted process does before it serves: zeroes everything after `endLsn`, and makes all visible data
-   * durable.
+   * Recovers the simulated disk as a restarted acceptor does before it serves. Zeroes the log after `endLsn`, and makes
+   * all unsynced data durable.
    */
   settle(endLsn: number): void {
     this.visible.fill(0, endLsn - LOG_START);

@@ -62,8 +62,8 @@ export class SimulatedProposer {
   /** For each acceptor, the pending request to create its log, which waits for the LSN at which that log can begin. */
   readonly #creating: (CreateAction | undefined)[] = [];
   /**
-   * The whole log. A real proposer would not have the part below `#memoryStart` in memory, so that part must be read
-   * from another acceptor.
+   * The simulated proposer's whole log. It does not send the part below `#memoryStart`, but reads that part from
+   * another acceptor, because a real proposer would not have it in memory.
    */
   readonly #log = Buffer.alloc(LOG_CAPACITY);
   #memoryStart = LOG_START;
@@ -187,7 +187,10 @@ export class SimulatedProposer {
     this.#pump(peer);
   }
 
-  /** Receives the LSN at which the peer's recreated log may begin, and decides as proposer/proposer-peer.ts does. */
+  /**
+   * Receives the LSN at which a peer's lost log may be recreated, and asks the peer to create the log. Chooses the
+   * start LSN as proposer/proposer-peer.ts does.
+   */
   deliverResumePoint(peer: number, lsn: number): void {
     const create = this.#creating[peer];
     this.#creating[peer] = undefined;
@@ -254,8 +257,8 @@ export class SimulatedProposer {
   }
 
   /**
-   * The planted bug that the commit rule prevents: WAL from an older term counts as committed as soon as a quorum has
-   * it.
+   * A planted bug: counts WAL from an older term as committed as soon as a quorum has it. The real proposer must not do
+   * that.
    */
   #countOldTermAcks(): void {
     if (this.#state.phase !== 'leading') return;
@@ -308,7 +311,8 @@ export class SimulatedProposer {
   }
 
   /**
-   * Creates the log on a peer. If the peer has lost its log, the new log begins where another acceptor's disk begins.
+   * Asks a peer acceptor to create its log. If the peer has lost an earlier log, the new one begins at the oldest WAL
+   * that another acceptor still has on disk.
    */
   #give(peer: number, create: CreateAction): void {
     const source = create.state.votesFrom === undefined ? undefined : this.#state.recoverySource(peer);

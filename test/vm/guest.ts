@@ -14,7 +14,10 @@ const MACHINES = {
   arm64: { qemu: 'qemu-system-aarch64', options: '-M virt -cpu neoverse-n1', console: 'ttyAMA0' },
 };
 const OPTIONS = '-smp 1 -m 4096 -nic none -nodefaults -display none -no-reboot -serial stdio';
-/** With `norandmaps`, QEMU can reuse the code that it has translated for an earlier process. */
+/**
+ * The guest kernel's options. `norandmaps` turns address randomization off, so that QEMU can reuse the code that it has
+ * translated for an earlier process.
+ */
 const KERNEL_OPTIONS =
   'root=/dev/nvme0n1 rootwait rw loglevel=1 quiet panic=-1 mitigations=off norandmaps tsc=reliable ' +
   'systemd.default_timeout_start_sec=900';

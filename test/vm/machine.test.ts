@@ -11,7 +11,10 @@ import { type Architecture, Guest } from './guest.ts';
 const architecture = process.env['STRATA_TEST_VM'] as Architecture;
 const guest = new Guest(architecture, join(process.env['STRATA_TEST_VM_DIR']!, architecture));
 const GIGABYTE = 2 ** 30;
-/** Without a compile cache that it can write, each command takes most of a minute. */
+/**
+ * The environment of the commands in the guest. It names a writable Node compile cache, without which each command
+ * takes most of a minute.
+ */
 const ENVIRONMENT = 'STRATA_DATA_DIR=/var/lib/strata NODE_COMPILE_CACHE=/var/cache/strata/node';
 const REGISTRY_PORT = 4873;
 const GROUPS = '/sys/fs/cgroup/system.slice/strata.service/compute-*';
@@ -33,7 +36,10 @@ const waitUntil = (condition: string): string =>
 const connectionString = async (args: string): Promise<string> =>
   /^postgresql:\S+$/m.exec(await strata(`connection-string ${args}`))![0];
 
-/** Resolves to the lines that the script printed, once the unit has started again by itself. */
+/**
+ * Runs the script, and cuts the virtual machine's power when it prints a matching line. Resolves to the printed lines
+ * once systemd has started Strata again.
+ */
 async function cutPowerAt(pattern: RegExp, script: string): Promise<string[]> {
   const lines = await guest.cutPowerAt(pattern, script);
   // Waits for the start of the systemd unit that the boot has already queued.
@@ -106,7 +112,8 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     assert(status.startsWith(`0::${group.replace('/sys/fs/cgroup', '')}\n`), status);
     const limits = await guest.run(`cd ${group}; ${waitUntil('grep -q ^5000 cpu.max')}; cat cpu.max memory.max`);
     assert.equal(limits, `5000 20000\n${GIGABYTE}`);
-    // Memory stays with the cgroup in which a process first used it.
+    // Check that Postgres' shared memory is charged to the compute's cgroup. Linux charges memory to the cgroup in
+    // which a process first used it, even if the process moves later.
     const sharedBytes = Number(await guest.run(`sed -n 's/^shmem //p' ${group}/memory.stat`));
     assert(sharedBytes >= 0.9 * 1024 * Number(/^RssShmem:\s+(\d+)/m.exec(status)![1]), `${sharedBytes}\n${status}`);
   });
@@ -115,7 +122,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
     const started = 'SELECT pg_postmaster_start_time()';
     const startTimes = [await query(main, started), await query(dev, started)];
     const collect = `SELECT cardinality(array_agg(${text(100, 'i')})) FROM generate_series(1, 20000) i`;
-    // A quarter of an emulated CPU would need minutes to fill the memory.
+    // Remove the CPU limit, because a quarter of an emulated CPU would need minutes to fill the memory.
     const output = await guest.run(`echo max >${GROUPS}/cpu.max; ${psql(main, collect, `SELECT 'continues'`)}`);
     assert.match(
       output,
@@ -141,7 +148,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
 
   test('every acknowledged commit survives a power cut under writes', async () => {
     await query(main, 'CREATE TABLE ledger (id int PRIMARY KEY, body text)');
-    // psql prints a result only after the commit.
+    // psql prints the RETURNING value only after the commit, so each printed ID is an acknowledged commit.
     const insert = `INSERT INTO ledger VALUES (&, repeat(md5('&'), 20)) RETURNING 'committed ' || id || '.';`;
     const writers = WRITERS.map((n) => `seq ${n}00000 ${n}99999 | sed "s/.*/${insert}/" | ${psql(main)} &`);
     const lines = await cutPowerAt(/^committed 100250\./, `${writers.join('\n')}\nwait`);
@@ -172,8 +179,8 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
       systemd-run --quiet node /opt/registry/server.mjs ${REGISTRY_PORT}
       ${waitUntil(`(: </dev/tcp/127.0.0.1/${REGISTRY_PORT}) 2>/dev/null`)}`);
     const target = `/var/cache/strata/postgres/16.*-${architecture}`;
-    // The file system journal's commit makes the rename durable, but not the contents of files that were not flushed.
-    // `read` waits without starting a process, which is expensive in the virtual machine.
+    // Sync an unrelated file to commit the file system's journal. That makes the rename durable, but not the contents
+    // of unflushed files. The loop sleeps with `read`, because starting a process is expensive in the virtual machine.
     const script = `exec 3<> <(:)
       (${asServiceUser('bin/strata projects create interrupted --pg-version 16')}) &
       until [ -d ${target} ]; do kill -0 $!; read -t 0.2 <&3 || true; done

@@ -122,7 +122,7 @@ test('corrupt messages from a server do not affect later clients', async () => {
         await session.until(1);
         session.close();
       });
-      // A corrupt length can make the session wait forever for more bytes.
+      // Wait at most 200 ms, because a corrupt message length can make the session wait forever for more bytes.
       await Promise.race([asked.catch(() => {}), sleep(200)]);
     }),
     RUNS,

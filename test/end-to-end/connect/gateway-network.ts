@@ -1,6 +1,6 @@
 /**
  * Runs two proxies, the gateways of two agents and the control plane in one process, connected by TLS. Storage is fake.
- * One plain Postgres with the shim stands in for every compute, so both hosts have the same process IDs.
+ * One plain Postgres with the shim stands in for every compute, so both agents see the same backend process IDs.
  */
 import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
@@ -44,7 +44,7 @@ export class GatewayNetwork implements AsyncDisposable {
   );
   readonly agents: TestAgent[] = [];
   readonly proxies: ClusterProxy[] = [];
-  /** The endpoints for which the gateways have read roles' login credentials. */
+  /** For each time that a gateway has read a role's login credentials, the ID of the endpoint that it asked. */
   readonly logins: string[] = [];
   /** The agent that runs all computes. */
   placement = 'agent-1';
@@ -196,7 +196,7 @@ export class GatewayNetwork implements AsyncDisposable {
       ...{ host: HOST, port: 0, rpcHost: HOST, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('proxy', name)),
       libraryDirs: [this.postgres.socketDir],
-      // The proxy's list of forbidden roles omits Strata's own role, so only the gateway rejects it.
+      // Do not list Strata's own role here, so that the tests check that the gateway rejects it.
       refusedRoles: ['postgres'],
     });
     this.#cleanup.add(() => proxy.close());

@@ -138,7 +138,7 @@ describe('agent gateways', () => {
         if (hasTls) {
           socket.write(encodeSslRequest());
           await once(socket, 'data');
-          // Postgres receives the cancel request, and passes it back to the proxy.
+          // With TLS, Postgres receives the cancel request, and passes it back to the proxy.
           socket = connectTls({ socket, ...ssl() });
         }
         socket.write(encodeCancelRequest(processID, secret));

@@ -14,7 +14,7 @@ describe("branch commands of Neon's CLI, neonctl", () => {
   });
 
   test('neonctl creates, restores and resets branches', async () => {
-    // neonctl's psql requires channel binding.
+    // This also tests channel binding, which neonctl's psql requires.
     await neonctl.text('psql main -- -c', 'CREATE TABLE items AS SELECT 1 AS n');
     const { branch, connection_uris: uris } = await neonctl.json<Created>('branches create --name dev');
     const uri = uris[0]!.connection_uri;

@@ -35,7 +35,7 @@ describe("role, database and snapshot commands of Neon's CLI, neonctl", () => {
         ['notes', true],
       ],
     );
-    // neonctl requests the schemas of all databases concurrently, twice each.
+    // This also tests concurrent schema requests: neonctl requests the schemas of all databases at once, twice each.
     assert.doesNotMatch(await neonctl.text('branches schema-diff then then'), /^[+-]CREATE/m);
   });
 

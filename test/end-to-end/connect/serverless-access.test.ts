@@ -9,7 +9,7 @@ import * as neon from '@neondatabase/serverless';
 import pg from 'pg';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-/** A long statement that might write, so that it must never be retried. */
+/** A long-running statement that Strata must never retry, because a DO block might write. */
 const SLEEP = 'DO $$ BEGIN PERFORM pg_sleep(600); END $$';
 
 describe('HTTP and WebSocket clients', () => {
@@ -50,7 +50,7 @@ describe('HTTP and WebSocket clients', () => {
   async function allow(ips: readonly string[]): Promise<void> {
     const body = { project: { settings: { allowed_ips: { ips } } } };
     assert.equal((await platform.api('PATCH', `/projects/${projectId}`, body)).status, 200);
-    await sleep(600); // The pool caches access decisions for half a second.
+    await sleep(600); // Wait for the pool's cached access decisions to expire, which takes half a second.
   }
 
   test('allowed_ips applies to HTTP and WebSocket clients, despite X-Forwarded-For', async () => {

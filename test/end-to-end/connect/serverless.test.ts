@@ -290,8 +290,8 @@ describe('the serverless driver', () => {
     await waitUntil(async () => (await runningSleeps()) === 1, 'the batch runs');
     gone.abort();
     await left;
-    // Run the batch again. It would conflict with any row that the two aborted batches left, and wait for their
-    // transactions.
+    // Run the batch again, to check that the two aborted batches left nothing. Its inserts would conflict with their
+    // rows, or wait for their open transactions.
     const { status, json } = await post({ queries: inserts });
     assert.deepEqual([status, (json as { results: unknown[] }).results.length], [200, inserts.length]);
     assert.deepEqual((await direct.query('SELECT count(*)::int FROM batched')).rows, [{ count: inserts.length }]);
@@ -323,7 +323,8 @@ describe('the serverless driver', () => {
   test("an HTTP client's statement is cancelled when the client disconnects", async () => {
     const gone = new AbortController();
     const request = neon.neon(url, { fetchOptions: { signal: gone.signal } })`SELECT pg_sleep(600)`;
-    const refused = assert.rejects(request); // The driver sends the query only once it is awaited.
+    // This also starts the query, which the driver sends only once it is awaited.
+    const refused = assert.rejects(request);
     await waitUntil(async () => (await runningSleeps()) === 1, 'the statement runs');
     gone.abort();
     await refused;
@@ -509,7 +510,8 @@ describe('the serverless driver', () => {
       const pool = new neon.Pool({ connectionString: uri });
       await pool.query('SELECT 1');
       await pool.end();
-      // Also check the client that Strata's own commands use, such as import.
+      // Check that the password also works with `ExplicitClient`, the Postgres client of commands such as `strata
+      // import`.
       const own = { host: new URL(uri).hostname, port: platform.pgPort, user: `prepared_${index}`, password };
       const tls = index % 2 === 0 ? { ssl: { rejectUnauthorized: false }, enableChannelBinding: true } : {};
       const client = new ExplicitClient({ ...own, ...tls, database: 'stratadb' });
@@ -531,7 +533,7 @@ describe('the serverless driver', () => {
 
   test("the API port serves HTTP and WebSocket SQL for the connection string's endpoint", async () => {
     const api = `127.0.0.1:${platform.httpPort}`;
-    // With a second endpoint, the connection string must select one.
+    // Create a second endpoint, so that requests succeed only if the connection string selects the endpoint.
     await platform.cli(['branches', 'create', '--name', 'other']);
     neon.neonConfig.fetchEndpoint = `http://${api}/sql`;
     neon.neonConfig.wsProxy = `${api}/v2`;

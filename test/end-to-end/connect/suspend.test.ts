@@ -46,7 +46,8 @@ describe('suspend and wake', () => {
       const clients = Array.from({ length: 20 }, async (_, n) => {
         await sleep(n * 20);
         const client = await platform.connect();
-        await client.end().catch(() => {}); // A session that was established before the suspend is terminated.
+        // Ignore errors, because the suspend terminates sessions that were established before it.
+        await client.end().catch(() => {});
       });
       await sleep(round * 40);
       const suspended = await platform.api('POST', `${endpointPath}/suspend`);
@@ -91,7 +92,8 @@ describe('suspend and wake', () => {
     for (let round = 0; round < 6; round++) {
       const client = await platform.connect();
       for (let i = 0; i < 40; i++) {
-        // Commit each value durably. As in any Postgres, an uncommitted value may be repeated after a crash.
+        // Draw the values in a transaction with an ID, so that its commit flushes them. As in any Postgres, a sequence
+        // may repeat uncommitted values after a crash.
         await client.query('BEGIN');
         await client.query('SELECT pg_current_xact_id()');
         const { rows } = await client.query<{ a: string; b: string }>(
@@ -133,7 +135,9 @@ describe('suspend and wake', () => {
 });
 
 describe('endpoints whose suspend timeout is one second', () => {
-  /** Longer than the suspend timeout plus two activity checks. */
+  /**
+   * A wait that is long enough for an idle endpoint to suspend: more than the suspend timeout plus two activity checks.
+   */
   const SILENCE_MS = 6_000;
   let platform: TestPlatform;
 
@@ -154,7 +158,7 @@ describe('endpoints whose suspend timeout is one second', () => {
 
   test('an idle connection keeps its endpoint awake until the client disconnects', async () => {
     const client = await platform.connect();
-    // The application name must not make the session look like Strata's own.
+    // Use the application name of Strata's own sessions. The session must still count as a client.
     await client.query("SET application_name = 'strata_admin'");
     await client.query("SET work_mem = '5MB'; CREATE TEMPORARY TABLE mine AS SELECT 7 AS n; LISTEN news");
     await client.query({ name: 'prepared', text: 'SELECT n FROM mine' });
@@ -187,7 +191,8 @@ describe('endpoints whose suspend timeout is one second', () => {
     const other = Object.assign(new URL(platform.connectionString), { pathname: '/other' }).href;
     const fill = 'CREATE TABLE jobs AS SELECT generate_series(1, 1000) AS n; DELETE FROM jobs WHERE n > 100';
     await platform.psql(fill, other);
-    // This prepared transaction keeps later deletions from being vacuumed, so the table always needs a vacuum.
+    // Hold back the vacuum horizon with a prepared transaction. Rows that are deleted later cannot be removed, so their
+    // table always needs a vacuum.
     await platform.psql("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'old'");
     await platform.psql(fill);
     const { dataDir } = platform.postmasters()[0]!;

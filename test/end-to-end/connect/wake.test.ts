@@ -69,7 +69,7 @@ suite('waking a suspended endpoint', () => {
     await suspend();
     await rows();
     assert.equal(statSync(initFile).mtimeMs, mtimeMs);
-    // The catalog's new file number is in pg_class, and therefore in the relcache init file.
+    // Rewrite a catalog. That changes its file number in pg_class, so the relcache init file becomes outdated.
     await change('pg_opclass');
     await suspend();
     assert.equal(await rows(), '1000|500500');
@@ -172,8 +172,8 @@ suite('waking a suspended endpoint', () => {
       await waitUntil(() => platform.postmasters().length === 1, 'a Postgres is started before the election is won');
       stopped = platform.stop();
       await waitUntil(() => postgresBelow(cacheDir).length === 0, 'the Postgres of a start that was cut short is gone');
-      // Postgres would also die with the platform. The paused safekeepers keep the platform alive, so it must have
-      // stopped Postgres itself.
+      // Check that the platform stopped Postgres on purpose, because Postgres would also die when the platform exits.
+      // The paused safekeepers keep the platform from exiting.
       assert(isAlive(platform.pid), 'the platform ended it, and not by its own end');
     } finally {
       for (const { pid } of safekeepers) process.kill(pid, 'SIGCONT');

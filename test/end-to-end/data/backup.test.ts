@@ -160,7 +160,7 @@ test('a backup under writes is complete and incremental, and starts a second pla
   assert.equal(await copy.psql('SELECT count(*) FROM filling', await uri(copy, 'then')), String(ROWS));
   assert.equal(await copy.psql("SELECT obj_description('filling'::regclass)", await uri(copy, 'then')), '');
 
-  // A backup has no WAL, so Postgres must report the slot as lost.
+  // A backup has no WAL, so the platform started from it must report the replication slot as lost.
   const slotStatus = "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'news'";
   assert.equal(await copy.psql(slotStatus), 'lost');
   const changes =
@@ -215,7 +215,8 @@ test('backups stay complete while branches come and go, or if the platform is ki
     const count = Number(await older.psql('SELECT count(*) FROM filling', await uri(older, name)));
     assert([ROWS, ROWS / 2].includes(count), `${name} has ${count} rows`);
   }
-  // The interrupted backup may have completed before the kill.
+  // The table `more` may or may not be in the backup, because the interrupted backup may have completed before the
+  // kill.
   const hasMore = (await older.psql("SELECT to_regclass('more') IS NOT NULL")) === 't';
   if (hasMore) assert.equal(await older.psql('SELECT count(*) FROM more'), String(ROWS));
   await older.stop();
@@ -229,7 +230,7 @@ test('a backup that records a merge also has the merged rows', { skip: unlessAll
   const directory = join(folder, 'merging');
   await platform.cli(['branches', 'create', 'merged']);
   await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));
-  // Hold the merge just before it finishes, and give the backup much to copy.
+  // Make the merge finish during the backup. A lock holds the merge back, and a large table makes the backup slow.
   await platform.psql('CREATE TABLE much AS SELECT md5(i::text) FROM generate_series(1, 3000000) AS i');
   await makeBackup(platform, join(folder, 'flushed'));
   const holder = await platform.connect();

@@ -249,7 +249,7 @@ describe('dumps and their source servers', () => {
       "SELECT attoptions::text FROM pg_attribute WHERE attrelid = 'public.bills'::regclass AND attnum = 2";
     assert.match((await small.query(options)).rows[0].attoptions, /pg_attver=/);
     assert.deepEqual((await schemaOf('small')).match(/SET \(.*/g), ['SET (n_distinct=5);']);
-    // Add the column versions, as an older pg_dump writes them.
+    // Add the internal column option `pg_attver` to the dump, as an older pg_dump writes it.
     edit('schema.sql', 'edited.sql', (text) =>
       text.replace(/(.*)SET \(n_distinct=5\);/, '$1SET (pg_attver=7, n_distinct=5);\n$1SET (pg_attver=7);'),
     );

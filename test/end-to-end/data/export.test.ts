@@ -76,7 +76,7 @@ async function checkExport(
   await using server = new VanillaPostgres(exported.pg_version, exported.path);
   await server.start();
   const client = await server.connect('stratadb');
-  // Unlogged tables are exported empty, as after a crash.
+  // Expect the unlogged table `scratch` to be empty, as it would be after a crash.
   assertSameContents(await contentsOf(client), { ...expected, 'public.scratch': '0 0' });
   assert.equal((await client.query('SELECT gid FROM pg_prepared_xacts')).rows[0]?.gid, 'waiting');
   await client.query("COMMIT PREPARED 'waiting'");

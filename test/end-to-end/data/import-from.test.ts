@@ -125,7 +125,8 @@ describe('strata import --from', () => {
   test('an import that loses data fails, removes the project and leaves the source intact', async () => {
     const count = await projects();
     const broken = await server.connect('broken', 'postgres', undefined, port);
-    // The check constraint passes only if `z_limits` is already filled, which a dump restores later.
+    // Create a table whose rows cannot be restored. Its check constraint needs the rows of `z_limits`, which the dump
+    // restores later.
     await broken.query(`CREATE TABLE z_limits (n int);
       INSERT INTO z_limits VALUES (1000);
       CREATE FUNCTION checked(n int) RETURNS boolean LANGUAGE sql AS 'SELECT $1 <= max(l.n) FROM public.z_limits AS l';

@@ -1,4 +1,7 @@
-/** After `strata import --pgdata`, owners have what the bootstrap superuser had, and other roles gain nothing. */
+/**
+ * Tests ownership after `strata import --pgdata`. Project owners can use the objects of the cluster's former bootstrap
+ * superuser, and other roles gain no privileges.
+ */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { unlessAll } from '../../extent.ts';
@@ -51,8 +54,8 @@ const REFERENCES = `
    WHERE pktable = 'pg_authid'::regclass AND fktable::text NOT IN ('pg_auth_members', 'pg_db_role_setting')`;
 
 /**
- * Expected references: a range type's constructors always belong to the bootstrap superuser, and the view is Strata's
- * own.
+ * Matches the catalog rows that may refer to Strata's own role. A range type's constructors always belong to the
+ * bootstrap superuser, and Strata itself creates the view in `neon_local_pg`.
  */
 const EXPECTED = /^pg_proc\|function span|^pg_type\|type neon_local_pg\./;
 

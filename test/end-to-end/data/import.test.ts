@@ -307,7 +307,7 @@ describe('strata import --pgdata', () => {
     await client.query('ALTER TABLE t ADD COLUMN m int; DELETE FROM t');
     await client.end();
 
-    // Branch from before the adoption, when the cluster did not have Strata's role yet.
+    // Branch from the oldest LSN. That is before the imported cluster's first start, which creates Strata's role.
     const [storage] = await platform.cliJson<{ oldest_lsn: string }[]>(['storage', '--project', imported.project_id]);
     const name = ['--name', 'untouched', '--at', storage!.oldest_lsn];
     await platform.cli(['branches', 'create', '--project', imported.project_id, ...name]);
@@ -328,7 +328,8 @@ describe('strata import --pgdata', () => {
         'CREATE ROLE old LOGIN PASSWORD \'md5 secret\'; CREATE TABLE words (w text COLLATE "de-x-icu" PRIMARY KEY)',
       );
       await admin.query('INSERT INTO words SELECT md5(i::text) FROM generate_series(1, 1000) AS i');
-      // Imitate a C library without collation versions, and a source machine with more locales.
+      // Simulate two kinds of source machine: one whose C library reports no collation versions, and one with a locale
+      // that this machine lacks.
       await admin.query('CREATE DATABASE unversioned');
       await admin.query("ALTER DATABASE unversioned SET lc_time = 'C'");
       await admin.query("UPDATE pg_database SET datcollversion = NULL WHERE datname = 'unversioned'");

@@ -98,7 +98,8 @@ export const tests = {
       assert.equal((await client.query('SELECT 1 AS one')).rows[0].one, 1);
     });
     await withClient({ connectionString }, async (client) => {
-      await client.query('BEGIN'); // A pooled session keeps its backend only within a transaction.
+      // Open a transaction, so that a pooled session stays on the backend whose process ID is read next.
+      await client.query('BEGIN');
       const { pid } = (await client.query('SELECT pg_backend_pid() AS pid')).rows[0];
       const cancelled = assert.rejects(client.query('SELECT pg_sleep(60)'), { code: '57014' });
       await withClient({ connectionString }, async (other) => {

@@ -18,7 +18,7 @@ import { column } from './sql.ts';
 import { assertBuiltOnce, startWorker, tell } from './workers.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
-// A path longer than the limit for a Unix socket path.
+// Use a data directory whose path exceeds the length limit of a Unix socket path.
 const dataDir = join(root, `a project ${'x'.repeat(100)}`);
 let strata: Strata;
 let buildCount = 0;

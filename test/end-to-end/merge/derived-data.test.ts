@@ -1,5 +1,7 @@
 /**
- * Tests that a merge rebuilds derived data with its owner's privileges and search path, also outside the merge's scope.
+ * Tests that a merge which changes a function rebuilds the data computed with it, such as indexes and generated
+ * columns. The rebuild uses the table owner's privileges and search path, and includes tables outside the merge's
+ * scope.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -11,8 +13,8 @@ const key = (body: string): string =>
   `CREATE OR REPLACE FUNCTION s1.key(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$ SELECT ${body} $$`;
 
 /**
- * The test's schema. The tables' owner cannot create objects in it. The table `members` depends on `key()` only through
- * a function's string body, which Postgres does not track.
+ * The test's schema, `s1`. The owner of its tables cannot create objects in it. The table `members` calls `key()` only
+ * from the body of a PL/pgSQL function, so Postgres records no dependency on `key()`.
  */
 const SCHEMA = `CREATE SCHEMA s1; CREATE ROLE clerk; GRANT clerk TO current_user; GRANT ALL ON SCHEMA s1 TO clerk;
   ALTER ROLE clerk SET search_path = s1; CREATE TYPE s1.tier AS ENUM ('pro'); ${key('lower($1)')};

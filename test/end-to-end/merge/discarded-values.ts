@@ -1,6 +1,6 @@
 /**
- * Finds the rounds of the random merge test in which the expected result also loses written values, because a migration
- * drops their table or column.
+ * Finds the rounds of the random merge test in which a migration drops a table or column that the other side wrote to.
+ * In those rounds, the merge is expected to lose the written values.
  */
 import type { Client } from 'pg';
 
@@ -30,8 +30,8 @@ export async function storedValuesOf(client: Client): Promise<StoredValues> {
 }
 
 /**
- * Returns the schemas with a table or column that gained a value between `base` and `written`, and is missing in
- * `migrated`.
+ * Returns the schemas in which a migration discards written values. Such a schema has a table or column that gained a
+ * value between `base` and `written`, and no longer exists in `migrated`.
  */
 export function discardingSchemas(base: StoredValues, written: StoredValues, migrated: StoredValues): Set<string> {
   const count = (values: readonly string[], value: string): number => values.filter((each) => each === value).length;

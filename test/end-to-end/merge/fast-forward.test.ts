@@ -33,7 +33,10 @@ async function fastForward(source: string, options: MergedInto = {}): Promise<vo
   assert.equal((await branches.merge(source, { fast_forward: true, ...options })).fast_forward, true);
 }
 
-/** Resolves once a fast-forward has inspected the target, which is when its hidden branch appears. */
+/**
+ * Resolves once a fast-forward has checked that the target has no changes. The sign of that is a temporary copy of the
+ * source, which the fast-forward creates next.
+ */
 async function whenInspected(source: string): Promise<void> {
   const isStaged = async (): Promise<boolean> =>
     JSON.stringify((await platform.api('GET', '/timelines')).body).includes(`temporary copy of ${source} `);

@@ -1,6 +1,6 @@
 /**
- * Tests that the merge base is the newest state that both branches share, however it reached them. A change that one
- * side has since reverted therefore counts as a change.
+ * Tests that the merge base is the newest state that both branches share, whether they got it by branching, a merge or
+ * a cherry-pick. If one side later reverts a shared change, the revert therefore counts as a change.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -52,7 +52,8 @@ test('changes merged from a branch are not merged again through its child', asyn
   await branches.create('upper', 'lower');
   await branches.run('lower', 'DROP TABLE short');
   await merge('lower');
-  // The new table may get the same OID as a source table that was never merged.
+  // The new table `own` may get the same OID as a table of the source that was never merged. The merge must not confuse
+  // the two.
   await branches.run(
     'main',
     'DELETE FROM stacked WHERE id = 2; DROP TABLE scrap; CREATE TABLE own (); ALTER TABLE stacked RENAME a TO b',
@@ -182,8 +183,8 @@ test('renumbered IDs are tracked through third branches, and in a recreated tabl
 
 const KEYS = [0, 1, 2, 3, 4, 5];
 /**
- * The model of a branch: for each row, its global write count and its value (null if deleted). A branch writes only
- * rows of which it has the latest version.
+ * The expected contents of a branch. Each row has its value (null if deleted) and a version, `count`, which counts the
+ * row's writes on all branches. A branch writes a row only if it has the row's latest version.
  */
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 

@@ -1,4 +1,7 @@
-/** What a merge has granted can be revoked in the target as in the source, and a failed merge leaves nothing. */
+/**
+ * Tests that a merge records the right grantors, so that its grants can be revoked in the target as in the source. Also
+ * tests that a failed merge leaves nothing behind.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -18,7 +21,7 @@ test("a merge keeps the grantors of a new role's memberships", async () => {
   await platform.psql(`CREATE TABLE wages (); CREATE ROLE leaver; CREATE ROLE temp; CREATE ROLE guest; CREATE ROLE lead;
     GRANT lead TO CURRENT_USER`);
   await branches.create('roles');
-  // The merge does not create `deputy`, which has no privilege on an object.
+  // The role `deputy` has no privilege on any object, so the merge does not create it in the target.
   await branches.run(
     'roles',
     `CREATE ROLE payroll; CREATE ROLE deputy CREATEROLE; GRANT deputy, payroll TO CURRENT_USER; GRANT payroll TO leaver;

@@ -35,8 +35,8 @@ test('renumbered rows keep their identity in later merges, until the source has 
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // A value that `posting` writes to a new column would stay with the row's ID from before renumbering, so it
-  // conflicts.
+  // `posting` still has the post under its ID from before the renumbering. A value that it writes to a new column would
+  // stay with that old ID, so merging `main` into `posting` must report a conflict.
   const back = { into: 'posting', preview: true };
   await branches.run(
     'posting',
@@ -47,7 +47,8 @@ test('renumbered rows keep their identity in later merges, until the source has 
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Later merges work without the renumbering rule, even if the source reuses the ID that the first row got in `main`.
+  // Later merges need no renumbering rule. That holds even if `posting` inserts a row with the ID that its renumbered
+  // post got in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);
@@ -87,7 +88,8 @@ test('branches with disjoint sequences never share an ID, across repeated merges
     assert.equal(await platform.psql('SELECT count(*) FROM orders', main), String(before + count));
     if (round === 1) for (const uri of uris.slice(0, 3)) await platform.psql(order(100), uri);
   }
-  // Without disjoint sequences, a branch continues its sequences as its parent would after a crash.
+  // Without disjoint sequences, a new branch draws nearly the same sequence values as its parent. It may skip a few
+  // values, as Postgres does after a crash.
   const next = async (uri: string) => Number(await platform.psql("SELECT nextval('orders_id_seq')", uri));
   const skipped = (await next(await create('not-apart'))) - (await next(main));
   assert(skipped >= 0 && skipped <= 33, `${skipped} numbers were left out`);

@@ -16,7 +16,7 @@ interface Kill {
   readonly reached: (target: Target) => Promise<void>;
   /** Whether the merge must be committed afterwards. If absent, either outcome is allowed. */
   readonly isMerged?: boolean;
-  /** Makes the platform hang when it inserts, or deletes, its record of the started merge. */
+  /** Makes the platform hang when it inserts, or deletes, the merge's row in the metadata table `started_merges`. */
   readonly stallsAt?: 'INSERT' | 'DELETE';
 }
 
@@ -114,7 +114,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     if (stallsAt !== undefined)
       state.exec(`CREATE TRIGGER stall BEFORE ${stallsAt} ON started_merges BEGIN ${FOR_EVER}; END`);
     const merging = branches.merge('killed');
-    // Some steps of the merge are so short that the test may miss them when it kills the platform.
+    // Also stop waiting when the merge ends, because polling may miss a very short step.
     await Promise.race([reached({ admin: admin!, billing: billing!, state }), merging]);
     await platform.killEverything();
     state.exec('DROP TRIGGER IF EXISTS stall');

@@ -26,8 +26,8 @@ const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
 /**
- * Matches the kind and message of a conflict between a drop and a write. Rows of a partition that the target dropped
- * are reported as missing, or as having no partition.
+ * Matches the kind and message of a conflict in which one side dropped what the other side wrote to. If the target
+ * dropped a partition, the conflict says that the row is missing, or that it has no partition.
  */
 const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed|^update_missing|no partition of relation/;
 
@@ -95,8 +95,10 @@ class Batch {
   }
 
   /**
-   * Merges, and drops the schema of each conflict on both sides. The exception is a drop by `migration` of values that
-   * the other side wrote. That conflict is resolved in favour of the drop, so that the result is still compared.
+   * Merges `source` into `into`. A schema with a conflict is dropped on both sides, which removes it from the test.
+   *
+   * There is one exception: `migration` may drop values that the other side wrote. Such a conflict is resolved in
+   * favour of the drop, so that the schema is still compared.
    */
   async merge(source: string, into: string, options: MergedInto = {}, migration?: Migration): Promise<void> {
     for (;;) {
@@ -131,7 +133,10 @@ class Batch {
   }
 }
 
-/** Reads a branch's contents, omitting the state that only advances: sequence positions and new enum labels. */
+/**
+ * Reads a branch's contents for comparison. Omits sequence positions and added enum labels, which can only advance and
+ * are never reverted.
+ */
 async function read(branch: string): Promise<Map<string, string[]>> {
   const client = await platform.connect(await branches.uri(branch));
   assert.deepEqual(await corruptIndexesOf(client), [], branch);

@@ -221,8 +221,8 @@ test("a merge runs each schema change that calls functions as the object's owner
     ),
     'looked|temp|t|7\nwages|temp|f|7',
   );
-  // Parsing the view's array literal would run the domain's check without switching to an owner, so the merge rejects
-  // the view.
+  // The merge must reject this view. Parsing its array literal would run the domain's check function with the
+  // privileges of all roles, instead of an owner's.
   await platform.psql(`CREATE VIEW bureau.texts AS SELECT '{1}'::bureau.number[] AS numbers`, asTemp(temps));
   const { conflicts } = await merge('temps', '--preview');
   assert.deepEqual(
@@ -294,7 +294,7 @@ test('roles are merged before grants and without passwords, and DDL runs unprivi
     '(TABLE days), (TABLE monday), (TABLE week)';
   assert.equal(await branches.run('main', shown), 't|t|2|1|2');
   await branches.run('main', "ALTER ROLE analyst LOGIN PASSWORD 'another long secret'");
-  // A renamed role is not treated as a new role.
+  // The merge must report a conflict for a renamed role, and not create it as a new role.
   await branches.run('granting', 'ALTER ROLE keeper RENAME TO warden; CREATE TABLE kept.things (n int)');
   assert.match((await branches.merge('granting')).conflicts[0]!.message!, /warden/);
 });

@@ -45,7 +45,7 @@ test('undoing a merge reverts its rows and schema changes, and preserves later w
     platform.cli(['branches', 'merge', 'fifth', '--undo']),
     /no recorded merge of fifth into main to undo/,
   );
-  // An undone merge can be merged again.
+  // After the undo, a new merge includes the source's changes again.
   assert.deepEqual(kinds(await merge('fifth', '--preview')), ['update_update customers name']);
 });
 
@@ -166,11 +166,14 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked'), '1117 1111 1103');
   assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
 
-  // An increment cherry-picked from a child of the source is in both branches, but in no merge base.
+  // Cherry-pick an increment of the source through a child of the source. The source and the target then both have the
+  // increment, but their merge base does not.
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
   assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
-  await branches.remove('liked-too'); // The record of the cherry-pick must outlive the deleted branch.
+  // The branch `liked-too` is deleted, but its cherry-pick must still be recorded. The merge must report a conflict
+  // instead of adding the increment twice.
+  await branches.remove('liked-too');
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);
   assert.match(unsure!.message!, /another merge may already have applied/);

@@ -50,7 +50,7 @@ test('a merge combines the row changes of both branches cell by cell', async () 
     await platform.psql('SELECT line, count(*) FROM log GROUP BY line ORDER BY line', main),
     'by a trigger|1\nline|2\nours|1\ntheirs|1',
   );
-  // The sequence must return an ID that neither branch has used.
+  // This INSERT must not fail: after the merge, the sequence must return an ID that neither branch has used.
   await platform.psql('INSERT INTO orders (customer, total) VALUES (1, 1)', main);
   // Repeating a merge changes nothing. The merged state is the base of the next merge, in either direction.
   assert.match((await platform.cli(['branches', 'merge', 'dev'])).stdout, /main already has all changes from dev/);
@@ -87,7 +87,8 @@ test('a merge with conflicts reports all of them and changes nothing; rules reso
     ...['update_update customers name', 'update_update customers updated_at', 'update_update customers visits'],
   ];
   const branches = await MergedBranches.of(platform);
-  // Vacuum first, because the first read of a page may prune it, which writes a WAL record.
+  // Vacuum first, so that the check below finds no WAL from the preview. Otherwise its reads could prune pages, which
+  // writes WAL records.
   await platform.psql('VACUUM customers, orders, log', main);
   await platform.psql("COMMENT ON TABLE log IS 'only a commit makes the records of a vacuum durable'", main);
   const preview = await merge('other', '--preview');

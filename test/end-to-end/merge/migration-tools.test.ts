@@ -65,7 +65,8 @@ test('Django models added on two branches merge, and later migrations run', { sk
   const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
   assert.equal(next, 'item.add_item review.add_review');
 
-  // The Django content types and permissions on Bob's branch still have different IDs from those in main.
+  // Bob's branch still has other IDs than main for Django's content types and permissions. Further merges must not
+  // change the content type IDs in main.
   const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
   const before = await contentTypes();
   pull('main', 'bob');

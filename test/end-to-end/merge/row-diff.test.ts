@@ -158,7 +158,7 @@ test('diff finds rows written before the branch point and committed after it', a
   await Promise.all([writer, other].map((client) => client.end()));
   assert.deepEqual(counts(await diff('main', 'early')), { customers: [1, 0, 0] });
   assert.deepEqual(counts(await diff('early', 'main')), { customers: [0, 0, 1] });
-  // A new branch inherits the prepared transactions of its parent.
+  // The branch `early` has inherited its parent's prepared transaction, and can commit it independently.
   await platform.psql("COMMIT PREPARED 'open'", await branchUri('early'));
   assert.deepEqual(counts(await diff('early')), { customers: [1, 0, 0] });
 });
@@ -204,7 +204,8 @@ test('diff reads only the pages of changed rows, not the whole table', async () 
   const pages = Number(await platform.psql(`SELECT relpages FROM pg_class WHERE relname = 'large'`, uri));
   await create('larger', '--parent', 'large');
   await platform.psql('UPDATE large SET price = 0 WHERE id <= 7000 AND id % 2 = 0', await branchUri('larger'));
-  // A running compute would prefetch its parent's pages during the measurement.
+  // Suspend the endpoint. A running compute would prefetch its parent's pages, which would count as pages that the diff
+  // read.
   await platform.cli(['endpoints', 'suspend', 'larger']);
   const before = await pagesRead();
   assert.deepEqual(counts(await diff('larger')), { large: [0, 3500, 0] });

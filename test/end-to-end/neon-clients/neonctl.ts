@@ -127,7 +127,7 @@ export function testOlderNeonctl(major: number, platform: () => TestPlatform): v
 /** Returns a timestamp in neonctl's format that is after all past commits and before all future commits. */
 export async function momentNow(ask: (sql: string) => Promise<string>): Promise<string> {
   const now = `SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')`;
-  await sleep(2); // neonctl accepts only millisecond precision.
+  await sleep(2); // Wait 2 ms before and after reading the clock, because neonctl accepts only millisecond precision.
   const moment = await ask(now);
   await sleep(2);
   return moment;

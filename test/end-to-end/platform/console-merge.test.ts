@@ -114,7 +114,8 @@ describe('merges in the console', { skip: noChromium }, () => {
     await price.getByText('Not yet applied: cheap').waitFor();
     await saveScreenshot(page, 'Invalid value');
 
-    // The platform stores the resolutions of single conflicts, including the invalid one.
+    // Reload the page. The conflict resolutions, including the invalid one, must remain, because the platform stores
+    // them.
     await page.reload();
     await button('Clear this resolution').click();
     await status('Resolve 2 conflicts first.');

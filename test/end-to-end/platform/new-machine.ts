@@ -75,7 +75,8 @@ export async function newMachine() {
     const ports = ['--pg-port', String(await freePort()), '--http-port', String(await freePort())];
     const [program = '', ...args] = [...command, ...ports];
     const child = spawn(program, args, { cwd: directory, env, stdio: ['ignore', 'pipe', 'inherit'] });
-    // The `close` event also waits for the platform process, which shares the output pipe.
+    // Wait for `close` rather than `exit`. It fires only when the platform's process, which shares the output pipe, has
+    // also ended.
     const ended = new Promise((done) => child.once('close', done));
     try {
       const lines: string[] = [];

@@ -118,7 +118,7 @@ describe('a running platform', () => {
   });
 
   test('strata status shows the processes and WAL, as text and as JSON', async () => {
-    await platform.psql('SELECT 1'); // A branch has WAL only after its first use.
+    await platform.psql('SELECT 1'); // Use the branch first, because it has no WAL to report before its first use.
     assert.match((await platform.cli(['status'])).stdout, /pageserver/);
     assert.match(
       (await platform.cli(['status'])).stdout,

@@ -45,13 +45,14 @@ describe('tokens with a short lifetime', () => {
     assert(first.every(({ exp }) => exp! * 1000 <= expiredAtMs));
     await waitUntil(() => Date.now() > expiredAtMs, 'the first tokens have expired', 10 * LIFETIME_SECONDS * 1000);
 
-    // The proposer, the standby and the pageserver must connect to the new safekeeper.
+    // Kill the safekeeper. When it restarts, the proposer, the read replica and the pageserver must reconnect with
+    // renewed tokens.
     platform.killService('safekeeper 1');
     await platform.psql('INSERT INTO t VALUES (2)');
     await waitUntil(() => isReplicated(2), 'the replica has the new row');
     await platform.cliJson(['branches', 'create', 'child']);
 
-    // The shim reads these pages for the first time, over a new connection.
+    // Query pages that are not cached yet, so that the shim must open a new connection to the pageserver.
     for (const uri of [platform.connectionString, replica]) {
       assert.equal(await platform.psql('SELECT count(description) > 1000 FROM pg_description', uri), 't');
     }

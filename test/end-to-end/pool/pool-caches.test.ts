@@ -1,6 +1,6 @@
 /**
- * The settings of one client reach the next neither through the caches of their backend nor through its timers. The
- * pool has one server connection. A new direct connection is the oracle.
+ * Tests that one pooled client's settings do not affect the next client through the backend's caches or timers. The
+ * pool has one server connection. A new direct connection gives the expected results.
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -80,7 +80,7 @@ const CASES: readonly (readonly [name: string, value: string, body: string])[] =
 ];
 
 for (const [index, [name, value, body]] of CASES.entries()) {
-  // Postgres 19 cannot turn `standard_conforming_strings` off.
+  // Skip the `standard_conforming_strings` case from Postgres 19 on, which cannot turn that setting off.
   const skip = name === 'standard_conforming_strings' && postgres.installation.pgVersion >= 19;
   test(`a function does not keep the ${name} of another client (case ${index})`, { skip }, async () => {
     const call = `public.case_${index}()`;
@@ -169,8 +169,8 @@ test('a Query message before Sync leaves no open transaction for the next pooled
     const { type } = (await session.next())!;
     if (type === 'Z' || type === 'E') ends.push(type);
   }
-  // Postgres 18 and 19 do not commit when a Query message precedes the Sync, and the client must not be told that they
-  // did.
+  // Postgres 18 and 19 do not commit the INSERT if a Query message precedes the Sync. The client must get an error
+  // exactly if the INSERT was not committed.
   const isCommitted = ends[1] === 'Z';
   assert.ok(isCommitted || postgres.installation.pgVersion >= 18);
   await admin.query("BEGIN; SET LOCAL lock_timeout = '30s'; LOCK visits; COMMIT");
@@ -179,7 +179,7 @@ test('a Query message before Sync leaves no open transaction for the next pooled
 });
 
 test('pooled clients share plans if only timeouts, application names or custom settings differ', async () => {
-  // The timestamp literal records when the plan was made.
+  // The function returns the time at which it was planned, because the literal 'now' is evaluated only then.
   await admin.query(`CREATE FUNCTION first() RETURNS timestamptz LANGUAGE plpgsql SET search_path = public
       AS $$ BEGIN RETURN 'now'::timestamptz; END $$`);
   const planTimes: unknown[] = [];

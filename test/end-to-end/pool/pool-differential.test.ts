@@ -145,7 +145,8 @@ test('a new prepared statement does not reuse an older one that refers to a shad
 test(`a client cannot use or close another client's statement by its name on the server`, async (context) => {
   const [owner, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   await owner.run([parse('mine', 'SELECT $1::int'), SYNC, bind('mine'), SYNC]);
-  // The pool runs in this process and numbers its statements, so the test can compute the last name.
+  // Compute the server-side name of the owner's statement. The pool runs in this process and numbers its statements, so
+  // that name has the number before a new statement's.
   const name = new Statement(Buffer.alloc(3)).name.replace(/\d+$/, (next) => String(Number(next) - 1));
   other.pooled.send(Buffer.concat([close(name), bind(name, '1'), EXECUTE, SYNC]));
   assert.equal(typesOf(await other.pooled.until(1)), '3EZ');
@@ -205,7 +206,8 @@ test('a cancelled COPY, and a query during COPY, leave the pool intact', async (
   client.pooled.send(Buffer.concat([copyData('2\n'), copyData('3\n'), COPY_DONE, SYNC]));
   assert.match((await client.pooled.until(1))[0]!.payload.toString(), /\0C57014\0/);
   client.pooled.send(query('SELECT 1'));
-  await skipUntil(client.pooled, 'C'); // The first Sync also gets a response if the cancel request arrived before it.
+  // Skip a possible extra ReadyForQuery. The first Sync gets one if the cancel request arrived before that Sync.
+  await skipUntil(client.pooled, 'C');
   await client.pooled.until(1);
   rude.pooled.send(start);
   await skipUntil(rude.pooled, 'G');

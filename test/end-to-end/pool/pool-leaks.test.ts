@@ -18,7 +18,7 @@ await pooled.admin.query('CREATE ROLE guest; GRANT guest TO alice');
 
 interface State {
   readonly set: string;
-  /** A query that returns the state as one value. `clean` is that value in a new session. */
+  /** A query that returns the session state under test as one value. `clean` is its result in a new session. */
   readonly look: string;
   readonly clean: unknown;
   /** True if the session state cannot be cleared, so that the next pooled client gets a new server connection. */

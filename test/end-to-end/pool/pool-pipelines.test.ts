@@ -53,7 +53,8 @@ test(`random pipelines get the responses of plain Postgres (seed ${SEED}, ${ROUN
       }
       log.push(describeBatch(messages));
       assert.deepEqual(answers[1], answers[0], `round ${round} of seed ${SEED}, after:\n${log.join('\n--\n')}`);
-      // In a failed transaction, stock Postgres reads freed memory if it executes the portal of a failed Query.
+      // End the round if a transaction has failed. A later Execute could run the portal of the failed Query, and stock
+      // Postgres would then read freed memory.
       if (answers[0]!.includes('Z E') && messages.some((bytes) => bytes[0] !== QUERY)) break;
       // A second client uses the pool between the batches.
       through[1]!.send(encodeMessage('Q', cstring(`SET application_name = 'stranger'; SELECT 1`)));

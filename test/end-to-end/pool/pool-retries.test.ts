@@ -159,7 +159,8 @@ test('the pool resends a statement if its backend had already exited', async () 
   const session = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });
   session.send(query('SELECT pg_backend_pid()'));
   const pid = Number((await session.until(1))[1]!.payload.toString('latin1', 6));
-  // The pool runs in this process, so it sees the statement and the backend's exit in the same event loop turn.
+  // Block the event loop until the backend has exited. The pool runs in this process, so it then sees the statement and
+  // the exit in the same turn.
   session.send(query(`INSERT INTO payouts VALUES (nextval('runs'))`));
   process.kill(pid, 'SIGTERM');
   while (existsSync(`/proc/${pid}`)) continue;

@@ -30,8 +30,8 @@ const LEFT = [
 ];
 
 /**
- * The test rarely creates a temporary table, because that makes the pool close the server connection, and a new one is
- * slow to open.
+ * Session state that the clients leave only rarely. A temporary table makes the pool close the server connection, and a
+ * new connection is slow to open.
  */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 
@@ -113,7 +113,7 @@ test(`no session state leaks between clients in ${SWITCHES} backend switches`, a
     let client = await connect();
     while (!isOver) {
       const statement = randomInt(200) === 0 ? LEFT_SELDOM : LEFT[randomInt(LEFT.length)];
-      // State that this client set earlier may make the statement fail.
+      // Ignore errors, because session state that this client set earlier may make the statement fail.
       await client.query(`INSERT INTO public.things VALUES ($1)`, [statement]).catch(() => {});
       const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
       served(rows[0]!.pid, id);

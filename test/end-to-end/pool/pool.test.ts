@@ -94,7 +94,8 @@ test("pg_cancel_backend with a pooled client's process ID works only for the sam
     assert.equal(await ask(other, values), true);
     await sleeping;
   }
-  // A client keeps its server connection until Postgres has closed the cancel request's connection.
+  // Wait until pg_cancel_backend finds no backend for `slow`. That client keeps its server connection until Postgres
+  // has closed the cancel request's connection.
   while (await ask(other));
   await Promise.all([slow, other, eve].map((client) => client.end()));
 });

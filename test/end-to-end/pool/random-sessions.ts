@@ -18,8 +18,9 @@ import {
 import { MAJOR } from './pooled-postgres.ts';
 
 /**
- * After Execute, Query and Sync, Postgres 18 and later leave the transaction open, and fail the next statement with
- * "unexpected state STARTED". A direct connection then gives no valid expected result.
+ * Whether the random sessions may send a Query between an Execute and its Sync. Postgres 18 and later then leave the
+ * transaction open, and fail the next statement with "unexpected state STARTED". The direct connection would give no
+ * valid result to compare with.
  */
 const CAN_QUERY_BEFORE_SYNC = MAJOR < 18;
 
@@ -220,7 +221,7 @@ export class RandomSteps {
   #copy(): Buffer[] {
     const [text, count] = this.pick(COPIES);
     const isExtended = count < 2 && this.random(2) === 0;
-    // Use a named statement for COPY, because a later step may bind the unnamed statement without sending data.
+    // Prepare COPY as a named statement. A later step may run the unnamed statement again, and would send no COPY data.
     const execute = [close('copy'), parse('copy', text), bind('copy'), EXECUTE];
     const messages = isExtended ? [...execute, this.pick([SYNC, SYNC, FLUSH])] : [query(text)];
     for (let copy = 0; copy < count; copy++) {

@@ -46,8 +46,9 @@ export class TwinSession {
   }
 
   /**
-   * Sends the messages on both connections, asserts that the responses are the same, and returns them. The pool gets
-   * the bytes in two parts, divided at `cutAt`. The messages must not end within a COPY or a failed batch.
+   * Sends the messages on the direct and the pooled connection, asserts that the responses are the same, and returns
+   * them. The pool gets the bytes in two parts, divided at `cutAt`. The messages must not leave a COPY unfinished, or a
+   * failed batch without its Sync.
    */
   async run(messages: readonly Buffer[], cutAt = 0): Promise<string[]> {
     const bytes = Buffer.concat(messages);
@@ -74,7 +75,10 @@ export class TwinSession {
     this.pooled.close();
   }
 
-  /** The number of responses is not known in advance, so a run of CloseComplete messages marks their end. */
+  /**
+   * Sends the bytes on the direct connection, and returns Postgres' responses. Their number is not known in advance, so
+   * extra Close messages follow, whose CloseComplete responses mark the end.
+   */
   async #askPostgres(bytes: Buffer, messages: readonly Buffer[]): Promise<WireMessage[]> {
     const markCount = messages.filter((message) => message.toString('latin1', 0, 1) === 'C').length + 1;
     this.direct.send(Buffer.concat([bytes, ...Array<Buffer>(markCount).fill(close('mark')), FLUSH]));

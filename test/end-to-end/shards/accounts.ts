@@ -12,7 +12,10 @@ export const TENANTS = Array.from({ length: 24 }, (_, index) => index + 1);
 
 export const LEDGER_DECLARATION = { key: 'tenant_id', reference: ['plans'] };
 
-/** `scan` is TOASTed. `totals` and `journal` have no primary key, and `journal` has equal rows. */
+/**
+ * The schema of the accounts workload. It includes difficult cases: `accounts.scan` is TOASTed, `totals` and `journal`
+ * have no primary key, and `journal` has duplicate rows.
+ */
 export const LEDGER_SCHEMA = `
   CREATE TABLE plans (id int PRIMARY KEY, name text);
   CREATE TABLE accounts (tenant_id bigint PRIMARY KEY, plan int REFERENCES plans, balance bigint, scan text,
@@ -45,7 +48,7 @@ export class Ledger {
   errors: unknown[] = [];
   readonly #connect: () => Promise<Client>;
   readonly #acknowledged = new Set<string>();
-  /** The number of rows in `receipts` per tenant whose commit was acknowledged. A later read must see them all. */
+  /** By tenant: the number of rows in `receipts` from acknowledged commits. A later read must see all of them. */
   readonly #counts = new Map<number, number>();
   readonly #staleReads: string[] = [];
   #clients: Promise<void>[] = [];

@@ -1,4 +1,4 @@
-/** Backups and dumps of a sharded branch that is being written with two-phase commits. */
+/** Tests backups and dumps of a sharded branch while clients write to it with two-phase commits. */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

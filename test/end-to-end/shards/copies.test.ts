@@ -71,7 +71,10 @@ async function addOrders(uri: string, note: string): Promise<void> {
   await forEachTenant(uri, `INSERT INTO orders (tenant_id, note) VALUES ($1, '${note}')`);
 }
 
-/** Returns the notes that every tenant has. Also checks that IDs are unique. */
+/**
+ * Returns each tenant's order notes as one string. If tenants differ, their strings are joined by " or ". Also asserts
+ * that the order IDs are unique.
+ */
 async function notesOf(uri: string): Promise<string> {
   const text =
     "SELECT string_agg(note, '' ORDER BY note) AS notes, array_agg(id) AS ids FROM orders WHERE tenant_id = $1";

@@ -7,7 +7,10 @@ import { after, before, test } from 'node:test';
 import { copyIn } from '../../clients/copy-in.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-/** After one split, key 6 is on the home shard, and key 1 on the other. Each is 7 minus the other. */
+/**
+ * Two shard keys. After one split, key 6 is on the home shard, and key 1 on the other shard. The tests compute the
+ * other key as `7 - key`.
+ */
 const KEYS = [6, 1];
 /** The function `run` executes the setting `test.sql`, with the row as $1. */
 const SCHEMA = `
@@ -94,8 +97,8 @@ async function copy(table: string, key: number, inTrigger: string): Promise<void
 }
 
 /**
- * Each case fires the trigger function `run` for a row with this shard key, in a statement or a transaction that uses
- * several shard keys.
+ * Ways to fire the trigger function `run` in a statement or transaction that uses several shard keys. Each fires it for
+ * a row with the shard key `key`, and makes it execute the SQL `inTrigger`.
  */
 const FOR_SEVERAL_KEYS: Record<string, (key: number, inTrigger: string) => Promise<unknown>> = {
   COPY: (key, inTrigger) => copy('notes', key, inTrigger),

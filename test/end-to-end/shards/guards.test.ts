@@ -9,7 +9,10 @@ import { TestPlatform } from '../../harness/platform.ts';
 
 /** After one split, key 6 is on the home shard, and key 1 on the other. */
 const KEYS = [6, 1];
-/** The function `run` executes the setting `test.sql`, with the row as $1. */
+/**
+ * The test's schema. Its trigger function `run` executes the SQL in the setting `test.sql`, with the trigger's row as
+ * $1.
+ */
 const SCHEMA = `
   CREATE TABLE teams (id int PRIMARY KEY, code text UNIQUE, uses int);
   CREATE TABLE tags (id int PRIMARY KEY);

@@ -1,4 +1,6 @@
-/** Every spelling of a text or UUID key reaches the shard that has its row. */
+/**
+ * Tests that the router sends each text or UUID shard key to the shard that has its row, however the key is written.
+ */
 import { after, before, test } from 'node:test';
 import { literal } from '../../../src/postgres/sql-text.ts';
 import { COPY_DONE, copyData, EXECUTE, parse, query, SYNC } from '../pool/client-messages.ts';

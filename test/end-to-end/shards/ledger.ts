@@ -13,7 +13,9 @@ export const LEDGER = `
   INSERT INTO accounts SELECT n, 0 FROM generate_series(1, ${TENANTS.length}) n`;
 export const LEDGER_INIT = 'shards init --key tenant_id --reference rates'.split(' ');
 
-/** The payment changes every account, so that a partial commit is visible in any shard layout. */
+/**
+ * The statements of one test payment. They change every account, so a partial commit is visible in any shard layout.
+ */
 const PAYMENT = TENANTS.map(
   (tenant) => `UPDATE accounts SET balance = balance + 1 WHERE tenant_id = ${tenant};
     INSERT INTO entries (tenant_id) VALUES (${tenant})`,
@@ -55,7 +57,10 @@ export class LedgerWriters {
   }
 }
 
-/** Asserts that all tenants have the same commits, and that no ID is used twice. Closes the client. */
+/**
+ * Asserts that every commit reached all tenants, that the acknowledged commits in `atLeast` are present, and that no ID
+ * is used twice. Closes the client.
+ */
 export async function assertWhole(client: Client, atLeast: Counts): Promise<void> {
   const text = `SELECT balance, version, ARRAY(SELECT id FROM entries WHERE tenant_id = $1) AS ids
     FROM accounts, rates WHERE tenant_id = $1`;
@@ -71,7 +76,10 @@ export async function assertWhole(client: Client, atLeast: Counts): Promise<void
   assert.equal(new Set(rows.flatMap(({ ids }) => ids)).size, balance * TENANTS.length);
 }
 
-/** Makes one more payment, and checks the result. Ends the client. */
+/**
+ * Asserts that the sharded database accepts one more payment and rate update, and is consistent afterwards. Closes the
+ * client.
+ */
 export async function assertWritable(client: Client): Promise<void> {
   await client.query('SET strata.multi_shard = on');
   for (const statement of Object.values(STATEMENTS)) await client.query(statement);

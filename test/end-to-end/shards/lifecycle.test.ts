@@ -1,4 +1,4 @@
-/** What must hold across the splits, suspensions and restores of a sharded branch. The tests build on each other. */
+/** Tests a sharded branch through splits, suspends and restores. The tests build on each other. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -98,7 +98,8 @@ test(
     await shop.change('s1/split');
     const { name, endpoint_id: id, first_bucket: first, last_bucket: last } = (await shop.shards())[1]!;
     const tenant = TENANTS.find((each) => bucketOf(String(each)) >= first && bucketOf(String(each)) <= last);
-    assert.equal(await sizeOf(id!), 0.5); // An endpoint starts at its maximum size.
+    // An endpoint starts at its maximum size, so shrink both endpoints before testing that one grows.
+    assert.equal(await sizeOf(id!), 0.5);
     for (const each of [homeId, id!]) for (const size of ['0.25', '0.25-0.5']) await setSize(each, size);
     assert.equal(await sizeOf(id!), 0.25);
     const client = await shop.connect();
@@ -114,7 +115,10 @@ test(
   },
 );
 
-/** Ways to restore a branch. Each returns a function that restores the branch to its current state. */
+/**
+ * The ways to restore a branch. Each saves the branch's current state, and returns a function that later restores that
+ * state.
+ */
 const RESTORES = {
   'a restore': async () => {
     const { branch } = await settled<{ branch: { id: string } }>('/branches', {});

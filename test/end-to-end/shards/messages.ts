@@ -1,4 +1,4 @@
-/** Protocol messages with named portals and any number of parameters. */
+/** Encodes Postgres protocol messages for the shard tests, with named portals and any number of parameters. */
 import { cstring, encodeMessage } from '../../../src/postgres/wire.ts';
 
 export function integer(sizeBytes: 2 | 4 | 8, value: number): Buffer {

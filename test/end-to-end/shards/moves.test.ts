@@ -119,8 +119,8 @@ test('undoing a shard split keeps no old version of a row that a trigger changed
     CREATE TRIGGER revise AFTER UPDATE ON drafts FOR EACH ROW WHEN (NEW.version = 2) EXECUTE FUNCTION revise();
     INSERT INTO drafts VALUES (${UPPER_TENANT}, 0, 1)`);
   await assert.rejects(shop.sql('ALTER TABLE drafts ENABLE ALWAYS TRIGGER revise'), /ST-S015/);
-  // Insert enough rows for the first batch of 2,000 moved changes to end between the trigger's changes and the
-  // statement's.
+  // The undo copies row changes in batches of 2,000. Insert enough rows for the first batch to end between the
+  // trigger's update of a row and the statement's update of the same row.
   const { status } = await shop.changeWithPause(undo, 'beginMove', () =>
     shop.sql(`INSERT INTO drafts SELECT ${UPPER_TENANT}, n, 1 FROM generate_series(1, 1998) n;
       UPDATE drafts SET version = 2 WHERE tenant_id = ${UPPER_TENANT} AND id = 0`),
@@ -174,7 +174,7 @@ const ALWAYS_RUN = new Set(['split drainReads source', 'undo drainReads writeMov
 for (const kind of ['split', 'undo'] as const) {
   for (const step of STEPS[kind]) {
     for (const victim of ['source', 'target', 'proxy', 'platform']) {
-      // The target shard is not running yet at this step of a split.
+      // Skip this case, because the target shard is not running yet at this step of a split.
       if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue;
       const skip = !ALWAYS_RUN.has(`${kind} ${step} ${victim}`) && unlessAll;
       test(`nothing is lost if the ${victim} is killed at "${step}" of the ${kind}`, { skip }, async () => {
@@ -188,7 +188,8 @@ for (const kind of ['split', 'undo'] as const) {
           else if (victim === 'platform') await shop.platform.killEverything();
           else if (victim === 'source') await shop.killCompute((path) => path.includes(sourceId));
           else await shop.killCompute((path) => path.includes(homeId) === (kind === 'undo'));
-          // A client restarts the compute, and may write to it before the shard layout change continues.
+          // Let the clients commit first. They wake the killed compute, and may write to it before the shard layout
+          // change continues.
           if (victim === 'source' && !step.endsWith('assign')) await ledger.progress();
         });
         if (victim === 'platform') await shop.platform.start();

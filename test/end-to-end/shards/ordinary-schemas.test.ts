@@ -1,4 +1,7 @@
-/** Extensions, policies and revoked privileges on two shards, against one Postgres. The tests build on each other. */
+/**
+ * Checks that two shards give the same results as one Postgres for a schema with extensions, row security policies and
+ * revoked privileges. The tests build on each other.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { TwinDatabases } from './twin-databases.ts';

@@ -1,4 +1,4 @@
-/** Sequences of messages get the same responses from three shards as from one Postgres, message by message. */
+/** Tests that a database on three shards responds to sequences of protocol messages exactly as one Postgres does. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
@@ -44,7 +44,7 @@ const SETTINGS = 'SET strata.scatter = on; SET strata.multi_shard = on';
 const ALL_ITEMS = 'SELECT * FROM items ORDER BY k, id';
 
 let twins: TwinDatabases;
-/** One key per shard, with the home shard's key last. */
+/** One shard key value for each shard. The last value belongs to the home shard. */
 let keys: number[];
 
 const read = (key: number): string => BY_KEY.replace('$1', String(key));

@@ -1,4 +1,7 @@
-/** Random messages on the schema of protocol.test.ts. The router accepts all statements if its two settings are on. */
+/**
+ * Generates random protocol messages for the schema of protocol.test.ts. The router accepts all their statements if
+ * `strata.scatter` and `strata.multi_shard` are on.
+ */
 import type { Random } from '../../../src/sharding/plan/random-statements.test-data.ts';
 import { close, COPY_DONE, COPY_FAIL, copyData, describe, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';
 import { bindPortal, closePortal, describePortal, execute } from './messages.ts';

@@ -1,10 +1,16 @@
-/** The copies of reference tables stay equal, and IDs keep increasing. The tests build on each other. */
+/**
+ * Tests that a reference table stays equal on all shards, and that the IDs drawn for each shard key keep increasing.
+ * The tests build on each other.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { DoctorReport } from '../../../src/api/v2/monitoring.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
-/** Key 6 stays on the home shard. Key 4 goes to s2, and key 1 to s2 and then s3. */
+/**
+ * One shard key for each shard. Key 6 stays on the home shard. The first split moves keys 4 and 1 to shard s2, and the
+ * second moves key 1 to s3.
+ */
 const KEYS = [6, 4, 1];
 const shop = new ShardedAccounts();
 

@@ -65,8 +65,8 @@ export class ShardedAccounts {
   }
 
   /**
-   * Runs `disturb` while a shard layout change is paused at the last of `steps` (see agent/shards/pauses.ts). Status 0
-   * means that there was no response.
+   * Requests the shard layout change `action`, and runs `disturb` while the change is paused at the last of `steps`
+   * (see agent/shards/pauses.ts). Returns the API's response, with status 0 if none arrived.
    */
   changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
     return this.postWithPause(`${this.#path}/${action}`, { timeout_ms: 120_000 }, steps, disturb);

@@ -1,6 +1,6 @@
 /**
- * Compares shards with one Postgres for rows that await cleanup, row security and partitioned tables. The tests build
- * on each other.
+ * Checks that a sharded database gives the same results as one Postgres. Covers the leftover rows of a split, row
+ * security and partitioned tables. The tests build on each other.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
@@ -9,7 +9,10 @@ import type { TwinSession } from '../pool/twin-session.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
 const KEYS = [1, 2, 3, 4, 5, 6];
-/** The test statements would fail on the initial versions of the rows in `rules` and `secrets`. */
+/**
+ * The test's schema. The initial rows of `rules` and `secrets` have values that make the test statements fail. They are
+ * corrected after the split, so only the split's leftover copies keep those values.
+ */
 const SCHEMA = `
   CREATE TABLE rules (k int NOT NULL, n int, pattern text, flag jsonb);
   INSERT INTO rules SELECT generate_series(1, 6), 0, '(', '1';
@@ -95,7 +98,8 @@ test('partitions are created, attached, written, detached and moved as on one Po
       twin,
       'SET strata.scatter = on',
       'UPDATE events SET day = 2 WHERE k = :k AND day = 15 RETURNING tableoid::regclass',
-      // The default partition still has outdated rows in the range of the new partition.
+      // This must succeed although the default partition still has rows in the new range. They are outdated copies that
+      // the shard split left behind.
       'CREATE TABLE middle PARTITION OF events FOR VALUES FROM (10) TO (20)',
       'CREATE TABLE late (what text, day int NOT NULL, k int NOT NULL)',
       "INSERT INTO late VALUES ('before', 20, :k)",

@@ -19,7 +19,7 @@ let round = 100;
 
 interface Work {
   write(client: Client): Promise<unknown>;
-  /** Returns a query that counts the rows (0 or 1) that the write has left on the tenant's shard. */
+  /** Returns a query whose result is 1 if the effect of `write` is visible on the tenant's shard, and otherwise 0. */
   count(tenant: number): string;
 }
 
@@ -72,8 +72,8 @@ const untilPrepared = (index: number) => waitUntil(async () => (await preparedCo
 const BACKEND = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename <> current_user";
 
 /**
- * Runs `disturb` while the commit is held after both other shards have prepared. With `isDecided`, the home shard has
- * also committed.
+ * Commits a transaction on three shards, and runs `disturb` while the commit is paused. The two non-home shards have
+ * then prepared it. If `isDecided` is true, the home shard has also committed it.
  */
 async function holdCommit(client: Client, isDecided: boolean, disturb: () => Promise<unknown>): Promise<boolean> {
   const backends = await Promise.all(shards.map((_, index) => ask(index, BACKEND)));
@@ -96,8 +96,8 @@ async function holdCommit(client: Client, isDecided: boolean, disturb: () => Pro
       const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
       const untilCommitted = (timeoutMs?: number) =>
         waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
-      // If the home shard does not commit, resume the stopped backend. A router that is short of CPU may still be
-      // waiting for it.
+      // If the home shard has not committed after five seconds, resume the second shard's paused backend. A router that
+      // is short of CPU may still be waiting for that backend's response.
       await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
     }
     await disturb();
@@ -181,8 +181,8 @@ test('the home shard prunes two-phase commit decisions, except those that a shar
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);
-  // Simulate a router that died after its commit decision. The next poll prunes decisions before the transaction counts
-  // as abandoned.
+  // Simulate a router that died after the home shard stored the commit decision. The platform's next poll prunes old
+  // decisions before the prepared transaction counts as abandoned. It must keep this transaction's decision.
   await home!.query(`BEGIN; INSERT INTO strata_shards.commits SELECT 'strata shards ' || generate_series(1, 100)`);
   await other!.query(
     `BEGIN; INSERT INTO public.journal VALUES (${shards[2]!.tenant}, -1); PREPARE TRANSACTION 'strata shards 7'`,

@@ -59,7 +59,7 @@ describe('a compute restarted without its local files', () => {
     await platform.psql('UPDATE v SET n = n + 1 WHERE id % 5 = 0');
     await platform.psql('DELETE FROM v WHERE id > 15000');
     await platform.psql('VACUUM v');
-    // Forces a commit, because VACUUM does not commit and its WAL could be lost.
+    // Commit a transaction to flush VACUUM's WAL. VACUUM writes no commit record, so the restart could lose its WAL.
     await platform.psql('CREATE TABLE flushed ()');
     const queries = [
       'SELECT count(*), sum(n), sum(id) FROM v',

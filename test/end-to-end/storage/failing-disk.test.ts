@@ -47,7 +47,7 @@ describe('a platform with a failing pageserver disk', () => {
       await commit();
       disk.fail(fault);
       await commit();
-      // `storage --collect` first flushes the in-memory layers.
+      // Trigger a flush with `storage --collect`, which first flushes the in-memory layers.
       await waitUntil(async () => {
         const failure = await platform!.cli(['storage', '--collect']).then(
           () => '',
@@ -78,7 +78,7 @@ describe('a platform with a failing pageserver disk', () => {
     let damagedCount = 0;
     for (const directory of readdirSync(timelines)) {
       for (const name of readdirSync(join(timelines, directory))) {
-        // Corrupt only delta layers, because the layers of an import cannot be rebuilt from WAL.
+        // Corrupt only delta layers, because the image layers that an import wrote cannot be rebuilt from WAL.
         if (!/__[0-9A-F]{16}-[0-9A-F]{16}/.test(name)) continue;
         const path = join(timelines, directory, name);
         const bytes = readFileSync(path);

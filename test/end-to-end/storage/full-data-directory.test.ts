@@ -133,7 +133,8 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await assert.rejects(open.query('COMMIT'), { code: '53100' });
       await open.end();
       assert.equal(await platform.psql('DROP TABLE dropped; TRUNCATE emptied; SELECT * FROM t'), '1');
-      // DROP DATABASE removes the files before it commits, so it must either succeed or change nothing.
+      // On a nearly full disk, DROP DATABASE must succeed or be rejected before it starts. It removes the files before
+      // it commits, so a failure halfway could not be rolled back.
       fill(Math.round(blocks * bsize * 0.03));
       await assert.rejects(platform.psql('DROP DATABASE unused'), { code: '53100' });
       await free();

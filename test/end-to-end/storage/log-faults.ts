@@ -65,7 +65,8 @@ export async function runFaults(options: FaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, withNamespaces = false } = options;
   const random = generator(seed);
   const root = mkdtempSync(join(tmpdir(), 'strata-faults-'));
-  chmodSync(root, 0o711); // Postgres runs as another user, and must be able to load the shim.
+  // Let other users enter the directory, because Postgres runs as another user and loads the shim from it.
+  chmodSync(root, 0o711);
   const secret = randomBytes(32);
   const namespaces = withNamespaces
     ? [1, 2, 3].map((nodeId) => new NetworkNamespace(nodeId, () => safekeepers[nodeId - 1]!.address.port))
@@ -274,7 +275,7 @@ class Leader {
     void started.closed.then(() => {
       if (this.#push === started) this.#isOver = true;
     });
-    // The new proposer fences the old one, if the old one can still reach a safekeeper.
+    // Leave the old proposer running for a second, so that the new one fences it if it can still reach a safekeeper.
     setTimeout(() => void before?.close(), 1_000).unref();
   }
 

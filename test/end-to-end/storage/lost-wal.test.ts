@@ -61,7 +61,10 @@ describe('safekeepers that have lost their disks', () => {
     assert.equal(await platform.psql('SELECT count(*), max(n) FROM kept'), `${rows}|${rows}`);
   }
 
-  /** Asserts that a rebuilt WAL has its membership configuration before any proposer has connected. */
+  /**
+   * Asserts that a safekeeper with rebuilt WAL already votes and knows all three members, before any proposer has
+   * connected.
+   */
   async function assertConfigured(): Promise<void> {
     const { timelineId, safekeeper, close } = await services();
     const { tenantId } = (await safekeeper.list()).find((each) => each.timelineId === timelineId)!;

@@ -40,7 +40,8 @@ describe('a platform with the object store in a directory', () => {
     const dev2 = await connectionString(platform, 'dev2');
     const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
     await platform.stop();
-    // Compare timeline IDs, not objects, because old index versions remain for a while and are not uploaded again.
+    // Compare timeline IDs rather than object names. The store keeps old versions of an index for a while, and the
+    // refill does not upload those again.
     const timelines = (): readonly string[] => {
       const names = readdirSync(join(platform.dataDir, 'object-store', 'indexes'), {
         recursive: true,
@@ -57,7 +58,8 @@ describe('a platform with the object store in a directory', () => {
     await platform.start(['--refill-object-store']);
     const isBack = async (): Promise<boolean> => isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
     await waitUntil(isBack, 'all is uploaded again', 60_000);
-    // Only a repair restores the WAL that was offloaded before the loss. How much that is depends on timing.
+    // Refilling the store does not restore the WAL that was offloaded before the store was lost, so run a repair. The
+    // amount of such WAL depends on timing.
     const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
     assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
     const { stdout } = await platform.cli(['scrub', '--sample', '50']);

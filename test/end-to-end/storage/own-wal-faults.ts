@@ -112,7 +112,7 @@ export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<Faul
     }
     await writers.stop();
     const pgbenchRuns = await pgbench?.stop();
-    // Finally, check the data without any of the compute's files.
+    // Finally, delete the compute's files and check the data again, so that it must come from storage.
     assert.equal(await platform.stop(), 0);
     rmSync(join(platform.dataDir, 'computes'), { recursive: true });
     await platform.start();
@@ -311,7 +311,8 @@ class World {
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
       if (this.#random() >= retained) {
-        // The rest of the sector in which the last flush ended held zeros, so it cannot become garbage.
+        // Write garbage only to whole sectors. The rest of the sector in which the last flush ended held zeros before,
+        // so a lost write leaves zeros there.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');
         writeSync(file, Buffer.alloc(nextLsn - lsn, isOther ? 0xa5 : 0), 0, nextLsn - lsn, lsn - segmentStart(lsn));

@@ -151,7 +151,8 @@ describe('a platform with one safekeeper', () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     await platform.psql('SELECT 1');
-    // Creating a branch makes the platform open its own session on the compute.
+    // Create a branch first, so that the platform opens its own session on the compute. The test pauses that session's
+    // backend.
     await platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });
     const admin = await platform.connectAdmin(id);
     const { rows } = await admin.query<{ pid: number; backend_type: string }>(
@@ -163,8 +164,8 @@ describe('a platform with one safekeeper', () => {
     const signal = (type: string, name: string): void => {
       for (const row of rows) if (row.backend_type === type) process.kill(row.pid, name);
     };
-    // Stop two processes: the platform's own session, so that the suspend ends it during the branch request, and the
-    // checkpointer, which delays Postgres' exit.
+    // Pause two Postgres processes. Pausing the backend of the platform's own session makes the branch request last
+    // until the suspend ends that session. Pausing the checkpointer delays Postgres' exit.
     signal('checkpointer', 'SIGSTOP');
     signal('client backend', 'SIGSTOP');
     const created = platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });

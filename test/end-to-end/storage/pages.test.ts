@@ -46,8 +46,8 @@ const TRANSACTIONS = Number(process.env['STRATA_TEST_PAGES_TRANSACTIONS'] ?? 150
 const PAST_EVERY = 20;
 const SPGIST_METAPAGE = 0;
 /**
- * SpGistMetaPageData (src/include/access/spgist_private.h) has the magic number and then a list of pages with free
- * space, which is not WAL-logged.
+ * Offset of the list of pages with free space in an SP-GiST metapage. The list is not WAL-logged, so comparisons ignore
+ * it. It follows the magic number in SpGistMetaPageData (src/include/access/spgist_private.h).
  */
 const SPGIST_LAST_USED_AT = PAGE_HEADER_BYTES + 4;
 const SPGIST_LAST_USED_END = SPGIST_LAST_USED_AT + 8 * 8;
@@ -179,7 +179,7 @@ describe('pages that the pageserver serves after a pgbench run', () => {
           ]);
           const theirs = rows[0]!.page;
           const { spc, db, rel } = relation;
-          // A reader may have pruned the page after `endLsn`.
+          // Request the page at its own LSN if that is later, because a query may have pruned it after `endLsn`.
           const lsn = Math.max(endLsn, pageLsn(theirs));
           const ours = await pageserver.getPages(timeline.timelineId, { spc, db, rel, fork }, blk, 1, lsn);
           if (relation.rmid === RM_SPGIST && blk === SPGIST_METAPAGE) forgetLastUsedPages(ours, theirs);
@@ -233,8 +233,8 @@ interface StoredRelation extends Omit<RelationForkKey, 'fork'> {
 }
 
 /**
- * Lists the stored relations of this database and of the shared catalogs. Omits sequences, because their WAL records
- * hold a value ahead of the page's.
+ * Lists the relations of this database and of the shared catalogs whose pages are compared. Omits sequences, because a
+ * sequence's WAL record has a higher value than its page in Postgres.
  */
 async function storedRelations(client: Client): Promise<StoredRelation[]> {
   const { rows } = await client.query<{

@@ -116,7 +116,8 @@ test('scrub reports corrupt and missing WAL objects, and repairs them from the s
 });
 
 test('scrub finds a wrong page in a layer with valid checksums by replaying WAL', async () => {
-  // Stop all writes. Otherwise the pageserver would rewrite its index, and scrub would make it flush.
+  // Suspend all endpoints, so that no new WAL arrives. Scrub would make the pageserver flush that WAL and rewrite the
+  // layer index, which this test alters.
   const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);
   await platform.cli(['branches', 'at']);

@@ -101,7 +101,7 @@ for (const binDir of BIN_DIRS) {
         assert.deepEqual(await digest(onStandby, table), await digest(onPrimary, table), table);
       }
 
-      // A safekeeper must not send WAL that it has but that no quorum has stored.
+      // Check that a safekeeper does not send the standby WAL that a quorum has not stored yet.
       await onPrimary.query('SET synchronous_commit = local');
       await Promise.all([safekeepers[1]!.kill(), safekeepers[2]!.kill()]);
       await onPrimary.query('CREATE TABLE not_durable (n int)');
