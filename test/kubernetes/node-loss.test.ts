@@ -101,7 +101,7 @@ describe('node loss under load', () => {
     report('node with a compute lost, to the next commit', await lose('node1'), 's', 10);
   });
 
-  test("no commit is lost when the node with every role's active pod dies", async () => {
+  test('no commit is lost when a node dies that runs an active pod of every role', async () => {
     await arrange('node2', 'here');
     report('node with one pod of every role lost, to the next commit', await lose('node2'), 's', 15);
   });

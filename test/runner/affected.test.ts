@@ -42,7 +42,7 @@ test('a changed module selects the tests that import it, also through other test
   assert(!importersOf('src/merge/commit-point.ts').includes(endToEnd('storage/scrub')));
 });
 
-test('a change to the shim selects the owner and pool tests on every Postgres major version', () => {
+test('a shim change selects the project owner and pool tests on every Postgres major version', () => {
   for (const others of [[], ['package.json']]) {
     const { onEveryMajor } = affectedBy(['src/compute/shim/shim.h', ...others], files);
     for (const name of ['compute/owner', 'pool/pool', 'pool/pool-sessions'])

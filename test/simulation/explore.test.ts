@@ -14,7 +14,7 @@ test('invariants hold in all states of 2 proposers and 3 acceptors, with 2 terms
 
 const MOVING: Bounds = { ...SMALL_BOUNDS, acceptors: 2, memberSets: [[0], [1]] };
 
-test('invariants hold in all states of 2 proposers while the log moves to another acceptor', (context) => {
+test('invariants hold in all states of 2 proposers while one acceptor replaces another', (context) => {
   const { states, steps, depth, isComplete } = explore(MOVING);
   context.diagnostic(`${states} states by ${steps} steps, up to ${depth} deep`);
   assert(isComplete);

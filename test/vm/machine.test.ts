@@ -55,7 +55,7 @@ describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3
   before(() => guest.boot());
   after(() => guest.stop());
 
-  test('the unit starts as documented, with the libraries that the installation has compiled', async () => {
+  test('the systemd unit starts as documented, using the precompiled native libraries', async () => {
     assert.equal(await guest.run('node -p process.arch; stat -fc %T /sys/fs/cgroup'), `${architecture}\ncgroup2fs`);
     const [setup] = shellBlocks('docs/operations/deployment.md', 'Run as a systemd service');
     // The host has already compiled the native libraries (./build). The virtual machine has no compiler, so the systemd

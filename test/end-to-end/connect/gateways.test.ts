@@ -76,7 +76,7 @@ describe('agent gateways', () => {
 
   test('every kind of client wakes and reaches the compute through either proxy', assertAllWaysWork);
 
-  test("Postgres serves TLS and sees the client's address only with a current OpenSSL", async () => {
+  test('the proxy ends TLS instead of Postgres if Postgres has an outdated OpenSSL', async () => {
     const own =
       `SELECT concat_ws(' ', ssl, host(inet_client_addr()), inet_client_port()) FROM pg_stat_ssl ` +
       'WHERE pid = pg_backend_pid()';
@@ -217,7 +217,7 @@ describe('agent gateways', () => {
     assert.deepEqual(computes.calls.slice(-2), [`suspend ${endpointId}`, `start ${endpointId}`]);
   });
 
-  test("both proxies' pools share the connection limit, and release a dropped database", async () => {
+  test("two proxies' pools share one connection limit, and do not block DROP DATABASE", async () => {
     const clients: Client[] = [];
     for (const { port } of network.proxies) {
       for (let count = 0; count < 9; count++) clients.push(await network.connect({ ...ways().pooled, port }));
@@ -233,7 +233,7 @@ describe('agent gateways', () => {
   });
 
   for (const cause of ['moves', 'has an unresponsive host'] as const) {
-    test(`when an endpoint ${cause}, its sessions are cut and idle pooled clients stay`, async () => {
+    test(`when an endpoint ${cause}, only its idle pooled clients stay connected`, async () => {
       const { spliced, tunnelled, pooled } = ways();
       const cut = [ended(await network.connect(spliced)), ended(await network.connect(tunnelled))];
       const idle = await network.connect(pooled);
@@ -273,7 +273,7 @@ describe('agent gateways', () => {
     return socket;
   }
 
-  test('a gateway requires its own token, and a stale route reaches no former compute', async () => {
+  test('a gateway accepts only its own token, and rejects an endpoint that has moved away', async () => {
     for (const claims of [{ scope: 'proxy' }, { scope: 'agent' }, { scope: 'door', node: 'agent-1' }] as const) {
       using gateway = await callGateway(claims);
       await assert.rejects(gateway.enter(), { code: 'forbidden' });
@@ -282,7 +282,7 @@ describe('agent gateways', () => {
     await assert.rejects(former.enter(), { code: 'unavailable' });
   });
 
-  test("a ticket allows one encrypted connection, and never as Strata's own role", async () => {
+  test("a gateway ticket allows one TLS connection, and no login as Strata's own role", async () => {
     using gateway = await callGateway({ scope: 'door', node: 'agent-2' });
     const startup = encodeStartupPacket(new Map([['user', 'alice']]));
     const firstAnswer = async (ticket: Buffer, ...said: readonly Buffer[]): Promise<string | undefined> => {

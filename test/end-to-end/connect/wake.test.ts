@@ -143,7 +143,7 @@ suite('waking a suspended endpoint', () => {
     assert.equal(await platform.psql('SELECT n FROM later'), '7');
   });
 
-  test('a wake rebuilds a missing shim, and keeps unlogged tables of an old-format cache', async () => {
+  test('a wake works with a deleted shim library and a kept cache in an older format', async () => {
     await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 7');
     await suspend();
     for (const directory of [platform.dataDir, platform.runDir]) {

@@ -226,7 +226,7 @@ test('backups stay complete while branches come and go, or if the platform is ki
   assert.equal(await newer.psql('SELECT count(*) FROM more'), String(ROWS));
 });
 
-test('a backup that records a merge also has the merged rows', { skip: unlessAll }, async () => {
+test("if a backup's metadata records a merge, the backup also has the merged rows", { skip: unlessAll }, async () => {
   const directory = join(folder, 'merging');
   await platform.cli(['branches', 'create', 'merged']);
   await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));

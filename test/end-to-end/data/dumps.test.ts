@@ -242,7 +242,7 @@ describe('dumps and their source servers', () => {
     await assert.rejects(dump('own.tar', ['-Ft'], undefined, 'small'), /writes only plain and custom format/);
   });
 
-  test("Postgres' internal column versions are neither dumped nor restored", async () => {
+  test('dump and restore omit the internal column option pg_attver', async () => {
     const small = await open('small')();
     await small.query('ALTER TABLE bills ALTER shop SET (n_distinct = 5)');
     const options =

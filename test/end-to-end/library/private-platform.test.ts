@@ -114,7 +114,7 @@ test('a setup function that leaves a connection open builds no test template', {
   assert.doesNotMatch((await branchNames()).join(), /test-build/);
 });
 
-test('a setup function that does not await its last statement still builds a full template', async () => {
+test('a test template includes a statement that its setup function did not await', async () => {
   const unawaited = async (url: string): Promise<void> => {
     const client = new Client(url);
     await client.connect();
@@ -146,7 +146,7 @@ test('commits, notifications, roles and settings stay within their leased test d
   assert.deepEqual(await withLease(seeded, ({ url }) => column(url, state)), ['1 4MB']);
 });
 
-test("a test database's owner is a superuser with event triggers, and diff lists its commits", async () => {
+test('a leased test database allows superuser commands, and its diff shows the changed rows', async () => {
   const db = await (await strata.template({ setup })).lease();
   assert.deepEqual(await column(db.url, 'SHOW fsync'), ['off']);
   await column(

@@ -78,7 +78,7 @@ test('a stalled template build is taken over, and both processes then use the sa
   assert.deepEqual(await branches('test-build-'), []);
 });
 
-test('databases leased from a shared platform copy a project, are durable, and lack superusers', async (t) => {
+test('a database leased from a shared platform copies a project, with fsync and no superuser', async (t) => {
   // Fake this process's clock, to check that expiry follows the platform's clock.
   t.mock.timers.enable({ apis: ['Date'], now: 0 });
   const strata = await connectStrata({ ...access, project: 'first' });

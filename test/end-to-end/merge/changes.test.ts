@@ -234,7 +234,7 @@ describe('change tracking', () => {
     assert.match(stdout, /system catalogs \(\d+\)/);
   });
 
-  test('changes of a branch and its parent are reported, and --no-wake wakes nothing', async () => {
+  test('branches changes lists the changed tables of both a branch and its parent', async () => {
     await platform.cli(['branches', 'create', '--name', 'side']);
     const side = await uriOf('side');
     await platform.psql('UPDATE quiet SET id = id WHERE id < 10; CREATE TABLE only_here (id int)', side);

@@ -122,7 +122,7 @@ test('after a fast-forward, both branches keep disjoint sequences and merge both
   }
 });
 
-test('target changes that a diff does not show prevent a fast-forward', async () => {
+test('a fast-forward is rejected if the target has changes that a diff does not show', async () => {
   await branches.create('blocked');
   await branches.run('blocked', 'CREATE TABLE blocked ()');
   const options = { fast_forward: true };
@@ -148,7 +148,7 @@ test('target changes that a diff does not show prevent a fast-forward', async ()
   assert.equal(await branches.run('main', 'SELECT max(m), (SELECT count(*) FROM blocked) FROM log'), '8|0');
 });
 
-test("a commit after the target's inspection fails the fast-forward, and is not lost", async () => {
+test('a fast-forward fails if the target commits while it runs, and the commit is kept', async () => {
   await branches.create('raced');
   await branches.run('raced', 'CREATE TABLE raced ()');
   const failed = refused('raced', { fast_forward: true }, /rows of public\.log/);
@@ -158,7 +158,7 @@ test("a commit after the target's inspection fails the fast-forward, and is not 
   assert.equal(await branches.run('main', `SELECT max(m), to_regclass('raced') IS NULL FROM log`), '9|t');
 });
 
-test('a transaction prepared after the inspection fails the fast-forward, and is not lost', async () => {
+test('a fast-forward fails if the target prepares a transaction while it runs', async () => {
   await branches.create('prepared');
   await branches.run('prepared', 'CREATE TABLE prepared ()');
   const failed = refused('prepared', { fast_forward: true }, /main has prepared transactions \(late\)/);

@@ -33,7 +33,7 @@ async function refusal(source: string, options: Parameters<MergedBranches['ask']
   return `${status} ${(body as { message: string }).message}`;
 }
 
-test("functions use their table owner's search path, and their errors name the table", async () => {
+test("a merge runs functions with the table owner's search path, and errors name the table", async () => {
   await sides(
     'path',
     `CREATE FUNCTION slug(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
@@ -68,7 +68,7 @@ test('a cherry-pick condition selects the same rows as it does in psql', async (
   assert.match(await refusal('picked', { pick: [{ table: 'User', where: ' ' }] }), /^400 the condition is empty/);
 });
 
-test("a table's owner cannot inject operators into another role's cherry-pick condition", async () => {
+test("a cherry-pick's WHERE condition does not use operators that the table's owner defined", async () => {
   await sides(
     'tenant',
     `CREATE ROLE tenant; GRANT tenant TO current_user; CREATE SCHEMA tenant AUTHORIZATION tenant; ALTER ROLE tenant
@@ -98,7 +98,7 @@ test("casts, checks and views in a merge use the database's time zone", async ()
   );
 });
 
-test('the sum rule does not re-add a row that was cherry-picked in another time zone', async () => {
+test('the sum rule does not count a cherry-picked increment again after a time zone change', async () => {
   await sides(
     'zones',
     `CREATE TABLE hours (at timestamptz PRIMARY KEY, n int); INSERT INTO hours VALUES ('2020-01-01', 10)`,
@@ -195,7 +195,7 @@ test("a recreated column gets its new values, and an undo restores a dropped col
   assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
 });
 
-test("a merge keeps a detached partition's values, and can turn a serial key into an identity", async () => {
+test('a merge applies DETACH PARTITION and a change from serial to identity without data loss', async () => {
   await sides(
     'detached',
     `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part
@@ -289,7 +289,7 @@ test('a merge carries column collations, and keeps column grants beside table gr
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
-test('a merge conflicts on a column replaced by conversion, and copies once-generated values', async () => {
+test('a merge conflicts on a column replaced by a converted copy, but allows DROP EXPRESSION', async () => {
   await sides(
     'converted',
     'CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); ' +
@@ -325,7 +325,7 @@ test('enum labels, tables and type changes that both sides made merge without co
   assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
 });
 
-test('a column added on both sides conflicts if one side used it to replace another', async () => {
+test('a merge conflicts if both sides add a column and one side replaces an old column with it', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
     'expanded',

@@ -65,7 +65,7 @@ test('changes merged from a branch are not merged again through its child', asyn
   for (const each of ['upper', 'lower']) await branches.delete(each);
 });
 
-test('a restore to a point after a merge remembers the merge and its renumbered IDs', async () => {
+test("a branch restored to a point after a merge keeps that merge's base and renumbered IDs", async () => {
   await branches.run(
     'main',
     'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts)',
@@ -115,7 +115,7 @@ test('a cherry-pick becomes the merge base for the rows that it picked', async (
   await branches.delete('picking');
 });
 
-test('a cherry-pick is the merge base only for cells it changed, and rules do not guess others', async () => {
+test('a cherry-pick becomes the merge base only for the cells that it changed', async () => {
   await branches.run(
     'main',
     'CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells ' +
@@ -153,7 +153,7 @@ test("undoing a merge does not remove the source's work, even through a third br
   for (const each of ['working', 'between']) await branches.delete(each);
 });
 
-test('renumbered IDs are tracked through third branches, and in a recreated table', async () => {
+test('merges track renumbered IDs through a third branch and after a table is recreated', async () => {
   await branches.run('main', 'CREATE TABLE notes (id serial PRIMARY KEY, text text)');
   await branches.create('noting');
   await branches.run('main', `INSERT INTO notes VALUES (100, 'ours'); SELECT setval('notes_id_seq', 200)`);
@@ -189,7 +189,7 @@ const KEYS = [0, 1, 2, 3, 4, 5];
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 
 test(
-  `merges among several branches keep the newest rows or report an uncertain base (seeds from ${SEED})`,
+  `random merges among branches keep the newest rows unless the base is unknown (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     let [sure, unsure] = [0, 0];
@@ -255,7 +255,7 @@ test(
   },
 );
 
-test('branches merge after their branch point and last merge fall out of the retention period', async (context) => {
+test('a merge works after the branch point and the last merge have left the retention period', async (context) => {
   if (disk === undefined) return context.skip('there is no C compiler');
   await branches.run('main', 'CREATE TABLE aged (id int PRIMARY KEY)');
   for (const each of ['aging', 'unmerged']) await branches.create(each);

@@ -167,7 +167,7 @@ async function inBatches(
   return tally;
 }
 
-test('migrations of real tools merge with user privileges, reading only changed pages', async () => {
+test('migrations from real tools merge without a superuser, and read only changed pages', async () => {
   const migrations = testsAll ? TOOL_MIGRATIONS : CONVERSIONS;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));
@@ -188,7 +188,7 @@ test('migrations of real tools merge with user privileges, reading only changed 
 });
 
 test(
-  `a one-sided migration merges exactly, repeatedly and back (seeds from ${SEED})`,
+  `one side's migrations merge exactly, twice and then in reverse (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('rounds', async (batch, target) => {
@@ -212,7 +212,7 @@ test(
 );
 
 test(
-  `rows merged with a migration act as if written before it (seeds from ${SEED})`,
+  `merging rows with a migration equals writing them and then migrating (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('beside', async (batch, first, index) => {

@@ -67,7 +67,7 @@ test("after undoing a merge, merging back from the target keeps the source's own
   assert.deepEqual([await platform.psql(lines, main), await platform.psql(lines, again)], ['1', '1']);
 });
 
-test('merge conflicts are resolved one by one, and a resolution expires if the value changes', async () => {
+test('conflicts are resolved one by one, and a resolution expires if the cell changes again', async () => {
   const main = await uriOf('main');
   const sixth = await create('sixth');
   await platform.psql("UPDATE customers SET name = 'theirs' WHERE id IN (200, 201, 202)", sixth);

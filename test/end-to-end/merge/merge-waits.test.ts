@@ -61,7 +61,7 @@ test('a merge rolls back for a client waiting for its row lock, retries, and kee
   assert.match(statements.join('\n'), /^ALTER TYPE .*'better'[^\n]*$/);
 });
 
-test('a merge that already rolled back for clients then makes them wait, and reports it', async (t) => {
+test('after one rollback for a waiting client, a merge blocks later clients and reports it', async (t) => {
   await changeBoth('again');
   const before = await likes();
   const letGo = await keep(t, 'SELECT FROM late FOR UPDATE');
@@ -118,7 +118,7 @@ test("readers do not queue behind a merge's schema change that waits for a table
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
-test('with --max-wait, a merge tries DDL on a copy and takes no lock in the target', async (t) => {
+test('with --max-wait, a merge finds conflicts on a copy, without locking the target for DDL', async (t) => {
   await branches.create('rehearsed');
   await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
   await platform.psql(`UPDATE late SET name = 'ours'`);

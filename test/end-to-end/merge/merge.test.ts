@@ -206,7 +206,7 @@ test('a merge never deletes a target row by cascade, and enforces constraints', 
   assert.equal(await platform.psql('SELECT count(*) FROM orders WHERE customer = 500', main), '1');
 });
 
-test("a merge with a preview's LSNs fails after a change, but not after VACUUM or a suspend", async () => {
+test('a merge at previewed LSNs fails if a branch changed, but not after VACUUM or a suspend', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run('main', 'CREATE TABLE seen (id serial PRIMARY KEY)');
   await branches.create('seen');

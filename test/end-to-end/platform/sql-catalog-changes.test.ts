@@ -99,7 +99,7 @@ describe('databases and roles changed with SQL', () => {
     }
   });
 
-  test('a password set with SQL persists on new branches, and errors say how to reset it', async () => {
+  test('a password set with SQL also applies to new branches, and CLI errors suggest a reset', async () => {
     const old = await newBranch('passwords');
     const earlier = await moment(old);
     await platform.psql(`ALTER ROLE stratadb_owner PASSWORD 'only I know'`, old);

@@ -58,7 +58,7 @@ describe('tokens with a short lifetime', () => {
     }
   });
 
-  test('WAL streaming passwords outlive tokens, and those of earlier releases keep working', async () => {
+  test("wal connection-string passwords last for years, and earlier releases' ones still work", async () => {
     const { stdout } = await platform.cli(['wal', 'connection-string', 'main']);
     const [, port, user, password] = /port=(\d+) user=(\w+) password=(\S+)/.exec(stdout)!;
     assert(decodeJwt(password!).exp! * 1000 > Date.now() + 9 * 365 * 24 * 3600_000);

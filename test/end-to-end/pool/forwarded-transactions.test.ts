@@ -287,7 +287,7 @@ test('a forwarded transaction keeps its characteristics, settings and savepoints
   );
 });
 
-test('a statement prepared on a replica goes to the primary once serializable is the default', async () => {
+test('a replica forwards its prepared statement while the default isolation is serializable', async () => {
   await withClient(async (client) => {
     const where = { name: 'where', text: 'SELECT pg_is_in_recovery() AS is' };
     for (const level of ['read committed', 'serializable', 'repeatable read', 'serializable']) {

@@ -125,7 +125,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 300'), 0);
   });
 
-  test("a read waits until a lagging replica has the session's new role, and keeps lastval", async () => {
+  test('a read after SET ROLE waits until a lagging replica has the newly created role', async () => {
     const [session, replica] = [await platform.connect(uri), await platform.connectAdmin(endpointId)];
     await replica.query('SELECT pg_wal_replay_pause()');
     await session.query(`CREATE ROLE recent; GRANT recent TO current_user; CREATE SEQUENCE recent_ids START 7;
@@ -138,7 +138,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await Promise.all([session.end(), replica.end()]);
   });
 
-  test('settings follow a session to the primary, and a temporary table pins it there', async () => {
+  test("forwarded writes use the session's settings, and a temporary table stays usable", async () => {
     const session = await platform.connect(uri);
     await session.query(`SET application_name = 'kept'; SET my.tenant = 'seven'`);
     await session.query(
@@ -162,7 +162,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await session.end();
   });
 
-  test('forwarding works with drivers that pipeline, or that wait within a statement', async () => {
+  test('writes are forwarded for postgres.js, which pipelines and pauses mid-statement', async () => {
     const sql = postgres(uri, { max: 1, onnotice: () => {} });
     await Promise.all([500, 501].map((n) => sql`INSERT INTO notes VALUES (${n})`));
     const rows = await Promise.all([

@@ -82,7 +82,7 @@ const CASES: readonly (readonly [name: string, value: string, body: string])[] =
 for (const [index, [name, value, body]] of CASES.entries()) {
   // Skip the `standard_conforming_strings` case from Postgres 19 on, which cannot turn that setting off.
   const skip = name === 'standard_conforming_strings' && postgres.installation.pgVersion >= 19;
-  test(`a function does not keep the ${name} of another client (case ${index})`, { skip }, async () => {
+  test(`a function's cached plan does not keep another client's ${name} (case ${index})`, { skip }, async () => {
     const call = `public.case_${index}()`;
     const assignment = `${name} = '${value}'`;
     await admin.query(`CREATE FUNCTION ${call} RETURNS text LANGUAGE plpgsql AS ${escapeLiteral(body)}`);

@@ -142,7 +142,7 @@ test('a new prepared statement does not reuse an older one that refers to a shad
   await onBothServers(late, other, run);
 });
 
-test(`a client cannot use or close another client's statement by its name on the server`, async (context) => {
+test("a pooled client cannot use or close another client's prepared statement", async (context) => {
   const [owner, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   await owner.run([parse('mine', 'SELECT $1::int'), SYNC, bind('mine'), SYNC]);
   // Compute the server-side name of the owner's statement. The pool runs in this process and numbers its statements, so

@@ -137,7 +137,7 @@ for (const [name, { set, look, clean = isolated, retires = false }] of Object.en
   }
 }
 
-test("if a backend cannot be cleared, the next client's statements run once on a new backend", async () => {
+test("if the pool cannot reset a session, the next client's statements run once on a new one", async () => {
   const one = await connect();
   await one.query('CREATE TABLE done (n int, tenant text)');
   await one.query(`CREATE FUNCTION burden() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN

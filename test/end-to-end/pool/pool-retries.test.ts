@@ -111,7 +111,7 @@ test('a SQL over HTTP request whose backend is terminated is not retried', async
   assert.equal(await numberOf(admin, 'SELECT count(*) FROM payouts'), 1);
 });
 
-test('the API port reports an SQL request as retryable only if the proxy has not received it', async () => {
+test('an SQL request to the API port is retryable only if it never reached the proxy', async () => {
   const socketPath = join(socketDir, 'proxy');
   await using api = createHttpServer();
   forwardSql(api, socketPath);

@@ -214,7 +214,7 @@ test("a function does not keep the variable types of the previous client's searc
   await Promise.all([one.end(), other.end()]);
 });
 
-test("a function does not keep the variable types of the previous role's schema", async () => {
+test("a pooled function call does not use types resolved for the previous client's role", async () => {
   await admin.query('CREATE ROLE coarse ROLE alice; CREATE ROLE fine ROLE alice');
   const [one, other] = [await connect(), await connect()];
   await one.query('GRANT USAGE ON SCHEMA coarse, fine TO PUBLIC');

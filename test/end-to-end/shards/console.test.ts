@@ -51,7 +51,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await assertReadable(page, 'Shards');
   });
 
-  test('the branch page lists shard endpoints, and only the pooled connection string', async () => {
+  test("a sharded branch's page lists its endpoints, and offers only pooled connections", async () => {
     await goTo('Branches');
     await page.getByText('Primary of shard s2').waitFor();
     const pooled = (await platform.cli(['connection-string'])).stdout.trim();
@@ -78,7 +78,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await saveScreenshot(page, 'Shards view');
   });
 
-  test('the SQL editor reads without a shard key only if that is allowed', async () => {
+  test('the SQL editor runs a read without a shard key only if scatter reads are enabled', async () => {
     await goTo('SQL');
     await page.locator('.cm-content').fill('SELECT sum(tenant_id) FROM orders');
     await page.getByRole('button', { name: 'Run' }).click();
@@ -89,7 +89,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await shows('row', '78');
   });
 
-  test('a child branch is sharded too, and compare and merge show why they are rejected', async () => {
+  test('the console explains why a sharded child branch cannot be compared or merged', async () => {
     await goTo('Branches');
     await button('New branch').click();
     await page.getByRole('dialog').getByLabel('Name').fill('dev');

@@ -149,7 +149,7 @@ test('a branch has each reference table write and each DDL on all shards or on n
   assert(prices.size > 1, 'the writes went on between the copies');
 });
 
-test('a restore to before a shard split or its undo brings back the shards, and is reversible', async () => {
+test("a restore to a point before a shard split or undo brings back that point's shards", async () => {
   const shards = `${project}/branches/${mainId}/shards`;
   const beforeSplit = await mark();
   await api('POST', `${shards}/s2/split`);
@@ -191,7 +191,7 @@ test('a snapshot of all shards survives a crash, and can replace its branch', as
   assert.equal(await notesOf(mainUri), `${retained}y`);
 });
 
-test('operations that would see only one shard are rejected; a schema-only branch is unsharded', async () => {
+test('a sharded branch rejects export and reads of the past, but allows a schema-only branch', async () => {
   const rejects = (...args: string[]) => assert.rejects(platform.cli(args), /because it is (or was )?sharded/);
   await rejects('export', '--pgdata', `${platform.dataDir}/exported`);
   await rejects('branches', 'create', '--name', 'past', '--at', '0/1A00000');
@@ -204,7 +204,7 @@ test('operations that would see only one shard are rejected; a schema-only branc
   );
 });
 
-test('a role created by the API can use every shard, and the branch can be unsharded', async () => {
+test('a role created by the API can read every shard, and unsharding keeps all rows', async () => {
   const { role } = await api<{ role: { password: string } }>('POST', `${project}/branches/${mainId}/roles`, {
     role: { name: 'ann' },
   });

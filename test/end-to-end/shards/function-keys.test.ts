@@ -177,7 +177,7 @@ for (const layout of ['one shard', 'two shards']) {
   });
 }
 
-test('a function can override the setting strata.require_key, which demands a shard key', async () => {
+test('a function can turn strata.require_key off, and then query without a shard key', async () => {
   await sql('ALTER FUNCTION by_balance SET strata.require_key = off');
   assert.equal(await sql('SELECT by_balance(balance) FROM accounts WHERE k = 1'), '1');
 });

@@ -81,7 +81,7 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: a trigger is confined to the shard key of its statement`, async () => {
+  test(`${layout}: a trigger can access only rows with its statement's shard key`, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       for (const [code, statements] of Object.entries(BY_KEY)) {
@@ -103,7 +103,7 @@ for (const layout of ['one shard', 'two shards']) {
     assert.equal(await sql('SET strata.scatter = on; SELECT k, body FROM notes ORDER BY k'), '1|first\n6|first');
   });
 
-  test(`${layout}: a trigger can use its own key, reference tables and the catalogs`, async () => {
+  test(`${layout}: a trigger can use its row's shard key, reference tables and catalogs`, async () => {
     const statement = `WITH added AS (INSERT INTO events SELECT $1.k FROM teams, pg_am WHERE id = 0 AND amname = 'heap')
       UPDATE notes SET body = 'seen' WHERE k = $1.k AND body IS NULL`;
     for (const key of KEYS) {
@@ -126,7 +126,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: reference tables' foreign keys change no shard key, and triggers stay local`, async () => {
+  test(`${layout}: a reference table's cascade cannot change a shard key or write other shards`, async () => {
     for (const key of KEYS) {
       await rejects('ST-S004', `DELETE FROM teams WHERE id = ${key}`);
       await rejects('ST-S006', `DELETE FROM tags WHERE id = ${key}`, 'INSERT INTO queue VALUES (1)');
@@ -139,7 +139,7 @@ for (const layout of ['one shard', 'two shards']) {
     await assert.rejects(sql(replace), /ST-S011: one statement/);
   });
 
-  test(`${layout}: checks that confine queries to a shard follow DDL, and cannot be disabled`, async () => {
+  test(`${layout}: shard key checks cover new and altered tables, and cannot be disabled`, async () => {
     const write = (table: string) => ['INSERT INTO notes VALUES (1)', `INSERT INTO ${table} VALUES (6)`] as const;
     await sql('CREATE TABLE added (k int NOT NULL); CREATE TABLE spare (n bigint NOT NULL)');
     await rejects('ST-S002', ...write('added'));
@@ -171,7 +171,7 @@ test('a parallel worker cannot read a table that its shard does not have', async
   await rejects('ST-S006', `${settings}; SELECT FROM notes WHERE k = 1 AND backlog() + length(body) > 0`);
 });
 
-test('an unsharded database no longer has the checks that confine queries to a shard', async () => {
+test('strata shards remove drops the checks that confine queries to a shard', async () => {
   await platform.cli(['shards', 'undo']);
   await platform.cli(['shards', 'remove']);
   assert.equal(await platform.psql("SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'strata%'"), '0');

@@ -27,7 +27,7 @@ before(async () => (twins = await TwinDatabases.start()));
 after(() => twins.platform.destroy());
 
 for (const [type, { keys, spellings, binary }] of Object.entries(TYPES)) {
-  test(`${type} keys find the rows from before a split, from INSERT and from COPY`, async () => {
+  test(`${type} shard keys find rows written before a split, or later by INSERT or COPY`, async () => {
     const values = keys.map((key) => `(${literal(key)}, 0)`).join();
     const sql = `DROP TABLE IF EXISTS t; CREATE TABLE t (k ${type} NOT NULL, n int); INSERT INTO t VALUES ${values}`;
     await twins.shard(sql, '--key k');

@@ -63,7 +63,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test('shards with leftover rows suspend under an idle session, and wake again', { skip: unlessAll }, async () => {
+test('shards awaiting cleanup after a split suspend and wake with an idle client connected', { skip: unlessAll }, async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();
@@ -158,7 +158,7 @@ async function watchBalances(isDone: () => boolean): Promise<string[]> {
 
 for (const [name, prepare] of Object.entries(RESTORES)) {
   const skip = name !== 'a restore' && unlessAll;
-  test(`after ${name}, earlier sessions never reach the shards of the backup branch`, { skip }, async () => {
+  test(`after ${name}, open sessions never use the replaced shards`, { skip }, async () => {
     const sums = (url: string) => shop.platform.psql('SET strata.scatter = on; SELECT sum(balance) FROM accounts', url);
     const [idle, open] = [await shop.connect(), await shop.connect()];
     await setBalances(idle, 1);

@@ -95,7 +95,7 @@ test('DDL or a reference table delete aborts undoing a shard split, but other wr
   assert.equal(await shop.sql(joined), 'plus');
 });
 
-test('undoing a shard split yields to DDL that waits for its snapshot', { skip: unlessAll }, async () => {
+test("undoing a shard split is aborted if it blocks a client's DDL", { skip: unlessAll }, async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   let altered: Promise<unknown> | undefined;
@@ -109,7 +109,7 @@ test('undoing a shard split yields to DDL that waits for its snapshot', { skip: 
   await ledger.verify();
 });
 
-test('undoing a shard split keeps no old version of a row that a trigger changed again', async () => {
+test('undoing a shard split keeps the last version of a row that a trigger updated again', async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.sql(`
     CREATE TABLE drafts (tenant_id bigint NOT NULL, id int, version int, PRIMARY KEY (tenant_id, id));
@@ -129,7 +129,7 @@ test('undoing a shard split keeps no old version of a row that a trigger changed
   assert.equal(await shop.sql(`SELECT version FROM drafts WHERE tenant_id = ${UPPER_TENANT} AND id = 0`), '3');
 });
 
-test('a transaction snapshot from before a split was undone is not used for the moved rows', async () => {
+test("reading rows that a split's undo moved after the transaction's snapshot fails with 40001", async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.change('cleanup');
   const client = await shop.connect();
@@ -142,7 +142,7 @@ test('a transaction snapshot from before a split was undone is not used for the 
   await client.end();
 });
 
-test('a read that is running on a shard completes although undoing the split removes it', async () => {
+test('a running read completes although undoing a split removes its shard', async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   const { stream } = client.connection;

@@ -73,7 +73,7 @@ test('a scatter read can use the functions that an extension has overloaded', ()
     "SELECT replace(name, 'A', 'x'), strpos(name::text, 'B') FROM folders ORDER BY k",
   ));
 
-test('reference table writes work with any key, check constraints and owner privileges', () =>
+test('reference table writes work with an ltree key, check functions and revoked privileges', () =>
   succeed(
     "INSERT INTO topics VALUES ('x.y', 'old'), ('x.z', 'gone')",
     "UPDATE topics SET name = 'new' WHERE path = 'x.y'; DELETE FROM topics WHERE path = 'x.z'",
@@ -81,7 +81,7 @@ test('reference table writes work with any key, check constraints and owner priv
     'SELECT k, t::text, r.id FROM folders, topics t, books.rates r ORDER BY k',
   ));
 
-test('tables keep their policies and revoked privileges when shards clean up or move rows', async () => {
+test('shard splits, undos and cleanups preserve row security policies and revoked privileges', async () => {
   await succeed('ALTER TABLE folders ADD note text', 'INSERT INTO books.ledger VALUES (1, 11)');
   await twins.resize(1);
   await succeed('SELECT k, folders::text FROM folders ORDER BY k', 'TABLE books.ledger ORDER BY amount', PRIVILEGES);

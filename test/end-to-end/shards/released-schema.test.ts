@@ -54,7 +54,7 @@ test('the router serves shards whose strata_shards schema is not upgraded yet', 
   await insert('SELECT FROM accounts');
 });
 
-test('after a restart, shards from an earlier release have the new checks and all rows', async () => {
+test('a restart adds the shard key checks to shards of an earlier release, and keeps all rows', async () => {
   await shop.platform.stop();
   await shop.platform.start();
   await assert.rejects(insert('INSERT INTO outbox VALUES (1)'), /ST-S006/);

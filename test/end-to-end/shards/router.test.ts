@@ -114,7 +114,7 @@ test('a router rejection has a code, a position and a hint, and fails the transa
   assert.deepEqual(await rows('SELECT total FROM orders WHERE tenant_id = 1'), [[10]]);
 });
 
-test('settings, savepoints and now() follow a transaction to the shard of its key', async () => {
+test('a transaction keeps its settings, savepoints and now() when it is routed to a shard', async () => {
   await client.query("SET application_name = 'shop'");
   await forEachTenant(async (tenant) => {
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
@@ -217,7 +217,7 @@ test('COPY puts each row on its shard, or loads nothing on any shard', { skip: n
   assert.equal(dumped.trim().split('\n').length, 1 + 2 * TENANTS.length);
 });
 
-test('a session pinned to a backend keeps its lock and notifications across shards', async () => {
+test('a session keeps its advisory lock and LISTEN while it queries different shards', async () => {
   const other = await platform.connect(url);
   await other.query('SELECT pg_advisory_lock(1); LISTEN news');
   await forEachTenant((tenant) =>

@@ -151,7 +151,7 @@ test('a role that one shard rejects is created on none', async () => {
   assert.deepEqual([await roleCounts('taken'), await preparedCount(1)], [[0, 0, 1], 0]);
 });
 
-test('a role that owned another database at the split is deleted on all shards or on none', async () => {
+test('deleting a role that owned a database at a shard split affects all shards or none', async () => {
   const setOwner = (name: string) =>
     shop.api('PATCH', branchPath('databases/stratadb'), { database: { owner_name: name } });
   await setOwner('former');

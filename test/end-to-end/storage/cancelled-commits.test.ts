@@ -31,7 +31,7 @@ describe('cancelling a commit that waits for the quorum', () => {
 
   for (const version of PG_VERSIONS) {
     if (!testsVersion(version, 17)) continue;
-    test(`a cancel neither ends the wait nor hits a later statement (Postgres ${version})`, async () => {
+    test(`a cancel has no effect on a commit's quorum wait or later statements (Postgres ${version})`, async () => {
       const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
       const created = await platform.cliJson<{ connection_uris: { connection_uri: string }[] }>(args);
       const uri = created.connection_uris[0]!.connection_uri;

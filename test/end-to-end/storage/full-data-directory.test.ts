@@ -106,7 +106,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await deletePermanently(branch);
     });
 
-    test('resetting a branch removes its compute cache, and internal branches are labelled', async () => {
+    test("a reset removes the branch's compute cache, and the storage report labels snapshots", async () => {
       const branch = await createBranch('reset');
       const path = `${project}/branches/${branch.id}`;
       await platform.psql('SELECT * FROM t', branch.uri);

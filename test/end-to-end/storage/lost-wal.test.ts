@@ -148,7 +148,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('after all safekeeper disks are lost, WAL is rebuilt from the pageserver if ahead', async () => {
+  test("if all safekeeper disks are lost, WAL is rebuilt from the pageserver's newer state", async () => {
     await write(5_000);
     await uploaded();
     await platform.killEverything();
@@ -161,7 +161,7 @@ describe('safekeepers that have lost their disks', () => {
     await assertAllThere();
   });
 
-  test('two lost safekeeper disks are rebuilt from the third, and one is refilled silently', async () => {
+  test('losing two safekeeper disks is reported as a WAL rebuild, but losing one is not', async () => {
     await write(500);
     await platform.killEverything();
     loseDisks(2, 3);
@@ -254,7 +254,7 @@ describe('safekeepers that have lost their disks', () => {
     return timelineId;
   }
 
-  test('corrupt WAL on the last safekeeper disk is repaired from other copies and reported', async () => {
+  test('corrupt WAL on the only surviving safekeeper disk is repaired and reported', async () => {
     const timelineId = await firstTimeline();
     await write(500);
     const lsn = await walEnd();

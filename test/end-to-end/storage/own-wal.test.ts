@@ -188,7 +188,7 @@ describe('a platform with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('an error names a missing compute directory with unsent WAL, which is used once back', async () => {
+  test('a wake fails until a missing compute directory with unsent WAL is put back', async () => {
     const before = acknowledged.length;
     const writing = write(2);
     await waitUntil(() => acknowledged.length > before + 20, 'the writers commit');

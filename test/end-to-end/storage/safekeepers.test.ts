@@ -74,7 +74,7 @@ describe('safekeeper membership changes, starting from one safekeeper', () => {
     assert.deepEqual(await ids(), [1, 2, 3]);
   });
 
-  test('commits continue when the original safekeeper loses its disk', async () => {
+  test('commits continue when the first of three safekeepers loses its disk', async () => {
     await underLoad(async () => {
       rmSync(join(platform.dataDir, 'safekeeper-1'), { recursive: true, force: true, maxRetries: 20 });
       platform.killService('safekeeper 1');

@@ -82,7 +82,7 @@ describe('WAL that is only in the object store', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM long', half), String(ROWS / 2));
   });
 
-  test("a safekeeper that lost its disk is refilled only with the WAL on its peers' disks", async () => {
+  test('a safekeeper that lost its disk is refilled without the old WAL that its peers removed', async () => {
     await platform.stop();
     rmSync(join(platform.dataDir, 'safekeeper-2'), { recursive: true });
     await platform.start();
