@@ -9,7 +9,7 @@ import { build, type Metafile } from 'esbuild';
 
 const ROOT = resolve(import.meta.dirname, '..');
 const TARGET = join(ROOT, 'dist/library');
-/** The entry point, then the modules that its declarations refer to. */
+/** The library's entry point, followed by the modules that its type declarations import. */
 const PUBLIC_MODULES = ['strata', 'contract', 'fixtures'].map((name) => join(ROOT, `src/library/${name}.ts`));
 
 export async function buildLibrary(): Promise<Metafile> {

@@ -85,7 +85,10 @@ function whyForbidden(path: string, target: string): string | undefined {
   return order.indexOf(to) < order.indexOf(from) ? `${directory}/${to} is above ${directory}/${from}` : undefined;
 }
 
-/** Returns the entry of `order` that a file belongs to: its subdirectory, its own name if that is listed, or `.`. */
+/**
+ * Returns the entry of `order`, a directory's import order, that a file belongs to. That is the file's subdirectory, or
+ * else its own name if that is listed, or else `.`.
+ */
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');
   return below !== undefined || order.includes(name!) ? name! : '.';

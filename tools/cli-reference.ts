@@ -65,7 +65,7 @@ export async function cliReference(): Promise<string> {
   return `${blocks.join('\n\n')}\n`;
 }
 
-/** The complete command tree. None of its commands can be run. */
+/** Returns the CLI's complete command tree, for reading its help. None of its commands can be run. */
 export function inertProgram(): Promise<Command> {
   const unavailable = (): never => {
     throw new Error('cannot run a command of the inert command tree');
@@ -177,6 +177,6 @@ function wrap(text: string, indent = ''): string {
 
 if (import.meta.main) {
   mkdirSync(dirname(CLI_REFERENCE_PATH), { recursive: true });
-  // No top-level await: unit tests load this file synchronously.
+  // Avoid top-level await, because unit tests load this file synchronously.
   void cliReference().then((page) => writeFileSync(CLI_REFERENCE_PATH, page));
 }

@@ -6,5 +6,5 @@ import { globSync } from 'node:fs';
 import { resolve } from 'node:path';
 
 for (const file of globSync(resolve(import.meta.dirname, '../dist/*.js'))) {
-  if (!file.endsWith('/main.js')) await import(file); // Importing main.js would run the command.
+  if (!file.endsWith('/main.js')) await import(file); // Skip main.js, because importing it would run the CLI.
 }

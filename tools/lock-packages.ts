@@ -28,7 +28,10 @@ interface Recipe {
 const PLATFORMS = { x64: 'linux-64', arm64: 'linux-aarch64' };
 /** The oldest glibc version that Node supports. */
 const GLIBC_VERSION = '2.28';
-/** Programs and data that a server does not load. An old `sqlite` would also overwrite the library of `libsqlite`. */
+/**
+ * Matches the conda packages that are omitted from PostGIS's dependencies, because a Postgres server loads nothing from
+ * them. An old `sqlite` package would also overwrite the library of `libsqlite`.
+ */
 const UNUSED_BY_POSTGIS = /^(postgresql|sqlite|tzcode|tzdata|poppler-data|fonts?-.*|.*-(devel|tools))$/;
 const RECIPES: Readonly<Record<PackageName, Recipe>> = {
   vector: { main: 'pgvector', keeps: (name) => name === 'pgvector' },
