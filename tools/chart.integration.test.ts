@@ -86,7 +86,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     );
   });
 
-  test("computes and proxies get neither a Secret nor the bucket's identity", () => {
+  test('compute and proxy pods get neither a Secret nor the service account for the S3 bucket', () => {
     for (const objects of [trial, full]) {
       for (const name of ['compute', 'proxy']) assert.doesNotMatch(JSON.stringify(pod(objects, name)), /"secret/);
     }
@@ -116,7 +116,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.deepEqual(strict(production), ['strata-safekeeper-1']);
   });
 
-  test('every role but compute has a disruption budget, and every safekeeper has an address', () => {
+  test('the chart has a disruption budget per role except compute, and a Service per safekeeper', () => {
     assert.deepEqual(names(full.filter(({ kind }) => kind === 'PodDisruptionBudget')), [
       ...['strata-control', 'strata-pageserver', 'strata-proxy'],
       ...['strata-safekeeper-1', 'strata-safekeeper-2'],
@@ -142,7 +142,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.deepEqual(byAddress(full), [PRIVATE_SERVER]);
   });
 
-  test("the compute pods' revision changes with their image and settings, not the pool size", () => {
+  test("the compute pods' revision changes with their image and settings, not the spare count", () => {
     const revision = (objects: Manifest[]) => pod(objects, 'compute').metadata.annotations!['strata/revision'];
     const revisionWith = (values: Values) => revision(renderChart({ ...TRIAL, ...values }));
     assert.equal(revisionWith({ compute: { spares: 0, resources: { limits: { cpu: 2 } } } }), revision(trial));
@@ -150,7 +150,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.notEqual(revisionWith({ compute: { walLimit: '1GB' } }), revision(trial));
   });
 
-  test('the control plane gets the address for connection strings, and numbers as integers', () => {
+  test('the chart gives the control plane the proxy address, and large numbers as integers', () => {
     const variable = (objects: Manifest[], name: string) =>
       pod(objects, 'control').spec.containers[0]!.env!.find((each) => each.name === name)?.value;
     assert.equal(variable(trial, 'STRATA_PROXY_ADDRESS'), 'strata-proxy.db.svc:5432');
