@@ -24,8 +24,8 @@ export interface WalPart {
 }
 
 /**
- * Returns the commit positions by transaction ID. Returns all of them or none, so that a multi-database merge is never
- * partly undone.
+ * Finds the commit records of the given transactions in the WAL, and returns their positions by transaction ID. Returns
+ * all of them or none, so that an undo cannot revert a merge in only some of its databases.
  */
 export async function commitsIn(
   { version, startLsn, chunks }: WalPart,

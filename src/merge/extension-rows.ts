@@ -1,8 +1,9 @@
 /**
- * Merges the changes that users made to an extension's own rows, if the source also created or updated the extension.
+ * Merges the edits that users made to rows that an extension's install or update script wrote, if that script ran in
+ * the source since the merge base.
  *
- * The row comparison leaves these rows out, because the base does not show what the script wrote. So the script runs in
- * the base and is rolled back. Each row of the source that differs from that result was changed by a user.
+ * The normal row comparison skips such rows, because the base does not show what the script wrote. This module runs the
+ * script in the base, reads the rows, and rolls back. A source row that differs from that result was edited by a user.
  */
 import type { Client } from 'pg';
 import type { MergedTable } from '../api/row-comparison.ts';
@@ -82,8 +83,8 @@ export async function mergeEditedRows(
     const kind = VIOLATIONS[error.code ?? ''] ?? 'schema';
     conflicts.add({ kind, schema: table.schema, table: table.name, message: error.message });
   }
-  // An extension's table belongs to a superuser, so this call does not switch the session's role. It only records that
-  // the merge has used the table.
+  // Call `actAsOwnerOf` only to record that the merge has used each table. It does not switch to the owner here,
+  // because an extension's table belongs to a superuser.
   for (const table of merged) await role?.actAsOwnerOf(table);
   if (merged.length > 0) await role?.actAsMergeRole();
   return merged;

@@ -1,10 +1,10 @@
 /**
- * A merge yields to clients that wait for its locks: its sessions are terminated, which rolls back its writes, and it
- * retries.
+ * Keeps a merge from blocking clients for long. If a client waits too long for the merge's locks, the merge *yields*:
+ * its sessions are terminated, which rolls back its writes, and it is retried.
  *
- * A separate session watches for waiters inside Postgres, because this process is busy with rows. The watch lasts while
- * the merge's first session holds an advisory lock, so it also ends if that session dies. A merge commits only after
- * its watch has ended.
+ * A separate session polls for blocked clients in a loop that runs inside Postgres, because this process is busy
+ * merging rows. The loop runs while the merge's first session holds an advisory lock, so it also ends if that session
+ * dies. A merge commits only after the loop has ended.
  */
 import { randomInt } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -40,10 +40,11 @@ export interface Watch {
 }
 
 /**
- * Runs `merge`, and retries it if it yields, that is, rolls back to unblock clients that wait for its locks. `watcher`
- * is a superuser session, and `merge` must close the watched sessions. With `maxWaitMs`, the merge is rejected if it
- * yields in every attempt. Without it, the merge yields only once, because clients that it blocks again are probably
- * always there.
+ * Runs `merge`, and retries it if it was rolled back to unblock clients that waited for its locks. `watcher` is a
+ * superuser session that polls for such clients. `merge` must close its own sessions.
+ *
+ * With `maxWaitMs`, the merge is rejected if every attempt blocks a client for too long. Without it, the second attempt
+ * runs to its end, because clients that it blocks again would probably be blocked by every attempt.
  */
 export async function withLockYielding<T>(
   watcher: Client,
@@ -114,9 +115,9 @@ class LockWatch implements Watch {
 }
 
 /**
- * Builds the SQL that polls for clients blocked by the merge's locks. A client can wait for one lock after another, so
- * the wait is measured for as long as any waiter is seen. It starts no earlier than the previous poll, because before
- * then the client was waiting for other sessions.
+ * Builds the SQL that polls for clients blocked by the merge's locks, and measures their wait. A client can wait for
+ * several locks in a row, so one wait lasts for as long as successive polls see any blocked client. A wait counts from
+ * the previous poll at the earliest, because the merge was blocking no client then.
  */
 function watching(pids: readonly number[], key: number, limitMs: number): string {
   return `DO $$

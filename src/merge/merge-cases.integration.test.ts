@@ -1307,7 +1307,8 @@ describe("a merge's index lookups of rows and their referenced rows, for each ke
     const insert = (table: string, from: number, to: number): string =>
       `INSERT INTO ${table} SELECT ${of.map((sql, at) => `(${sql})::${types[at]}`).join(', ')}, i ` +
       `FROM generate_series(${from}, ${to}) AS i`;
-    // Postgres' foreign key triggers cannot compare a domain over an enum.
+    // Omit the foreign key for a domain over an enum, because Postgres' foreign key triggers cannot compare such
+    // values.
     const refers = setup.includes('ENUM') ? '' : `ALTER TABLE child ADD FOREIGN KEY (${key}) REFERENCES t`;
     return {
       base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key}));

@@ -85,8 +85,8 @@ async function tryMerge(
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
-      // Open the second session, which reads the pre-merge schema for warnings, in the background now, so that
-      // connecting does not prolong the merge's locks.
+      // Open a second session to the target, which later reads the pre-merge schema to build warnings. Connect now, in
+      // the background, so that the merge does not have to connect while it holds locks.
       const observer = open(ours, database);
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);

@@ -159,7 +159,7 @@ class Merger {
       return this.#runAlone(this.#step.alone);
     }
     const isAll = this.#merge.pick === undefined;
-    // Read as much as possible now, because clients may be blocked from the first write on.
+    // Do as many reads as possible before the merge's first write, because its locks can block clients from then on.
     const objects = isAll && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const readCounterparts = await this.#counterpartsReader();
     const known = this.#step.before.length + after.length === 0 ? await readCounterparts?.() : undefined;
@@ -246,8 +246,9 @@ class Merger {
   }
 
   /**
-   * Runs the schema statements that come after the rows are merged. They need the indexes that were dropped while rows
-   * were written, and can make indexes or generated columns stale again.
+   * Runs the schema statements that come after the rows are merged. It first recreates the indexes that were dropped
+   * for the row merge, because the statements need them. Afterwards it rebuilds any indexes and generated columns that
+   * the statements made stale.
    */
   async #executeAfterRows(statements: readonly string[], tables: readonly MergedTable[]): Promise<void> {
     if (this.#isClean) await this.#derived.rebuild(tables);
@@ -268,9 +269,9 @@ class Merger {
   }
 
   /**
-   * Commits new roles and enum labels in a separate transaction, and then restarts the merge. They are harmless if the
-   * merge fails later. The statements use the objects' post-merge names, so the renames are applied before them and
-   * reverted afterwards.
+   * Commits new roles and enum labels in a separate transaction, and then restarts the merge. It is harmless if they
+   * remain after the merge fails. The statements refer to objects by their post-merge names, so the transaction applies
+   * the merge's renames first, and reverts them before it commits.
    */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
@@ -326,8 +327,8 @@ class Merger {
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
-      // Match up the names in the base, source and target again, because a detached partition now has its own column
-      // names.
+      // Apply the renames across the base, source and target again. A partition that was just detached no longer
+      // follows its parent's column names, so its columns must be matched separately.
       const own = await alignNames(sides, lineage);
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
@@ -423,8 +424,8 @@ class Merger {
   }
 
   /**
-   * Returns a function that reads the mapping of corresponding objects, if this merge will be recorded as the base of
-   * the next.
+   * Returns a function that reads the mapping from the source's objects to the target's. Undefined for a cherry-pick, a
+   * preview or a merge with conflicts, because those do not become the next merge base.
    */
   async #counterpartsReader(): Promise<(() => Promise<Counterparts>) | undefined> {
     if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;

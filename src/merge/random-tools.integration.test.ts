@@ -68,8 +68,8 @@ async function read(database: string): Promise<Map<string, string[]>> {
 }
 
 /**
- * Masks the IDs in the table `links` before comparing. A new serial column numbers rows in physical order, so the test
- * checks only that the sequence is past all IDs.
+ * Masks the IDs in the table `links`, and reduces its sequence's value to whether it is past all IDs. The exact IDs are
+ * unpredictable, because adding a serial column numbers the rows in physical order.
  */
 function withoutLinkIds(lines: readonly string[]): string[] {
   const id = /(?<=^links \{ "id" : )\d+/;

@@ -5,7 +5,10 @@
 import type { Client } from 'pg';
 import { inScope } from './core/scope.ts';
 
-/** Writes to unlogged and foreign relations leave no WAL, so these are listed even if they are outside the scope. */
+/**
+ * Selects a note for each relation whose contents are not merged. Unlogged and foreign relations are listed even if
+ * they are outside the merge's scope: writes to them leave no WAL, so the merge cannot tell whether they changed.
+ */
 const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
     WHEN relkind = 'S' THEN 'the value of an unlogged sequence is not merged'
     WHEN relpersistence = 'u' THEN 'rows of an unlogged table are not merged'

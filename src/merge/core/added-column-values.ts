@@ -35,8 +35,8 @@ export function constantDefaultOf(column: Column): string | undefined {
 }
 
 /**
- * Marks the dropped columns that undoing a merge restores. `before` has the tables before that merge. Rows inserted
- * since then get the default in such a column.
+ * For undoing a merge: returns the tables from before that merge (`before`), and marks the columns that it dropped and
+ * the undo restores. Rows that were inserted after the merge get such a column's default.
  */
 export function withColumnsBack(after: readonly Table[], before: readonly Table[]): Table[] {
   return before.map((table) => {

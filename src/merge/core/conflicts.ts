@@ -72,8 +72,8 @@ export class Conflicts {
   }
 
   /**
-   * Returns the resolved conflicts (`MergeOutcome.resolved`). A conflict stays open if its resolution is a side that
-   * cannot be taken.
+   * Returns the resolved conflicts (`MergeOutcome.resolved`). Omits a conflict whose resolution chose a side that the
+   * merge cannot apply, because that conflict stays open.
    */
   resolved(): ResolvedConflict[] {
     const open = new Set(this.all.map(({ id }) => id));

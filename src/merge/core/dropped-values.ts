@@ -19,8 +19,8 @@ const UNMATCHED_CHARACTERS_MAX = 4 * 1024 * 1024;
 
 export class DroppedValues {
   /**
-   * True once one side is known to have written a new value into the column that the other side dropped, whatever row
-   * changes follow.
+   * True once one side is known to have written a new value into the column that the other side dropped. Row changes
+   * that are examined later cannot reverse this.
    */
   isCertain = false;
   /** Whether a row was inserted with a value other than a default. */
@@ -29,8 +29,8 @@ export class DroppedValues {
   readonly #matchedAt: readonly number[];
   readonly #defaults: Cells;
   /**
-   * The number of inserted minus deleted rows, keyed by the cell values that identify an insert as the replacement of a
-   * deleted row.
+   * The number of inserted minus deleted rows, keyed by the cells that are used to pair an insert with a delete. A
+   * positive count means that some inserted row does not merely replace a deleted one.
    */
   readonly #surplus = new Map<string, number>();
   #characterCount = 0;

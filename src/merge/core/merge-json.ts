@@ -28,7 +28,7 @@ export function mergeJson(
   return merged === undefined || merged === 'conflict' ? undefined : JSON.stringify(merged.value);
 }
 
-/** Whether both sides gave a number at the same path the same new value. */
+/** Returns true if both sides of a merge changed the same number inside a JSON value to the same new value. */
 export function hasEqualNumberChange(base: string | null, ours: string, theirs: string): boolean {
   const [was, here, there] = [base, ours, theirs].map((text): unknown => JSON.parse(text ?? 'null'));
   return isEqualNumberChange(was, here, there);

@@ -42,8 +42,8 @@ export function withOwnersPath(client: Client, { schema, name, isDomain = false 
 }
 
 /**
- * Like `withOwnersPath`, but with the database owner's path. For SQL that runs as superuser, whose operators a table's
- * owner must not choose.
+ * Like `withOwnersPath`, but with the search path of the database's owner. Use it for SQL that runs as superuser, where
+ * a table's owner must not control which operators are used.
  */
 export function withDatabaseOwnersPath(client: Client): WithPath {
   return withPathOf(client, 'SELECT datdba FROM pg_database WHERE datname = current_database()', []);

@@ -68,7 +68,10 @@ function frameOf(
   return known.get(name)!;
 }
 
-/** Returns the SQL that follows the VALUES list: its alias and the join on the key. */
+/**
+ * Returns the end of a multi-row statement: the alias of its VALUES list, and the condition that joins that list to the
+ * table by key.
+ */
 function joinedBy(key: readonly KeyColumn[], columns: readonly Column[]): string {
   const keys = key.map((_, at) => `k${at}`);
   const names = [...keys, ...columns.map((_, at) => `c${at}`)];

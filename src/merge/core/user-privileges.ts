@@ -17,8 +17,8 @@ import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /**
- * Like the statement `KEEP`, this makes the shim stop the session from leaving its current role. The shim then also
- * rejects calls to functions that users can influence.
+ * A command to the shim. Like `KEEP`, it prevents the session from leaving its current role. It also makes calls fail
+ * if they are to functions that users can influence.
  */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
 /** The SQLSTATE with which the shim rejects a call to a user function while a merge disallows them (`KEEP_ALONE`). */
@@ -36,7 +36,8 @@ const OWNER = `SELECT rolname AS name FROM pg_catalog.pg_authid
   ORDER BY rolbypassrls DESC, oid LIMIT 1`;
 /**
  * Makes `$1` a member of every user role, by writing the catalog directly. GRANT would lock those roles against other
- * grants until the transaction ends, which would block the same merge in other databases.
+ * grants until the transaction ends. That would block this merge's transactions in its other databases, which need the
+ * same memberships.
  */
 const JOIN_USERS = `INSERT INTO pg_catalog.pg_auth_members
   SELECT COLUMNS FROM pg_catalog.pg_roles AS role, pg_catalog.pg_roles AS member
@@ -48,7 +49,7 @@ const LEFT_ROLES = `SELECT rolname AS role,
     LEFT JOIN pg_catalog.pg_shdepend ON refclassid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND refobjid = role.oid
     LEFT JOIN pg_catalog.pg_database AS database ON database.oid = dbid
   WHERE ${IS_MERGE_ROLE} GROUP BY rolname`;
-/** The column values of a pg_auth_members row, before Postgres 16 and since. */
+/** The values of a new pg_auth_members row. `MEMBER` is for Postgres 15, and `MEMBER_16` for later versions. */
 const MEMBER = 'role.oid, member.oid, 10, false';
 const MEMBER_16 = `pg_nextoid('pg_auth_members', 'oid', 'pg_auth_members_oid_index'), ${MEMBER}, true, true`;
 
@@ -119,9 +120,11 @@ export interface MergeRole {
    */
   actAsMergeRoleWithoutFunctions(): Promise<void>;
   /**
-   * Switches the session's role for one GRANT or REVOKE. The merge's temporary role is a member of all roles, so
-   * Postgres could record any role with a grant option as the grantor, and the owner could not revoke that grant. A
-   * grant by the platform's role is recorded as the owner's, so that role is used for the objects of users.
+   * Switches the session to the role that must run one GRANT or REVOKE statement. For an object that a user owns, that
+   * is Strata's superuser role, because Postgres records a superuser's grant as made by the object's owner.
+   *
+   * The merge's temporary role is unsuitable, because it is a member of all roles. Postgres could record any role with
+   * a grant option as the grantor, and the owner could not revoke such a grant.
    */
   actAsGrantor(statement: string): Promise<void>;
   /**
@@ -263,8 +266,8 @@ class Acting implements MergeRole {
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // The deferred triggers may have queued further triggers, whose table owner is unknown. If the merge acted as
-    // several owners, run those as a role without privileges.
+    // Fire any further triggers that the deferred triggers have queued. Their tables' owners are unknown, so if the
+    // merge wrote as several owners, they run as a role without privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : UNPRIVILEGED_ROLE);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }

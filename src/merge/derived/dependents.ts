@@ -50,8 +50,9 @@ const UNNAMED = 'NULL::oid, NULL::name';
 const isIn = (catalog: string, oid = 'oid'): string => `classid = '${catalog}'::regclass AND ${oid} = objid`;
 
 /**
- * SQL condition that a dependent object calls a user function or operator. Immutable built-in functions are unaffected
- * by a renamed enum label or type attribute.
+ * SQL condition that a dependent object calls a user function or operator. Only such indexes, partition keys and
+ * generated columns can become stale when an enum label or a type attribute is renamed, because immutable built-in
+ * functions do not depend on those names.
  */
 const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid AND objid = d.objid
   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
@@ -90,8 +91,9 @@ const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE $
 const COLUMNS = `SELECT 'column', objid, objsubid, ${UNNAMED} WHERE classid = 'pg_class'::regclass AND objsubid > 0`;
 
 /**
- * Queries for a table's parents, row type and partition key. They start from `object` itself, because pg_depend records
- * these relationships in the opposite direction.
+ * Queries for the parent tables, the row type and the partition key of the table `object`. A merge treats these as
+ * dependents of the table. They are read from their own catalogs, because pg_depend has these relationships in the
+ * opposite direction.
  */
 const PARENTS = `SELECT 'relation', oid, 0, relnamespace, relname FROM pg_inherits JOIN pg_class ON oid = inhparent
   WHERE inhrelid = object`;

@@ -343,8 +343,8 @@ const TEXT_SEARCH = `CREATE TEXT SEARCH DICTIONARY stems (TEMPLATE = simple);
 const NEW_MAPPING = 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i';
 
 /**
- * A function whose dependencies are unknown counts as affected by a change in any schema, so each of these cases has a
- * merge of its own.
+ * Test cases that each run in a separate merge. They have a function whose dependencies are unknown, which a merge
+ * treats as affected by any change, including those of other cases.
  */
 export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
   'an index function reads a merged table through dynamic SQL': {

@@ -2,8 +2,9 @@
  * Keeps the target's derived data consistent with its inputs: indexes, stored generated columns, the partitions that
  * rows are in, and the validity of check constraints.
  *
- * A migration that replaces a function also rebuilds what uses it. Those steps leave no difference between the base and
- * the source, and do not cover the target's own objects and rows. The merge therefore derives them in the target.
+ * A migration that replaces a function also rebuilds the data that depends on it, for example with REINDEX. A merge
+ * cannot copy such steps: they leave no difference between the base and the source, and do not cover the target's own
+ * objects and rows. It therefore works out what is stale in the target, and rebuilds that.
  *
  * Each affected table stays locked against writes until the commit, because other sessions still see the old
  * definitions.
@@ -86,8 +87,8 @@ export class DerivedData {
     this.#definitions = await readDefinitions(client);
     const changes = { ...changesBetween(before, this.#definitions), hasNewLabels };
     const stale = await Dependents.find(client, changes);
-    // A check constraint with a volatile function may have side effects, so a merge does not re-evaluate it for a
-    // change to another table or type.
+    // Unless the merge changed a function, do not re-evaluate a check constraint merely because its volatile function
+    // might use a changed table or type. Calling that function could have side effects.
     const skipsVolatile = !changes.hasChangedFunction && stale.oidsOf('check').length > 0;
     const checked = skipsVolatile ? await Dependents.find(client, { ...changes, skipsVolatile }) : stale;
     this.#markRelations(stale, 'definition');
@@ -119,9 +120,12 @@ export class DerivedData {
   }
 
   /**
-   * An immutable function must not read a table, but Postgres does not enforce that. If such a table changes, indexes
-   * and partitions must still find their rows. A generated column or a check constraint may be meant to reflect the
-   * table as it was at each write.
+   * Handles derived data whose functions read one of the `written` tables. Such functions are declared immutable, but
+   * Postgres does not enforce that.
+   *
+   * Indexes are rebuilt and partition keys rechecked, so that rows can still be found. Generated columns only get a
+   * note, and check constraints are left alone, because they may be meant to reflect the table as it was when each row
+   * was written.
    */
   async #invalidateReaders(written: readonly Owned[]): Promise<void> {
     const { client, conflicts } = this.#target;
@@ -199,8 +203,8 @@ export class DerivedData {
       const message = `${problem}: make the same change in the target branch and move the rows, then merge again`;
       conflicts.addOnce({ ...conflict, message });
     } else if (conflicts.isResolvedIndividually(conflict) && conflicts.sideOf(conflict) === 'ours') {
-      // Postgres tolerates existing rows that violate a check constraint, so the user can accept them by resolving this
-      // conflict. `--ours` alone does not accept them.
+      // The user has resolved this specific conflict in favour of the target, so accept the rows that violate the check
+      // constraint, with a note. Postgres tolerates such rows. A general `--ours` is not enough for this.
       conflicts.notes.push(`${table.schema}.${table.name}: ${problem}`);
     } else {
       const message = `${problem}: ${FIX_OR_ACCEPT}`;

@@ -40,8 +40,9 @@ const STATISTICS = `SELECT format('ALTER INDEX %s ALTER COLUMN %s SET STATISTICS
   FROM pg_attribute WHERE attrelid = i.oid AND attstattarget >= 0 ORDER BY attnum`;
 
 /**
- * Partition indexes are created first and retain their names, because their parent's statement attaches them. Postgres
- * does not attach exclusion constraints.
+ * Selects the statements that drop and recreate each stale index. The indexes of partitions are recreated before their
+ * parent index, which then attaches them, so that they retain their names. A partition's exclusion constraint is not
+ * recreated separately, because Postgres would not attach it.
  */
 const STALE_INDEXES = `WITH on_generated AS (${UNIQUE_ON_GENERATED})
   SELECT json_build_object('schema', nspname, 'name', c.relname) AS "table",

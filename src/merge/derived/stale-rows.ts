@@ -56,7 +56,11 @@ const GENERATED = inTables(`SELECT adrelid, attname,
     format('%I = DEFAULT', attname), NULL::text[]
   FROM pg_attrdef a JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE a.oid = ANY ($1)`);
 
-/** Any UPDATE moves a row to its correct partition, which could break a foreign key that references a partition. */
+/**
+ * Builds the query for rows that are in the wrong partition, and a no-op assignment that repairs them: any UPDATE moves
+ * a row to its correct partition. There is no assignment if a foreign key references one of the partitions, because
+ * moving a row could break that reference.
+ */
 const PARTITIONS = inTables(`SELECT root, NULL::name,
     'CASE tableoid ' || string_agg(format('WHEN %L THEN NOT (%s)', relid::oid, bound), ' ') || ' END',
     CASE WHEN NOT bool_or(EXISTS (SELECT FROM pg_constraint WHERE confrelid = relid)) THEN (
@@ -73,8 +77,8 @@ const columnsOf = (type: string): string =>
     AND refclassid = 'pg_type'::regclass AND refobjid = ${type}`;
 
 /**
- * Check constraints are evaluated by query. VALIDATE CONSTRAINT skips a valid constraint, and rejects a domain inside
- * an array, a composite or a range.
+ * Builds the queries that find the rows which violate check constraints. VALIDATE CONSTRAINT cannot do this: it skips a
+ * constraint that is marked valid, and fails for a domain inside an array, a composite or a range.
  */
 const CHECKS = inTables(`WITH RECURSIVE checks AS (
     SELECT conrelid, contypid, conname, 'NOT (' || pg_get_expr(conbin, conrelid) || ')' AS condition
@@ -110,8 +114,8 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
   return rows.map(({ condition, path, ...found }) => ({
     ...found,
     rows: (path ?? []).reduce((from, step, at) => {
-      // A domain's constraint applies to a null value, but a null array, composite or range contains no domain values
-      // to check.
+      // Filter out null arrays, composites and ranges, because they contain no domain values. A null value of the
+      // domain itself is retained, because the domain's constraint applies to it.
       const isContainer = at > 0 && at < path!.length - 1;
       const where = isContainer ? ' WHERE value IS DISTINCT FROM NULL' : '';
       return `(SELECT ${step} AS value FROM ${from}${where}) AS step`;
@@ -121,9 +125,9 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
 }
 
 /**
- * Returns the statements to run around the UPDATE that recomputes generated columns. An UPDATE recomputes only the
- * columns whose inputs it assigns, and an identity cannot be assigned. If the table has a BEFORE trigger, an UPDATE
- * recomputes all of them.
+ * Returns the statements that create and drop a no-op BEFORE trigger, to run around the UPDATE that recomputes
+ * generated columns. With such a trigger, an UPDATE recomputes all generated columns. Without it, the UPDATE would have
+ * to assign their inputs, which is impossible for an identity column.
  */
 export function recomputingTrigger({ schema, name }: Owned): readonly [create: string, drop: string] {
   const table = quoteName(schema, name);

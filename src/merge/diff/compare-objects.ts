@@ -24,8 +24,8 @@ export interface ComparedSchemas {
   readonly before: ComparedCluster;
   readonly after: ComparedCluster;
   /**
-   * The common ancestor, which is needed to detect renames. `either` means that one side is the ancestor. If undefined,
-   * objects are matched by name.
+   * The common ancestor of the two compared clusters, which is needed to detect renames. `either` means that one of
+   * them is the ancestor of the other. If undefined, objects are matched by name.
    */
   readonly origin: ComparedCluster | 'either' | undefined;
 }
@@ -94,7 +94,8 @@ async function compareDatabase(name: string, { before, after, origin }: Compared
 }
 
 /**
- * Returns true if neither side's schema has changed since `past`, which is their common ancestor or one of the sides.
+ * Returns true if both compared databases have the same schema as `past`, their common ancestor. `past` may itself be
+ * one of the two.
  */
 async function areSame(past: Client, sides: readonly Client[], rights: UserPrivileges | undefined): Promise<boolean> {
   for (const side of sides) {
@@ -110,7 +111,7 @@ interface SchemaObject {
   readonly attributes: Attributes;
   /** The key by which the object is matched with the list of renames. */
   readonly key: string;
-  /** For a default grant that an object has from its creation: the ID of that object. */
+  /** Set if this entry is a grant that Postgres gives a new object by default: the ID of that object. */
   readonly impliedBy: string | undefined;
 }
 
@@ -144,7 +145,7 @@ async function readObjects(
   for (const fact of factBase.facts()) {
     const { id } = fact;
     if (NOT_COMPARED.has(id.kind) || ATTRIBUTES.has(id.kind) || isOfExtension(factBase, fact)) continue;
-    // Skip an ACL entry whose default privileges were all revoked.
+    // Skip an ACL entry without privileges, which remains when all of a role's default privileges were revoked.
     if (id.kind === 'acl' && (fact.payload['privileges'] as readonly string[]).length === 0) continue;
     const version = id.kind === 'extension' ? { version: versions.get(id.name)! } : {};
     const attributes = { ...attributesOf(factBase, fact), ...version };
@@ -161,8 +162,8 @@ async function readObjects(
 }
 
 /**
- * Adds the properties that pg-delta lacks to the schema objects. Something for which pg-delta has no fact, such as a
- * view's column, becomes an object if it has properties on either side.
+ * Adds the properties that pg-delta does not read to the schema objects. If pg-delta does not list an item at all, such
+ * as a view's column, it is added as an object if it has properties in either compared database.
  */
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);
@@ -343,8 +344,8 @@ const NAMES: Readonly<Record<string, string>> = {
   reloptions: 'options',
 };
 /**
- * The attributes that the schema diff reports for an object that has a SQL definition: the definition itself, and the
- * properties that it omits.
+ * The only attributes that the schema diff reports for an object with a SQL definition: the definition itself, and the
+ * properties that the definition does not include.
  */
 const BESIDE_DEFINITION: ReadonlySet<string> = new Set(['def', 'enabled', 'valid', 'reloptions']);
 

@@ -35,8 +35,8 @@ export async function* compareRows(
   const isKeyHash = pair.isKeyInteger && !isWhole;
   const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
   let where = '';
-  // Compare checksums of row groups first only for a full table scan. If the changed row positions are known, most rows
-  // read differ anyway.
+  // In a full table scan, first compare a checksum for each group of rows, and read only the groups that differ. This
+  // would not help if only changed row positions are read, because most of those rows differ.
   if (isWhole) {
     const [sumsBefore, sumsAfter] = await Promise.all([
       sumsOf(first, pair.before, before),
@@ -134,8 +134,8 @@ class HashedRows {
   #hashes: readonly bigint[] = [];
   #at = 0;
   /**
-   * The end of the complete groups in the buffer: for every row before this index, all rows with the same hash have
-   * been fetched.
+   * Each buffered row before this index belongs to a hash value whose rows have all been fetched. The next fetch may
+   * bring more rows with the hash of the remaining ones.
    */
   #end = 0;
 
@@ -147,7 +147,7 @@ class HashedRows {
     this.#declare = () => (isWhole ? client.query(text) : withoutSeqScan(client, () => client.query(text)));
   }
 
-  /** True if all rows with the next hash are buffered, or if the cursor is exhausted. */
+  /** True if the buffer has every row that shares the next row's key hash, or if the cursor is exhausted. */
   get isFilled(): boolean {
     return this.#at < this.#end || this.#state === 'ended';
   }

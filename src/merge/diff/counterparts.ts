@@ -8,15 +8,17 @@ import type { Counterparts } from '../../api/row-comparison.ts';
 import type { Named } from './named.ts';
 
 /**
- * A merge records a mapping from source objects to target objects. This key marks a mapping in which unlisted objects
- * have no counterpart, except as `SAME_UP_TO` says. Unlisted objects occur because a merge base can be older than the
- * merged state, and have objects that were dropped by then. Mappings of earlier releases lack this key, and omit the
- * objects that have the same ID on both sides.
+ * A special key in the mapping from source objects to target objects that a merge records. If it is present, an
+ * unlisted object has no counterpart, unless `SAME_UP_TO` covers it. An object can be unlisted because it was dropped
+ * before that merge, yet exist in an older merge base.
+ *
+ * Mappings of earlier releases lack this key. In those, an unlisted object has the same ID on both sides.
  */
 const ALL_OTHERS = '*';
 /**
- * A merge with a scope records the source-to-target mapping only for the objects in that scope. In such a mapping, the
- * value under this key is the OID up to which unlisted objects have the same ID on both sides.
+ * A special key in the mapping from source objects to target objects. A merge with a scope lists only the objects in
+ * that scope, and stores an OID under this key. An unlisted object with an OID up to that one has the same ID on both
+ * sides.
  */
 const SAME_UP_TO = '<=';
 
@@ -51,8 +53,8 @@ export function pairNamed(
     const parent = firstById!.get(object.parent);
     const otherParent = parent === undefined ? '' : found.get(parent)?.id;
     const numbered = byNumber(object);
-    // Only direct members of a schema can move to another parent. A column or other part is therefore not the same
-    // object if its parent differs.
+    // Reject a match by OID or attribute number if the two objects' parents do not correspond. A column or other part
+    // cannot move to another parent. Only a direct member of a schema can.
     const isInOther = parent !== undefined && parent.kind !== 'schema' && numbered?.parent !== otherParent;
     const other = (isInOther ? undefined : numbered) ?? byPlace.get(placeOf(otherParent, object));
     if (other !== undefined) found.set(object, other);
@@ -71,8 +73,9 @@ export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[])
 }
 
 /**
- * Completes the mapping of a merge that had a scope. The source's objects outside the scope are unchanged from the
- * base, so they retain their earlier counterparts. `base` has the base's objects in scope and its highest OID.
+ * Extends the source-to-target object mapping of a merge to the objects outside its scope. The source has not changed
+ * those since the merge base, so they map to the same target objects as before. `base` has the base's objects in scope,
+ * and the base's highest OID.
  */
 export function withUnchanged(
   inScope: Counterparts,

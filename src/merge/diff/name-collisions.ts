@@ -23,9 +23,9 @@ const NAME_BYTES_MAX = 63;
 export const INDEXED = 'indexed';
 
 /**
- * Returns `places` with temporary names for the dropped objects whose names other objects need. `taken` has all
- * existing names, and `created` the objects that only one side has. A dropped type also gives up its name for a created
- * object, because columns still use that type until they get their new one.
+ * Returns `places` with a temporary name for each dropped object whose name another object needs. `taken` has all
+ * existing names, and `created` the objects that only one side has. A dropped type is also renamed if a created object
+ * needs its name, because the type cannot be dropped until its columns have their new type.
  */
 export function resolveNameCollisions(
   places: readonly Place[],

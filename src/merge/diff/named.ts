@@ -1,4 +1,4 @@
-/** A database object that can be renamed, and the statement that renames each kind. */
+/** A database object that can be renamed. */
 
 export interface Named {
   /** The object's ID, as `catalog/oid`. A column's ID also has its attribute number. */

@@ -19,10 +19,11 @@ export interface FileBlocks {
 
 /** Maximum number of ranges per prefetch statement, which cannot be cancelled. */
 const RANGES_MAX = 1000;
-/** Prefetching fewer pages or rows than this is not worth a statement. */
+/** The minimum number of pages or rows to prefetch. For fewer, the prefetch statement costs more than it saves. */
 export const PREFETCH_MIN = 16;
 /**
- * An updated row touches two pages: its old and its new position. More pages per row indicate a vacuum or a new index.
+ * The number of pages that an updated row changes: those of its old and new versions. A file with more changed pages
+ * per row was probably vacuumed or newly built, and is not prefetched.
  */
 const PAGES_PER_ROW = 2;
 /**
@@ -92,8 +93,8 @@ export async function prefetchRows(client: Client, { table, key }: KeyedTable, k
     return (results as unknown as QueryResult<{ pages: number }>[])[1]!.rows[0]!.pages;
   };
   if (keys.length === 0) return;
-  // If many rows in the prefetched sample share pages, those pages probably hold the remaining rows too, so no further
-  // prefetch is needed.
+  // Prefetch a sample of the rows first, and the rest only if the sample is spread over many pages. If it shares few
+  // pages, those probably hold the remaining rows too.
   const sample = keys.filter((_, at) => at % SAMPLED_EACH === 0);
   if ((await fetch(sample)) > sample.length / 2) await fetch(keys);
 }

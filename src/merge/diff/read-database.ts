@@ -31,7 +31,10 @@ type Row =
     }
   | { readonly kind: 'comment' | 'connection limit' | 'owner'; readonly value: string | null };
 
-/** A role's setting for this database is listed after its setting for all databases, so that it wins, as at login. */
+/**
+ * Selects the current database's properties. A role's setting for this database comes after its setting for all
+ * databases, so that it overrides that one, as it does at login.
+ */
 const PROPERTIES = `SELECT found::text FROM pg_database d, LATERAL (
     (SELECT json_build_object('kind', 'setting', 'config', config, 'role', rolname,
         'isUserSettable', EXISTS (

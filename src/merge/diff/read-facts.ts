@@ -43,9 +43,11 @@ const QUERY_PATCHES: readonly (readonly [string, string])[] = [
     'pg_get_expr(ad.adbin, ad.adrelid) AS default_expr',
     `pg_get_expr(ad.adbin, ad.adrelid) || CASE a.attgenerated WHEN 'v' THEN '${VIRTUAL}' ELSE '' END AS default_expr`,
   ],
-  // Reprint a type's default, because the stored text has names as its author's search path resolved them.
+  // Print a type's default from its expression tree. The stored text is unreliable, because its names are qualified
+  // according to the search path of the session that created the type.
   ['t.typdefault AS default_expr', 'pg_get_expr(t.typdefaultbin, 0) AS default_expr'],
-  // A replica identity whose index was dropped behaves as NOTHING. pg-delta cannot write a statement for it.
+  // If a table's replica identity index was dropped, report its replica identity as NOTHING, which is how it behaves.
+  // pg-delta could not write a statement for the original state.
   [
     'c.relreplident AS',
     `CASE WHEN c.relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisreplident)
@@ -55,7 +57,7 @@ const QUERY_PATCHES: readonly (readonly [string, string])[] = [
     'pg_get_expr(pr.prqual, pr.prrelid)',
     `CASE WHEN p.puballtables THEN '${EXCLUDED}' ELSE pg_get_expr(pr.prqual, pr.prrelid) END`,
   ],
-  // An object that depends on a multirange, or on an array of one, also depends on its range type.
+  // Report a dependency on a multirange, or on an array of one, as a dependency on the underlying range type.
   [
     'THEN tt.typelem ELSE tt.oid END',
     `THEN COALESCE((SELECT rngtypid FROM pg_range WHERE rngmultitypid = tt.typelem), tt.typelem)

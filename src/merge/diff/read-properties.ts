@@ -106,8 +106,9 @@ const stateOf = (trigger: string): string =>
 const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
 /**
- * Selects an identity that a table adds to an inherited column. Postgres rejects a second ADD GENERATED AS IDENTITY, so
- * changing the identity is a merge conflict.
+ * Selects the identity that an inheriting table adds to an inherited column, with the statements that add and drop it.
+ * A change to such an identity becomes a merge conflict, because Postgres rejects ADD GENERATED AS IDENTITY on a column
+ * that already has one.
  */
 const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
     format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'
@@ -221,7 +222,10 @@ const relationId = (relation: string): string => `jsonb_build_object('kind', '{
 const partId = (kind: string, name: string, whole = 'table'): string =>
   `jsonb_build_object('kind', '${kind}', 'schema', n.nspname, '${whole}', c.relname, 'name', ${name})`;
 
-/** An identity's sequence is identified by its column, because its name can differ between the compared databases. */
+/**
+ * Selects the column to which an identity sequence belongs. Such a sequence is matched by its column, because its name
+ * can differ between the compared databases.
+ */
 const IDENTITY = `SELECT jsonb_build_array(n.nspname, t.relname, attname) AS identity
   FROM pg_depend JOIN pg_class t ON t.oid = refobjid JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
   WHERE c.relkind = 'S' AND classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = classid

@@ -17,8 +17,9 @@ export interface Replaced {
 }
 
 /**
- * Returns the tables and columns that the side renamed and replaced with new ones. `paired` maps each object of the
- * base to the side's object. `placed` is keyed by the object's ID in the base.
+ * Returns the tables and columns that one side of a merge renamed, and whose old name it gave to a new table or column.
+ * `paired` maps each object of the merge base to that side's object. `placed` has the objects' names after the merge,
+ * keyed by their ID in the base.
  */
 export function findReplaced(
   side: MergeSide,
@@ -37,8 +38,9 @@ export function findReplaced(
 }
 
 /**
- * Returns notes on tables and columns that one side renamed and replaced with new ones of the same name. The merge
- * knows which tables the source wrote, but must assume that the target wrote all of them.
+ * Returns notes on tables and columns that one side renamed and replaced with new ones of the same name. For a rename
+ * in the target, there is a note only if the source wrote the table. For a rename in the source there always is one,
+ * because the merge does not know which tables the target wrote.
  */
 export function notesOnReplaced(replaced: readonly Replaced[], written: readonly MergedTable[]): string[] {
   return replaced.flatMap(({ side, table, kind, formerName, name }) => {

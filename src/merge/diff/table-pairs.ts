@@ -51,8 +51,8 @@ export interface PairOptions {
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
   /**
-   * For a merge: the target's tables before the merge. Columns that only the target has are compared too, using the
-   * column's initial value on both sides.
+   * For a merge: the target's tables before the merge. The columns that only the target has are added to the
+   * comparison, with their initial value in both the base and the source.
    */
   readonly own?: ReadonlyMap<string, Table>;
   /** If true, a value that is too long for the target's column is truncated, as by a cast. */
@@ -73,7 +73,7 @@ export interface Pairs {
 }
 
 export function pairTables(before: readonly Table[], after: readonly Table[], options: PairOptions): Pairs {
-  // Match by OID first, so that a name that moved from one table to another causes no mismatch.
+  // Match tables by OID before matching them by name, because a name may have passed from one table to another.
   const byOid = new Map(options.isBase ? before.map((table) => [table.oid, table]) : []);
   const sameOid = new Map(after.map((table) => [table, byOid.get(table.oid)]));
   const taken = new Set(sameOid.values());
@@ -139,13 +139,15 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // Detect a column that is restored by undoing a merge, because it may have had values before that merge dropped it.
+  // Detect an added column that may already have had values: one that undoing a merge restores, or one that was
+  // generated. The changed pages do not show how such a column differs, so the table may need a full scan.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
   const nameAfter = new Map(columns.map((each) => [each.before, each.after]));
   const keyAfter = before.key?.map((name) => nameAfter.get(name));
-  // Use the key only if both sides have the same one. Otherwise, one row on one side could match two on the other.
+  // Match rows by key only if the table has the same key in both databases. Otherwise the key may not be unique in one
+  // of them, and one row could match two.
   const isSameKey = keyAfter?.length === after.key?.length && keyAfter?.every((name) => after.key!.includes(name!));
   const key = isSameKey === true ? before.key! : [];
   if (nameOf(before) !== nameOf(after)) notes.push(`the table was renamed to ${nameOf(after)}`);
@@ -171,10 +173,10 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     };
     for (const column of extra) {
       if (which === 'after') names.push(quoteName(column.name));
-      // If the column was generated in the base and its expression has been dropped since, read its generated values.
+      // The column was a generated column in the base, and is now a plain one. Use the values that it had in the base.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // If the new column's default gave each row its own value, compare with a value that no row has, so that every
-      // row counts as changed.
+      // Otherwise, use the value that existing rows got when the column was added. If its default computed a separate
+      // value for each row, use a value that no row has, so that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);
@@ -257,7 +259,8 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
   const notes: string[] = [];
   const added: Column[] = [];
   let isAnyOther = false;
-  // Match columns by attribute number before matching them by name, as tables are matched by OID first.
+  // If one table descends from the other, match columns by attribute number first, so that renames are followed. Match
+  // the remaining columns by name.
   const sameNumber = after.columns.map((column) =>
     isBase ? take(({ number }) => number === column.number) : undefined,
   );
@@ -279,9 +282,9 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
 }
 
 /**
- * Returns the filter that excludes an extension's own rows from a comparison if its install or update script has run
- * since the databases diverged, because the script writes them in each database. If no script ran, a user changed any
- * such row that differs.
+ * Returns the WHERE clause that excludes an extension's built-in rows from a comparison, if the extension was created
+ * or updated since the databases diverged. Its script writes those rows in each database, so they are not user changes.
+ * Otherwise returns undefined, because only a user can have changed them.
  */
 export function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
   const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;

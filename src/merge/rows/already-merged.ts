@@ -1,8 +1,10 @@
 /**
- * Detects rows of a table without a key that an earlier merge since the base has already copied. That merge was a
- * cherry-pick, or cannot be a base because it included changes that were undone later. Without a key, such rows can be
- * recognized only by counting equal rows. Under the `once` rule, any identical change in the target counts as already
- * applied.
+ * In a table without a key, detects the source's rows that an earlier merge has already copied to the target. They can
+ * be recognized only by counting equal rows.
+ *
+ * This is needed if the earlier merge did not become the merge base: it was a cherry-pick, or it included changes that
+ * were undone later. It also implements the `once` rule, under which any identical change in the target counts as
+ * already applied.
  */
 import type { Client } from 'pg';
 import type { RowChange } from '../../api/row-comparison.ts';
@@ -30,7 +32,10 @@ export class AlreadyMerged {
   readonly #pair: TablePair;
   readonly #target: Table;
   readonly #translate: (change: RowChange) => RowChange;
-  /** For each compared column, whether both sides have it. Only shared columns distinguish rows. */
+  /**
+   * For each compared column, whether both the source and the target have it. The other columns are ignored when equal
+   * rows are counted.
+   */
   readonly #isShared: readonly boolean[];
   /** For each row, as JSON, how many more copies the target has than the base. */
   readonly #more = new Map<string, number>();

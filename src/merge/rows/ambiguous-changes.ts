@@ -71,8 +71,8 @@ export class AmbiguousChanges {
   /** The indexes of the columns that both sides added. */
   readonly #addedByBoth: readonly number[];
   /**
-   * Example rows for the notes on ambiguous changes, by the note's subject and then by column name. The name is empty
-   * for a note on whole rows.
+   * An example row and a row count for each note on ambiguous changes, keyed by the kind of note and then by column
+   * name. The name is empty for a note that concerns no single column.
    */
   readonly #found = new Map<Subject, Map<string, Examples>>();
   readonly #deletions: Deletion[] = [];
@@ -148,7 +148,8 @@ export class AmbiguousChanges {
 
   /**
    * Returns the notes on changes that merged without a conflict but may be wrong. `inserted` returns the rows that the
-   * merge inserts. If the merge base is uncertain, identical changes on both sides are expected.
+   * merge inserts. If the merge base is uncertain, identical changes on both sides may come from an earlier merge, and
+   * get a single note that says so.
    */
   async notes(inserted: () => readonly Cells[], isBaseUnsure: boolean): Promise<string[]> {
     const { table, key } = this.#keyed;

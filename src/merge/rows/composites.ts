@@ -1,6 +1,6 @@
 /**
- * A value of a composite or row type is transferred as a list of fields without names. It is a conflict if the two
- * sides would interpret that list differently.
+ * Checks that the source's values of composite types mean the same in the target. A merge copies such a value as a list
+ * of fields without names, and reports a conflict if the target would assign the fields to different attributes.
  */
 import type { Client } from 'pg';
 import type { RowChange } from '../../api/row-comparison.ts';
@@ -72,8 +72,9 @@ export class Composites {
   }
 
   /**
-   * Reports attributes that were dropped and recreated, whose values changed without any row being written. Requires
-   * the source to be a descendant or an ancestor of the base.
+   * Reports a conflict for attributes of composite types that were dropped and added again. That clears their values
+   * without writing any row, so the row comparison cannot see it. Requires the source to be a descendant or an ancestor
+   * of the base.
    */
   reportRecreated(pair: TablePair): void {
     for (const column of pair.table.columns) {

@@ -288,7 +288,8 @@ test('in a deadlock between a client and a merge, the merge is aborted', async (
   await Promise.all([
     assert.rejects(outcome, /hold locks that the merge needs, so nothing was merged: try again/),
     isWaiting.then(async () => {
-      // Postgres checks for a deadlock once, after a session has waited for one second.
+      // Create the deadlock only after the merge has waited for a second. Postgres checks each waiting session for a
+      // deadlock just once, at that time.
       await sleep(1200);
       await other.query('INSERT INTO t VALUES (3); COMMIT');
     }),

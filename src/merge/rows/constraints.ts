@@ -75,7 +75,10 @@ interface Exclusion {
  */
 const BATCH_ROWS = 25_000;
 const SHOWN = 100;
-/** Matches rows written by this transaction, or by others after its first write. */
+/**
+ * SQL condition that matches the rows that this transaction wrote. It also matches the rows of transactions that got
+ * their ID later.
+ */
 const WRITTEN_SINCE = 'age(c.xmin) <= age(pg_current_xact_id()::xid)';
 
 const names = (relation: string, numbers: string): string =>
@@ -95,7 +98,8 @@ const relation = (oid: string): string =>
     FROM pg_class r JOIN pg_namespace s ON s.oid = relnamespace WHERE r.oid = ${oid})`;
 
 /**
- * Selects the constraints on the tables through the index of pg_depend. A foreign key depends on both of its tables.
+ * Selects the constraints on the given tables and their partitions. It uses pg_depend, which has a suitable index. The
+ * result includes foreign keys that reference the tables, because a foreign key depends on both of its tables.
  */
 const constraintsOn = (oids: string): string => `ARRAY(SELECT objid FROM pg_depend
   WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_constraint'::regclass
@@ -116,8 +120,8 @@ const foreignKeys = (oids: string): string => `
   ORDER BY f.conname`;
 
 /**
- * Selects the deferrable constraints. A unique key stores no operators unless it is WITHOUT OVERLAPS, so its index
- * defines equality.
+ * Selects the deferrable unique and exclusion constraints, with their operators. Postgres stores no operators for a
+ * unique constraint unless it is WITHOUT OVERLAPS, so the query takes the equality operators of its index.
  */
 const deferrable = (oids: string): string => `
   SELECT json_build_object(
@@ -172,8 +176,9 @@ export async function findViolations(
     tell(key.name, await orphans(client, key, rows, missing, new Set(gone.map((row) => JSON.stringify(row)))));
   }
   if (exclusions.length > 0) {
-    // Lock the tables. Postgres lets two sessions write conflicting rows and checks at each commit, so later writers
-    // must wait and see the merged rows.
+    // Block writes to these tables until the merge commits. A deferrable constraint lets two sessions write conflicting
+    // rows, and the merge's rows get no check at commit. Other writers must therefore wait, so that their own check
+    // sees the merged rows.
     const locked = new Set(exclusions.map(({ table }) => ownRows(table)));
     await role?.actAsMergeRole();
     await lockTables(client, [...locked], 'SHARE');
@@ -221,8 +226,8 @@ function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] 
       child.updated.get(row)?.some(({ name }) => key.columns.includes(name)) ?? true;
     return writtenRows({ ...child, written: child.written.filter(refersAnew) });
   }
-  // In a table without a key, an update appears as a delete and an insert. Skip the inserted rows whose reference
-  // equals that of a deleted row.
+  // In a table without a key, an update appears as a delete and an insert. Do not check an inserted row that has the
+  // same foreign key value as a deleted row, because it may be an update that left the value unchanged.
   const old = child.gone.map((row) => places.map((place) => row[place]!));
   return [`${WRITTEN_SINCE} AND (${hasKeyIn(referringColumns(key), old)}) IS NOT TRUE`];
 }
@@ -232,7 +237,8 @@ function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] 
  */
 function referringRows(key: ForeignKey, parent: WrittenTable | undefined): string[] {
   if (parent === undefined) return [];
-  // The old values of a generated column are unknown, so all child rows must be checked.
+  // If the foreign key references a generated column, check all child rows, because the merge does not know that
+  // column's old values.
   if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) return ['true'];
   const values = referencedValues(key, parent, 'gone');
   const isReferring = (gone: readonly string[]): string =>
@@ -273,8 +279,9 @@ async function referredValues(client: Client, key: ForeignKey, conditions: reado
 }
 
 /**
- * Returns the values that have no parent row. Existing parents are locked FOR KEY SHARE, as Postgres does, which waits
- * for concurrent deletes. A second statement is needed to see the result.
+ * Returns the foreign key values that have no parent row. It first locks the existing parents FOR KEY SHARE, as
+ * Postgres' own check does, which waits for concurrent deletes. It then looks for missing parents in a second
+ * statement, whose snapshot includes those deletes.
  */
 async function withoutParents(client: Client, key: ForeignKey, values: readonly Cells[]): Promise<Cells[]> {
   const wanted = key.columns.map((_, at) => `w${at}`);

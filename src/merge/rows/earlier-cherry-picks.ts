@@ -112,8 +112,9 @@ export class EarlierCherryPicks {
   }
 
   /**
-   * Converts the source's `changes` since the base into its changes since the cherry-picks. These can include a row
-   * that equals the base again.
+   * Converts the source's row changes since the merge base into its changes since the earlier cherry-picks. The result
+   * can have additional rows: a cherry-picked row that the source has since reverted to its value in the base counts as
+   * changed.
    */
   async *since(changes: AsyncIterable<readonly RowChange[]>, theirs: Client): AsyncGenerator<readonly RowChange[]> {
     const left = new Set(this.#rows.keys());

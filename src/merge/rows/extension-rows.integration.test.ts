@@ -53,7 +53,8 @@ test(
     await branch('created', 'base', 'CREATE EXTENSION postgis SCHEMA public', insert(990_000));
     assert.deepEqual(await diff('base', 'created'), ['insert 990000']);
 
-    // The target has created PostGIS too, and has changed one row of `spatial_ref_sys`.
+    // Merge into a target that has also created the PostGIS extension, and has edited one row of its table
+    // `spatial_ref_sys`.
     await branch('target', 'created', 'DELETE FROM public.spatial_ref_sys WHERE srid = 990000', EDIT);
     const merge = {
       ...{ database: 'all', comparison: COMPARISON, isTargetOfBase: true, settled: new Map(), rules: new Map() },

@@ -49,7 +49,8 @@ export class KeylessDeletes<T> {
        FROM ${this.#table} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
       this.#texts.map((texts) => [...texts]),
     );
-    // While the cursor is open, vacuum cannot reuse the `ctid`s of the fetched rows.
+    // The fetched rows can safely be deleted by `ctid`, because the open cursor keeps vacuum from reusing their
+    // positions.
     for (let count = 1; this.#wantedCount > 0; count *= 2) {
       const rows = await readCells(
         client,

@@ -55,7 +55,10 @@ import { type Column, readTables, type Table, withKey } from '../core/tables.ts'
 import type { MergeRole } from '../core/user-privileges.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
-/** Limits on the rows that one scan of a table without a key looks for. */
+/**
+ * Limits on the number and total size of the changed rows that the merge looks for in one scan of a table without a
+ * key.
+ */
 const SCANNED_ROWS = 50_000;
 const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 /**
@@ -156,9 +159,9 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // Carry forward the record of rows that an earlier merge renumbered in the target, if they came from a later state
-    // than the current source has (`isOfLater`). The next merge base follows that earlier merge, so the record would
-    // otherwise be lost.
+    // Record again the renumbering of an earlier merge into the target, if that merge took a later state of the source
+    // than this one does (`isOfLater`). Future merges would otherwise lose it, because their merge base comes after
+    // that earlier merge.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -218,8 +221,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Rows are matched by key only if the target enforces that key. Otherwise they are matched by all their cells, and an
-   * update becomes a delete and an insert. That would lose cells that only the target has, so such a table is rejected.
+   * Removes the key from a table comparison if the target has no unique index on it. Rows are then matched by all their
+   * cells, and an update becomes a delete and an insert. That would lose the values of columns that only the target
+   * has. A table with such columns retains its key here, and is reported as a conflict later.
    */
   #withCommonKey(pair: TablePair): TablePair {
     const target = this.#targetOf(pair.afterTable);
@@ -374,8 +378,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if the changes only delete rows of a table that the target dropped. If the target has it as an
-   * unlogged table or a partition, the rows still exist.
+   * Returns true if the source's changes can be skipped, because they only delete rows of a table that the target
+   * dropped. A table that the target made unlogged or attached as a partition does not count as dropped.
    */
   async #areGone({ table }: TablePair, changes: readonly RowChange[]): Promise<boolean> {
     const { sides, conflicts } = this.#context;
@@ -395,8 +399,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Reads the source's inserted rows in all tables whose key this or an earlier merge renumbers. This precedes any
-   * `nextval`, which a rollback cannot undo.
+   * Reads the source's inserted rows in all tables whose key this or an earlier merge renumbers. All tables are read
+   * before the first `nextval`, so that a merge which is rejected as too large advances no sequence.
    */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
     const { sides, merge, role } = this.#context;
@@ -416,8 +420,8 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // In a cherry-pick, count only inserts towards the row limit here: the selected rows are not known yet, and may
-        // reference any new row.
+        // In a cherry-pick, only inserts count towards the limit on changed rows here. All inserts count, because the
+        // cherry-picked rows are not known yet and may reference any of them.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message =
@@ -433,8 +437,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if rows that both sides inserted with equal values but different keys may be merged as one. This needs
-   * an explicit request, because a later reverse merge changes those rows' keys in the source.
+   * Returns true if rows that both sides inserted with equal values but different keys may be merged into one row. The
+   * user must have preferred a side or set the `renumber` rule, because a later merge in the opposite direction changes
+   * those rows' keys in the source.
    */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
@@ -444,8 +449,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Finds the rows that both sides inserted. `keys` has the new IDs of the preceding tables, including those that this
-   * table references.
+   * Finds the rows that both sides inserted with equal values, and maps their source IDs to their target IDs. `keys`
+   * has the renumbered IDs of the tables processed so far, which are applied to this table's foreign keys first.
    */
   async #sameRows({ pair, target, ids }: NewRows, keys: readonly RenumberedTable[]): Promise<Ids> {
     const { sides, role } = this.#context;
@@ -478,7 +483,8 @@ export class ChangeMerge {
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
-      // An ID that a merge has assigned to another source row counts as taken, even without the `renumber` rule.
+      // With the `renumber` rule, an inserted row gets a new ID if the target uses its ID. With or without the rule, it
+      // gets one if a merge has assigned that ID to another source row.
       const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
       for (const id of [...ids.values(), ...same.values()]) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
@@ -506,8 +512,8 @@ export class ChangeMerge {
   }
 
   /**
-   * Reports a conflict and returns true if the target has written rows under IDs that this merge gives to other rows
-   * (renumber.ts).
+   * For a merge in the opposite direction of one that renumbered rows: reports a conflict and returns true if the
+   * target has since written rows under their old IDs. This merge gives those IDs to other rows (renumber.ts).
    */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;
@@ -554,8 +560,9 @@ export class ChangeMerge {
 }
 
 /**
- * For each column that the target had before the merge (`own`) and still has, returns SQL for the value that it has in
- * a row unchanged since the merge base. The keys are quoted column names.
+ * Returns SQL that computes, from a row of the merge base (`before`), the values that the row has in the target if the
+ * target never wrote it. It covers the columns that the target had before the merge (`own`) and still has. The keys are
+ * quoted column names.
  */
 function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
   const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);

@@ -21,8 +21,8 @@ const [CONTENT, OWNER, GRANTS, COMMENT] = [1, 2, 3, 4] as const;
 
 const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[])';
 /**
- * Locks the metadata rows, which is the only way to wait for a concurrent `lo_unlink()`. That function holds no table
- * lock until its commit.
+ * Locks the large objects' rows in pg_largeobject_metadata, in order to wait for a concurrent `lo_unlink()`. A table
+ * lock would not wait for it, because that function releases its table locks before its transaction commits.
  */
 const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
 /** Deletes the large objects' metadata rows, with their owners and grants. */
@@ -168,7 +168,10 @@ function decideOn(change: RowChange, ours: Cells | undefined, conflicts: Conflic
   return found.conflicts.length === 0 ? found.action : decide(change, ours, { prefer, rules }).action;
 }
 
-/** Both branches allocate OIDs from the same counter value, so their new large objects usually collide. */
+/**
+ * Builds the conflict message for two new large objects with the same OID. This is common, because both branches
+ * continue from the same OID counter.
+ */
 function twoObjects(oid: string): ConflictMessage {
   return conflictMessage('largeObjectCreatedInBoth', oid);
 }

@@ -49,8 +49,9 @@ const LOGGED_IN_ADVANCE = 32;
 const NUMBERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint', 'numeric']);
 
 /**
- * Reads the columns that have sequences on each side, and the states of the target's sequences that may be dropped.
- * `statements` will change the target's schema.
+ * Reads the columns that have sequences in the merge's base, source and target. `statements` are the schema statements
+ * that will run in the target. They may drop the sequences of the tables that they name, so the current values of those
+ * sequences are read too.
  */
 export async function readNumbered(
   sides: MergedSides,
@@ -199,8 +200,9 @@ async function byColumns(
 }
 
 /**
- * Returns true if the column's sequence differs from the one that it had in the base or on either side. OIDs are
- * comparable only within the target.
+ * Returns true if the column's sequence after the merge is not the one that it had in the base, the source or the
+ * target. The target's sequence is compared by OID. The other two are compared by name and kind, because their OIDs
+ * belong to other databases.
  */
 function hasAnother({ base, theirs, ours, baseTables }: Numbered, key: string, column: NumberedColumn): boolean {
   const isOther = (other: NumberedColumn | undefined): boolean =>
@@ -223,8 +225,9 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
 }
 
 /**
- * Returns SQL that advances a sequence to the given state, but never moves it back. For disjoint sequences, it also
- * skips `steps` per-branch value ranges if the bounds allow that.
+ * Returns SQL that advances a sequence to the given state, but never moves it back. With disjoint sequences, each
+ * branch has its own range of values, and the state is first moved `steps` ranges ahead if the sequence's bounds allow
+ * that.
  */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;

@@ -57,8 +57,8 @@ import { updateUntouched } from './untouched-rows.ts';
 
 const BATCH_ROWS = 500;
 /**
- * Updates with the same changed columns are written in one statement, without reading the rows first. A group with less
- * than this fraction (1/n) of the batch is read and merged row by row instead.
+ * Updates that change the same columns form a group, which is written in one statement without reading the rows first.
+ * A group with less than 1/`GROUPS_MAX` of a batch's changes is read and merged row by row instead.
  */
 const GROUPS_MAX = 16;
 
@@ -333,8 +333,8 @@ export class TableMerge {
   }
 
   /**
-   * Returns true if the update only fills columns that are restored by undoing a merge, or new columns whose default
-   * gave each row its own value.
+   * Returns true if the update only gives initial values to columns that the merge adds. These are columns that an undo
+   * restores, and new columns whose default computed a separate value for each row.
    */
   #isOnlyFilled(change: RowChange): boolean {
     const { table, beforeTable, afterTable } = this.#pair;
@@ -410,16 +410,18 @@ export class TableMerge {
   }
 
   /**
-   * Writes the inserts and the updates of unique values, and returns those that succeeded. If the rows collide with
-   * each other, the updated rows are first deleted and then reinserted. If one fails and is resolved in favour of the
-   * target, the target's row and its unique value stay, and the other rows are retried.
+   * Writes the inserts, and the updates that change a value in a unique index. Returns those that succeeded.
+   *
+   * If these rows collide with each other, the updated rows are first deleted and then reinserted. If an update still
+   * fails and is resolved in favour of the target, that row retains its old unique value, so the remaining rows are
+   * rolled back and written again.
    */
   async #place(): Promise<readonly Statement[]> {
     let rows: readonly Statement[] = this.#placed;
     if (rows.some(({ left }) => left !== undefined)) {
       if (await this.#placeAtOnce(rows)) return rows;
-      // Lock a referenced table. A client that waited to reference a row would otherwise not find it once the row is
-      // deleted and reinserted.
+      // If a foreign key references this table, lock the whole table before rows are deleted and reinserted. Otherwise,
+      // a client's foreign key check could wait for such a row, and then fail because it sees the row as deleted.
       if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
     }
     for (let direction = 1; ; direction = -direction) {
@@ -429,8 +431,9 @@ export class TableMerge {
       rows = rows.filter((row) => !refused.has(row));
       if (this.#conflicts.all.length > 0 || ![...refused].some(({ left }) => left !== undefined)) break;
       await this.#client.query('ROLLBACK TO placed; RELEASE placed');
-      // Sort the rows by their unique values, ascending and descending in alternate attempts. If all values shifted up
-      // or down, one of the orders writes each row after the row whose old value it takes.
+      // Before the next attempt, sort the rows by their values in unique indexes, alternating between ascending and
+      // descending order. If all values were shifted up or down, one of the two orders frees each value before another
+      // row takes it.
       const placeOf = ({ left }: Statement): string => left?.place ?? '';
       rows = rows.toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
     }
@@ -630,7 +633,8 @@ export class TableMerge {
     ours: Cells | undefined,
     cause?: ConflictMessage,
   ): number | undefined {
-    // Without a key, an update is a delete and an insert, so skipping only the insert would lose the row.
+    // In a table without a key, an update is a delete and an insert. If rows were deleted, `--ours` must not skip a
+    // rejected insert, because the updated row would be lost.
     const isLoss = this.#keyAt.length === 0 && change.kind === 'insert' && this.counts.deleted > 0;
     const why = isLoss
       ? { message: `${cause?.message}; ${NO_KEY.message}`, idText: `${cause?.idText}; ${NO_KEY.idText}` }

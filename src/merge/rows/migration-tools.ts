@@ -65,7 +65,8 @@ function differentFiles(rename: string): string {
 }
 
 const TOOL_TABLES: readonly ToolTable[] = [
-  // Django. After each migration, it adds the content types and permissions of new models.
+  // Django's tables. Besides recording each migration, Django adds content types and permissions for new models, so
+  // those two tables are matched by name too.
   {
     name: /\.django_migrations$/,
     columns: ['id', 'app', 'name', 'applied'],
@@ -79,7 +80,7 @@ const TOOL_TABLES: readonly ToolTable[] = [
     columns: ['id', 'name', 'content_type_id', 'codename'],
     identity: by('content_type_id', 'codename'),
   },
-  // golang-migrate. It reads one row, and runs the migrations with a higher version.
+  // golang-migrate's table. Its only row has the current version, and the tool runs only migrations with a higher one.
   {
     columns: ['version', 'dirty'],
     identity: by('version'),
@@ -103,8 +104,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
     identity: by('key'),
     incidental: ['value', 'created_at', 'updated_at'],
   },
-  // Prisma. It retains the attempts that were rolled back, and refuses to deploy while a failed attempt has not been
-  // rolled back.
+  // Prisma's table. It retains a row for each attempt that was rolled back, so `rolled_back_at` is part of a row's
+  // identity. A failed attempt that was not rolled back gets a note, because Prisma refuses to deploy while one exists.
   {
     name: /\._prisma_migrations$/,
     columns: ['id', 'checksum', 'migration_name', 'finished_at', 'rolled_back_at'],
@@ -121,7 +122,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
             'run prisma migrate resolve on the target branch',
         ),
   },
-  // Drizzle. It runs the migrations whose time in the journal is later than the greatest created_at.
+  // Drizzle's table. Drizzle runs the migrations whose time in its journal file is later than the greatest
+  // `created_at`, so that column identifies a migration.
   {
     name: /drizzle|migrations$/,
     columns: ['id', 'hash', 'created_at'],
@@ -137,7 +139,9 @@ const TOOL_TABLES: readonly ToolTable[] = [
               'because Drizzle runs a regenerated migration again',
           ],
   },
-  // Knex. A rollback reverts the highest batch. The lock table must have exactly one row.
+  // Knex's migrations table and lock table. A Knex rollback reverts the highest batch, so the source's batches are
+  // numbered after the target's. The lock table must have exactly one row, so its rows on all branches count as the
+  // same row.
   {
     columns: ['id', 'name', 'batch', 'migration_time'],
     identity: by('name'),
@@ -154,7 +158,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
         ? ['the source branch holds the migration lock: run knex migrate:unlock on the target branch']
         : [],
   },
-  // Flyway. A repeatable migration has no version, and gets a row for each checksum that ran.
+  // Flyway's table. A migration is identified by its version. A repeatable migration has no version, and is identified
+  // by its description and checksum, because it gets a new row each time its checksum changes.
   {
     columns: [
       'installed_rank',
@@ -170,7 +175,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
         .filter((row) => row['success'] === 'f')
         .map((row) => `migration ${row['script']} failed in the source branch: run flyway repair on the target branch`),
   },
-  // Alembic. It has a row for each head. Only the migration files say whether one revision precedes another.
+  // Alembic's table, with one row per head revision. If both branches added a revision, the merge adds a note, because
+  // only the migration files show whether one revision precedes the other.
   {
     columns: ['version_num'],
     identity: by('version_num'),

@@ -21,9 +21,10 @@ const FOUND_ROWS_MAX = 5000;
 type OldChange = Exclude<RowChange, { kind: 'insert' }>;
 
 /**
- * Returns an explanation, if any, for each of `changes`: deletes of rows that the target changed, and updates of rows
- * that the target lacks. `inserted` has the source's new rows. A row has moved if exactly one new row equals it in all
- * but the key.
+ * Checks whether row conflicts were caused by a changed key, and returns an explanation or undefined for each of
+ * `changes`. These are the source's deletes of rows that the target changed, and its updates of rows that the target
+ * lacks. `inserted` has the source's new rows. A row's key counts as changed if exactly one new row equals it in all
+ * other columns.
  */
 export async function findMoves(
   { base, ours }: { readonly base: Client; readonly ours: Client },

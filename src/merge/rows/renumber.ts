@@ -2,9 +2,12 @@
  * The `renumber` rule. A new source row whose ID the target has also used gets the next value of the target's sequence,
  * and foreign keys that reference it are updated.
  *
- * The source keeps its own IDs, so the mapping is recorded and translates the source's later changes. A reverse merge
- * gives the source the target's IDs, which ends the mapping. That is correct only if nothing was written under the old
- * IDs since the base, because such a change would end up on a different row.
+ * The row retains its old ID in the source. The merge records the mapping between the IDs, and later merges use it to
+ * translate the source's changes.
+ *
+ * A merge in the opposite direction gives the source's rows the target's IDs, after which the mapping is no longer
+ * needed. That merge is correct only if the source has written nothing under the old IDs since the merge base, because
+ * such a write would end up on a different row.
  */
 import type { Client } from 'pg';
 import type { EarlierTable, MergeSide, Renumbered, RowChange } from '../../api/row-comparison.ts';
@@ -117,7 +120,10 @@ export function renumberingNote(ids: Renumbered['ids']): string {
   return `source row ${from} has id ${to} in the target branch${others}: ${NOT_FOLLOWED}`;
 }
 
-/** Returns the IDs of a target table that earlier merges into `side` renumbered. */
+/**
+ * Returns the table, its key column and the mapping from old to new IDs, for the rows that earlier merges into `side`
+ * renumbered. Undefined if there are none.
+ */
 export function renumberedBefore(
   earlier: readonly EarlierTable[],
   side: MergeSide,
@@ -201,8 +207,8 @@ export class RenumberedKey {
 }
 
 /**
- * Returns a checksum of the rows that have an ID from before renumbering, to detect whether any was written. `cells`
- * are SQL expressions for the cells to include.
+ * Returns a checksum of the rows that contain one of the old IDs that a merge renumbered. Comparing such checksums
+ * shows whether any of those rows was written. `cells` are SQL expressions for the values to include.
  */
 export async function sumOfRenumbered(
   client: Client,

@@ -1,9 +1,10 @@
 /**
- * Checks the columns whose type one side changed. Values that the other side wrote get a plain cast, because Postgres
- * does not record a `USING` clause.
+ * Checks the columns whose type one side of a merge changed. The values that the other side wrote are converted with a
+ * plain cast, because Postgres does not record a `USING` clause.
  *
- * If the first side's values are not the plain cast of the base's, it may have used `USING`, which is a conflict. A few
- * differences can count as updates instead. A new column that replaced the old one is also a conflict.
+ * If the values on the side that changed the type are not the plain cast of the base's values, that side may have used
+ * `USING`, and the merge reports a conflict. If only a few values differ, they may be treated as ordinary updates
+ * instead. It is also a conflict if the side replaced the column with a new one.
  */
 import { hash } from 'node:crypto';
 import type { Client, DatabaseError } from 'pg';
@@ -39,8 +40,8 @@ export interface RetypedColumns {
    */
   readonly converted: ReadonlySet<string>;
   /**
-   * Columns whose type only the source changed and that the target has not written. `table` means that the column
-   * identifies rows, and the target wrote no row at all.
+   * The columns whose type only the source changed, and whose values the target has not written. The value is `table`
+   * if the column identifies rows, in which case the target has written no row of the table. Otherwise it is `column`.
    */
   readonly unwritten: ReadonlyMap<string, 'column' | 'table'>;
 }
@@ -148,13 +149,15 @@ class RetypedCheck implements RetypedColumns {
     const { schema, name: table } = tables.theirs;
     this.#lookForSuccessor(retyped);
     await this.#sides.role?.actAsOwnerOf(tables.ours);
-    // If only the target retyped the column and the source did not write it, skip the full table scan.
+    // Skip the checks below, which scan the whole table, if only the target changed the column's type and the source
+    // did not write the column.
     const isTheirs = columns.theirs.type !== columns.base.type || retyped.remadeIn.includes('theirs');
     if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
     if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
-    // A cast to a user-defined type may fail too. That cannot be tested until the target has the type.
+    // Assume that a cast to a user-defined type can fail. It cannot be tested yet, because the target may get the type
+    // only from this merge.
     const mayNotCast = theirs?.size !== 0 || columns.theirs.bareType.includes('.');
     if (mayNotCast && (await this.#isUnwritten(retyped)))
       this.unwritten.set(columnKey(schema, table, name), retyped.isIdentity ? 'table' : 'column');
@@ -188,8 +191,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Adds a note if the side that changed a column's type rewrote the table, as a `USING` clause does. Its values equal
-   * a plain cast, but they may be too few or too simple to reveal another conversion.
+   * Adds a note that the other side's new values get a plain cast, if the side that changed the column's type rewrote
+   * the table. The rewrite may have had a `USING` clause. Its results equal those of a plain cast, but the values may
+   * be too few or too simple to show a difference.
    */
   async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
@@ -214,7 +218,8 @@ class RetypedCheck implements RetypedColumns {
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
     const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
-    // The merge reads all of the source's rows only if the source rewrote the table or recreated the column.
+    // The target's values can be replaced only if the merge reads all of the source's rows. It does that if the source
+    // rewrote the table or recreated the column.
     const isReadWhole = remadeIn.includes('theirs') || !hasOldFile(tables.base, tables.theirs);
     if (!isOnlyTheirs || !isReadWhole) return false;
     await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
@@ -222,8 +227,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * After a column's type change, returns a note if the values that differ from a plain cast are treated as ordinary
-   * updates. That requires most of the column's values to be unchanged.
+   * After a column's type change, decides whether the values that differ from a plain cast can be treated as ordinary
+   * updates rather than as the result of a `USING` clause. If so, returns a note that says this. Most of the column's
+   * values must equal the plain cast.
    */
   async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
     const { columns, remadeIn } = retyped;
@@ -236,16 +242,16 @@ class RetypedCheck implements RetypedColumns {
     return (await this.#areInWrittenRows(retyped, side, differenceCount)) ? IN_WRITTEN_ROWS : undefined;
   }
 
-  /** Whether the merge base has more than `count` values in the column. */
+  /** Returns true if the merge base has more than `count` non-null values in the column. */
   async #hasMoreValues({ tables, name }: Retyped, count: number): Promise<boolean> {
     const values = `SELECT FROM ${ownRows(tables.base)} WHERE ${quoteName(name)} IS NOT NULL OFFSET ${count} LIMIT 1`;
     return (await this.#sides.base.query(values)).rowCount === 1;
   }
 
   /**
-   * After a column's type change, returns true if every value that differs from a plain cast is in a row that also
-   * differs in a column of unchanged type, and if even more rows were not written at all. A `USING` clause changes no
-   * other column, so such differences are updates.
+   * After a column's type change, returns true if the values that differ from a plain cast look like ordinary updates
+   * rather than the result of a `USING` clause. Each such value must be in a row in which a column of unchanged type
+   * also differs, which `USING` cannot cause. The unchanged rows must also outnumber the changed ones.
    */
   async #areInWrittenRows(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
     const { tables, columns, name } = retyped;
@@ -272,7 +278,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Reports a conflict if both sides added a column, and one side has since used its new column to replace this one.
+   * Reports a conflict if one side replaced this column with a new one, and the other side still has what looks like
+   * that new column under a separate name. This happens when both sides began the same migration and only one finished
+   * it.
    */
   #lookForSuccessor({ tables, columns, name, remadeIn }: Retyped): void {
     const [side, both] = remadeIn;
@@ -322,8 +330,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Returns true if the given side of the merge wrote the column, or any row if the column identifies rows. Undefined
-   * if a value cannot be cast to the type of `as`.
+   * Returns true if the given side has written the column since the merge base. If the column identifies rows, a write
+   * to any column counts. Returns undefined if a value cannot be cast to the type of the column `as`.
    */
   #hasWritten(
     side: MergeSide,
@@ -345,8 +353,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Pairs two tables for a comparison. The column named like `as` is read in that column's type, and the other columns
-   * in the second table's types.
+   * Builds the comparison of two versions of a table. The column with the name of `as` is cast to the type of `as`. The
+   * other columns are cast to their types in the second version.
    */
   #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
     const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {

@@ -32,8 +32,8 @@ export function unmatchedRules(rules: Rules, tables: readonly Table[]): string[]
 }
 
 /**
- * Throws for a rule that matches nothing in any database, because a cell could silently be merged without it. `idle`
- * has each database's unmatched rules, or undefined if its rows were not merged.
+ * Throws for a merge rule that matches no table or column in any database. Otherwise a misspelled rule would be ignored
+ * silently. `idle` has each database's unmatched rules, or undefined for a database whose rows were not merged.
  */
 export function rejectUnmatchedRules(rules: Rules, idle: readonly (readonly string[] | undefined)[]): void {
   for (const [given, rule] of rules) {

@@ -114,8 +114,9 @@ export class TableConflicts {
   }
 
   /**
-   * Adds the names of the differing columns to a row conflict's message. The conflict's ID is based on the source's row
-   * IDs before renumbering, under which the two sides can look equal.
+   * Adds the names of the differing columns to a row conflict's message, and the target's values for any IDs that the
+   * merge renumbered. The conflict shows the source's row with its original IDs, so the two sides could otherwise look
+   * equal.
    */
   explainRow(index: number, change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     const { columns, key } = this.#pair.table;

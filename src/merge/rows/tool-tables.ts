@@ -50,8 +50,8 @@ export class ToolTables {
   readonly #matched = new Map<Table, MatchedTable>();
   readonly #keys: RenumberedTable[] = [];
   /**
-   * For each migration tool's table, the mapping from the merge base's row IDs to the target's. It is keyed by the
-   * corresponding mapping for the source's IDs.
+   * Each migration tool's table has two mappings to the target's row IDs: one from the source's IDs and one from the
+   * merge base's. This map returns the second, given the first.
    */
   readonly #baseIds = new Map<Ids, Ids>();
   #numbering = new Numbering();
@@ -130,7 +130,8 @@ export class ToolTables {
     });
     if (moved.length > 0 && target.isReferenced) notes.push(renumberingNote(moved));
     conflicts.notes.push(...notes.map((note) => `${target.schema}.${target.name}: ${note}`));
-    // Advance the sequence here for a cherry-pick too, because a cherry-pick does not merge sequences.
+    // Advance the table's sequence if rows got new IDs. Always do so in a cherry-pick, which has no later step that
+    // merges sequences.
     if (moved.length > 0 || merge.pick !== undefined) await this.#advanceSequence(matched, added.theirs);
 
     const { columns } = pair.table;
@@ -146,8 +147,8 @@ export class ToolTables {
   }
 
   /**
-   * Returns true if the source's migration version number wins the merge. If both branches migrated upwards, the higher
-   * version covers the migrations of both.
+   * For a migration tool that stores only its current version number: returns true if the target must take the source's
+   * number. If both branches raised it, the higher number is used, because it covers the migrations of both.
    */
   #takesTheirVersion({ target, rows }: MatchedTable): boolean {
     const { conflicts } = this.#context;
@@ -244,8 +245,8 @@ interface IdOptions {
    */
   readonly isCounted: boolean;
   /**
-   * For each side, whether it descends from the base. If so, a row that has the same ID under a new name is the same
-   * row, renamed.
+   * For each side of the merge, whether it descends from the merge base. If so, a row of a migration tool's table that
+   * has kept its ID but changed its name is treated as renamed.
    */
   readonly followsRenames: Readonly<Record<'theirs' | 'ours', boolean>>;
   readonly isReferenced: boolean;

@@ -27,8 +27,8 @@ const OID_COLUMNS = `SELECT json_build_object(
   ORDER BY nspname, relname, attnum`;
 
 /**
- * Call this after the rows are merged and before the large objects are. `changed` has the objects that the source may
- * have changed.
+ * Returns notes on rows that reference a large object which one side has unlinked. Call it after the rows are merged
+ * and before the large objects are. `changed` has the large objects that the source may have changed.
  */
 export async function notesOnLostObjects(
   { base, theirs, ours }: MergedSides,
@@ -71,7 +71,7 @@ export async function notesOnLostObjects(
   return notes;
 }
 
-/** Returns the objects among `oids` that the base has and the side lacks. */
+/** Returns the large objects among `oids` that `side` has unlinked since the merge base. */
 async function unlinkedIn(side: Client, base: Client, oids: readonly string[]): Promise<string[]> {
   const text = 'SELECT oid FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) ORDER BY oid';
   const [was, is] = await Promise.all(

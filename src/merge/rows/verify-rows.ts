@@ -102,7 +102,8 @@ export class RowVerifier {
     const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')}
       FROM ${ownRows(table)} WHERE ${isWanted}`;
     const found = await readCells(this.#client, text);
-    // Fast path: the rows are usually returned in the order in which they were written.
+    // Fast path: compare the rows by position, because Postgres usually returns them in the order in which the merge
+    // wrote them.
     const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
       found[at]?.every((cell, place) => cell === (place < key.length ? values[place] : cells[place - key.length])) ===
       true;

@@ -15,14 +15,14 @@ import { hasChangedTable } from './dropped-data.ts';
 import { inScope } from '../core/scope.ts';
 
 export interface AlignedPartitions {
-  /** The statements that already ran in the merge's target, such as those that detach partitions. */
+  /** The statements that already ran in the merge's target to align its partitions, such as DETACH PARTITION. */
   readonly detached: readonly string[];
   /**
    * The statements that attach partitions in the target after the rows are merged. Postgres then checks that the rows
    * fit the partition bounds.
    */
   readonly attaching: readonly string[];
-  /** True if a partition was attached or detached in the merge's base, source or target. */
+  /** True if aligning the partitions of the merge's base, source and target attached or detached any partition. */
   readonly isAnyMoved: boolean;
 }
 
@@ -104,9 +104,9 @@ export async function alignPartitions(
 }
 
 /**
- * Changing a table's partitioning requires a new table. If the target has not changed the old table, it is renamed, so
- * that the merge drops it and creates the new one with the source's rows. Returns the statements that ran in the
- * target.
+ * Handles tables whose partition key the source changed, which Postgres allows only by creating a new table. If the
+ * target has not changed its old table, that table is renamed. The merge then drops it, and creates the new one with
+ * the source's rows. Returns the statements that ran in the target.
  */
 async function setRepartitionedAside(
   sides: Parameters<typeof hasChangedTable>[0],

@@ -48,12 +48,13 @@ export async function droppedWithNewValues(
     );
   const found = new Set<string>();
   for (const { id, parent } of base.facts()) {
-    // A column that becomes generated loses its values too.
+    // Treat a column that the source made generated like a dropped column, because the target's values in it would be
+    // lost too.
     const becomesGenerated = isGenerated(theirs.get(id)) && !isGenerated(base.get(id));
     if ((theirs.has(id) && !becomesGenerated) || !ours.has(id)) continue;
     let isNew = false;
     if (id.kind === 'table') {
-      // A partitioned table has no rows of its own, and its partitions are checked separately.
+      // Skip a partitioned table, because its rows are in its partitions, which this loop checks separately.
       isNew = !isPartitioned(id) && (await hasNewValues(clients, id));
     } else if (id.kind === 'column' && theirs.has(parent!)) {
       const table = { schema: id.schema, name: id.table };
@@ -86,8 +87,8 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
 }
 
 /**
- * Returns true if the target has new values in the column, or in the table if `column` is omitted. Deletes do not
- * count.
+ * Returns true if the target has inserted or updated values in the column since the merge base, or in any column of the
+ * table if `column` is omitted.
  */
 async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
   await role?.actAsOwnerOf(of);
@@ -115,6 +116,7 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   const narrow = pairOf(before && withoutOthers(before, column), withoutOthers(now, column)!);
   const { isAnyNew, isAnyInserted } = await valuesIn(narrow);
   if (isAnyNew || !isAnyInserted || narrow.table.key.length === 0) return isAnyNew;
-  // Read the other columns, which can be large, only now, to confirm that the inserted rows are old rows with new keys.
+  // The inserted rows may be old rows whose key changed. Compare all columns to find out. This is left until last
+  // because the other columns can be large.
   return (await valuesIn(pairOf(before, now))).isAnyNew;
 }

@@ -35,8 +35,8 @@ export function schemaDuringRowMerge(core: Core, ours: FactBase, merged: FactBas
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
     if (id.kind === 'default') return early === undefined ? [fact] : [];
-    // Defer a new identity if the type also changes. pg-delta would add the identity first, although its bounds need
-    // the new type.
+    // If a column both becomes an identity and changes its type, postpone the identity until after the rows are merged.
+    // pg-delta would add the identity before the type change, although the sequence's bounds need the new type.
     const isRetypedFirst = was?.payload['identity'] === null && was.payload['type'] !== payload['type'];
     const identity = typeof early === 'string' || isRetypedFirst ? null : payload['identity']!;
     const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
@@ -57,8 +57,9 @@ export function schemaDuringRowMerge(core: Core, ours: FactBase, merged: FactBas
 }
 
 /**
- * Returns true for a constraint or index with a new definition, which the target's rows may satisfy only after the
- * source's changes. A replica identity index is excluded, because a published table cannot be updated without one.
+ * Returns true for a constraint or index whose definition the merge changes. The target's rows may satisfy the new
+ * definition only once the source's rows are merged. Returns false for a replica identity index, which must stay in
+ * place because a published table cannot be updated without it.
  */
 function isRedefined(ours: FactBase, merged: FactBase, fact: Fact): boolean {
   const { id, parent, payload } = fact;
@@ -124,8 +125,8 @@ function withLostLabels(type: Fact, was: Fact): Fact {
 }
 
 /**
- * Returns the foreign keys to drop temporarily. Their columns change type one at a time, and Postgres cannot compare
- * the old type with the new one.
+ * Returns the foreign keys to drop while their columns change type. The referencing and the referenced column are
+ * altered one after the other, and in between Postgres could not compare their types.
  */
 function foreignKeysInTheWay(ours: FactBase, merged: FactBase): Fact[] {
   const familyOf = ({ payload }: Fact): string =>
@@ -154,8 +155,8 @@ export function withDependents({ encodeId }: Core, all: FactBase, facts: readonl
 }
 
 /**
- * Returns true if the constraint or index is the table's existing key under a new name, as in a copied table. The merge
- * needs it to look up rows.
+ * Returns true if the constraint or index enforces the key that its table already had in the merge base. It may have a
+ * new name, as when a migration copies the table. The merge needs that index to look up rows.
  */
 function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): boolean {
   if (parent?.kind !== 'table' || !('name' in id)) return false;
@@ -197,8 +198,9 @@ export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): Fa
 }
 
 /**
- * Returns SQL for a temporary default that gives old rows the value that they have in the source's new column. Null
- * means no default, and undefined means the column's final default.
+ * Returns SQL for the default with which a new column is added to the target, so that existing rows get the same value
+ * as they got in the source. Returns null to add the column without a default, and undefined to add it with its final
+ * default.
  */
 function earlyDefault(
   { baseTables, tables }: SchemaSides,
@@ -211,7 +213,8 @@ function earlyDefault(
   if (column === undefined) return undefined;
   if (column.missing !== null) return `${literal(column.missing)}::${column.type}`;
   if (oldCellOf(before, table!, column) !== NO_VALUE) return undefined;
-  // An explicit NULL default overrides the default of a domain.
+  // If the column's type may be a domain, use an explicit NULL default, so that existing rows do not get the domain's
+  // default.
   return column.default !== null && column.type !== column.bareType ? `NULL::${column.type}` : null;
 }
 

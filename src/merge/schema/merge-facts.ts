@@ -63,13 +63,13 @@ class FactMerge {
     const removed: Fact[] = [];
     for (const delta of deltas) {
       if (delta.verb === 'add') {
-        // Add a new role, because new objects may belong to it (new-roles.ts). A role that the target already has is
-        // left unchanged.
+        // Roles are normally not merged, but add one that the target lacks, because merged objects may belong to it
+        // (new-roles.ts).
         const { id } = delta.fact;
         if (id.kind === 'role' ? !this.#sides.ours.has(id) : !NOT_MERGED.has(id.kind)) this.#add(delta.fact);
       } else if (delta.verb === 'remove' && !NOT_MERGED.has(delta.fact.id.kind)) {
-        // Do not remove a schema object that only moved to another parent, because pg-delta's `add` change for it
-        // handles the move.
+        // pg-delta reports an object that moved to another parent as a `remove` and an `add`. Skip the `remove`,
+        // because the `add` performs the move.
         if (!this.#sides.theirs.has(delta.fact.id)) removed.push(delta.fact);
       } else if (delta.verb === 'set' && !NOT_MERGED.has(delta.id.kind)) {
         this.#set(delta.id, delta.attr, delta.from ?? null, delta.to ?? null);
@@ -124,8 +124,9 @@ class FactMerge {
   }
 
   /**
-   * Returns true if the target's change to a grant, comment or default can be discarded: its object is dropped, or a
-   * new column type only changed how the default prints.
+   * Returns true if the target's change to a grant, comment or default can be discarded without a conflict. That is so
+   * if the source dropped the object that it belongs to, or if a default differs only because the target changed its
+   * column's type.
    */
   #mayDiscardChange({ id, parent }: Fact): boolean {
     if (!SATELLITES.has(id.kind)) return false;
@@ -173,7 +174,8 @@ class FactMerge {
    */
   #mergePrivileges(id: StableId): boolean {
     const { base, theirs, ours } = this.#sides;
-    // If both sides created the object, there is no base to tell whether a missing privilege was revoked.
+    // Do not merge the privileges of an object that both sides created. Without a version in the merge base, a
+    // privilege that one side revoked cannot be told apart from one that the other side granted.
     if (id.kind !== 'acl' || !base.has(theirs.get(id)!.parent!)) return false;
     const merged = mergePrivileges(base.get(id), theirs.get(id)!, ours.get(id)!);
     if (merged !== undefined) this.#facts.set(this.#core.encodeId(id), merged);

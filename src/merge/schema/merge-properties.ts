@@ -32,9 +32,15 @@ interface Wanted {
 const IS_ALTERED = `c.oid IN (
   SELECT relation FROM pg_locks
   WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
-/** Matches a REVOKE on a relation. It takes no lock, and also revokes the privileges on the relation's columns. */
+/**
+ * Matches a REVOKE on a relation, which also revokes the privileges on its columns. It is detected by its text, because
+ * it takes no lock that would show the relation as altered.
+ */
 const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FROM /;
-/** The column properties that pg-delta itself handles, unless the column is inherited. The same is true of grants. */
+/**
+ * The column properties that pg-delta handles for a column that is not inherited. It also handles such a column's
+ * grants.
+ */
 const OF_OWN_COLUMNS: ReadonlySet<string> = new Set(['comment', 'default', 'not_null']);
 
 export async function mergeProperties(
@@ -50,7 +56,8 @@ export async function mergeProperties(
   const differing = new Set<number>();
   const grantees = new Set<string>();
   for (const [key, { id, isInherited }] of new Map([...ours, ...theirs])) {
-    // Include objects that only the target has, because the merge may recreate them too.
+    // If the source lacks the object, treat its properties as unchanged there. An object that only the target has must
+    // be included, because the merge may recreate it and must then restore its properties.
     const all = [base.get(key), theirs.get(key) ?? base.get(key), ours.get(key)];
     const properties = new Map<string, Property & Pick<Holder, 'sqlName'>>();
     wanted.set(key, { isInherited, properties });
@@ -91,9 +98,9 @@ export function untypingFor({ ours, wanted }: MergedProperties, statements: read
 }
 
 /**
- * Returns the statements that set the properties, after all other statements are `done`. By then, a view may have been
- * recreated, and a table's settings have reached its partitions. Only the affected relations are read, so concurrent
- * changes to other tables are left alone.
+ * Returns the statements that set the merged properties. Call it after the merge's other statements (`done`) have run,
+ * because those can change properties, by recreating a view or by passing a table's settings on to its partitions. Only
+ * the affected relations are read, so concurrent changes to other tables are left alone.
  */
 export async function propertyStatements(
   ours: Client,
@@ -111,8 +118,8 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // Detect a table that was merged as a standalone table and has been attached as a partition since
-  // (align-partitions.ts).
+  // If the table was merged as a standalone table and has since been attached as a partition (align-partitions.ts), do
+  // not reset its grants or the column properties in `OF_OWN_COLUMNS`.
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);

@@ -203,7 +203,7 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
     ['schema', 'unused', 'more', 'column: added in the target branch to an object that the source branch dropped'],
   ]);
   assert.deepEqual([outcome.conflicts[0]!.ours, outcome.conflicts[0]!.theirs], ['smallint', 'bigint']);
-  // Conflicts can be resolved individually by ID, or all at once by preferring a side.
+  // A preview that resolves each conflict by ID, and a merge that prefers the source, must both leave no conflict.
   const settled = new Map(outcome.conflicts.map(({ id }) => [id, { take: 'theirs' }] as const));
   assert.deepEqual(told(await merge('both', { settled, isPreview: true })), []);
   assert.deepEqual(told(await merge('both', { prefer: 'theirs' })), []);
@@ -263,7 +263,8 @@ test('a merge skips a row update that violates a constraint if resolved for the 
      INSERT INTO orders (customer, total) VALUES (1, 51); CREATE UNIQUE INDEX ON orders (total);
        ALTER TABLE unused ADD CHECK (n < 100)`,
   );
-  // In a table without a key, the updated row cannot be identified, so its conflict remains.
+  // The conflict in `unused` remains despite `--ours`. That table has no key, so the update is a delete and an insert,
+  // and skipping the insert would lose the row.
   const { conflicts } = await merge('stays', { prefer: 'ours' });
   assert.deepEqual(
     conflicts.map(({ kind, table }) => `${kind} ${table}`),

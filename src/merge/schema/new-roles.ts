@@ -18,8 +18,8 @@ interface Membership {
 }
 
 /**
- * `$2` lists the roles of the merge's target. If the target lacks the role that created the new role, the creator's own
- * creator gets ADMIN on it instead.
+ * Selects the members of the source's role `$1`. `$2` lists the roles of the merge's target. If the target lacks the
+ * role that created `$1`, the role that created that one gets ADMIN on `$1` instead.
  */
 const MEMBERSHIPS = `WITH RECURSIVE memberships AS (
     SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member, admin_option AS admin, inherit, set,
@@ -38,8 +38,9 @@ export function rolesIn(facts: FactBase): string[] {
 }
 
 /**
- * Returns the source's new roles that the target lacks. Returns none if the source also lost a role: that may be a
- * rename, and a new role would take over the old one's objects.
+ * Returns the roles that the source created and the target lacks. Returns none if a role of the merge base is missing
+ * from the source but still in the target. The source may have renamed that role, and creating the new name would
+ * transfer the old role's objects to a separate role.
  */
 export function newRoles({ base, theirs, ours }: Sides): string[] {
   const [was, is, here] = [base, theirs, ours].map((facts) => new Set(rolesIn(facts)));
@@ -63,8 +64,9 @@ export async function creationOf(theirs: Client, role: string, present: readonly
 }
 
 /**
- * REVOKE removes only the role memberships of one grantor, so each membership is recreated with its original grantor,
- * after the membership that gives that grantor ADMIN. The new role's creator replaces a grantor that the target lacks.
+ * Orders a new role's memberships so that each can be granted by its original grantor: it comes after the membership
+ * that gives that grantor ADMIN. The grantor matters because REVOKE removes only the memberships that one grantor
+ * granted. If the target lacks the grantor, the new role's creator is used instead.
  */
 function inGrantOrder(memberships: readonly Membership[]): Membership[] {
   const ordered = new Set(memberships.filter(({ grantor }) => grantor === null));

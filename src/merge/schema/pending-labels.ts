@@ -1,8 +1,9 @@
 /**
- * New enum labels are committed before the rest of the merge, but renames are not. If the source freed a name by a
- * rename and reused it for a new label, that name is therefore still taken. The new label is committed under a pending
- * name derived from its own, and the merge renames it. After a failed merge, the next one finds it by that pending
- * name.
+ * Handles a new enum label whose name the source freed by renaming another label. A merge commits new labels before its
+ * main transaction, but renames labels inside it, so the name is still taken when the label is added.
+ *
+ * The new label is therefore committed under a temporary name that is derived from its real one, and the main
+ * transaction renames it. If the merge fails, the next merge finds the label by that temporary name.
  */
 import type { Client } from 'pg';
 import type { MergedSides } from '../core/open-merge.ts';

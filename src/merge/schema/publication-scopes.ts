@@ -1,7 +1,7 @@
 /**
- * Supports ALL SEQUENCES and EXCEPT in publications of Postgres 19, which pg-delta does not know. pg-delta's statements
- * for them are replaced with one ALTER PUBLICATION that sets the whole scope. read-facts.ts defines how facts represent
- * them.
+ * Merges publications that use ALL SEQUENCES or EXCEPT, which are new in Postgres 19 and unknown to pg-delta. The
+ * statements that pg-delta plans for such a publication are replaced with one ALTER PUBLICATION that sets everything it
+ * publishes. read-facts.ts defines how the two clauses are represented for pg-delta.
  */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';

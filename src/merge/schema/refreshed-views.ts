@@ -2,8 +2,8 @@
  * Refreshes in the target the materialized views that the source refreshed since the base, or that the merge recreated.
  * Postgres runs each refresh as the view's owner.
  *
- * Other views only get a note if their inputs have changed. As after any other write, their owner decides when to
- * refresh them, because a refresh blocks their readers.
+ * Any other materialized view whose inputs have changed is not refreshed, and gets a note. A refresh blocks the view's
+ * readers, so its timing is left to the owner, as after any ordinary write.
  */
 import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../../api/row-comparison.ts';
@@ -67,7 +67,8 @@ export async function refreshViews(
     if (owned === undefined) continue;
     await ours.query('SAVEPOINT refreshing');
     try {
-      // CONCURRENTLY cannot be used: it needs a temporary table, and such a transaction cannot be prepared.
+      // Refresh without CONCURRENTLY. That option creates a temporary table, which would prevent a two-phase commit of
+      // the merge's transaction.
       await withOwnersPath(ours, owned)(() => ours.query(`REFRESH MATERIALIZED VIEW ${view}`));
       await ours.query('RELEASE refreshing');
     } catch (error) {

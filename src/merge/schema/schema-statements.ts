@@ -103,8 +103,9 @@ function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
 }
 
 /**
- * Returns a statement to run before OWNED BY, which requires the sequence and the table to have the same owner. A new
- * object initially belongs to the merge role.
+ * If `sql` is an ALTER SEQUENCE … OWNED BY and just one of the sequence and the table is new, returns a statement that
+ * first gives the new object the table's final owner. Postgres requires both to have the same owner, and a new object
+ * initially belongs to the merge's temporary role.
  */
 function sameOwners(merged: FactBase, made: readonly StableId[], sql: string): string[] {
   const names = OWNED_BY.exec(sql)
@@ -124,8 +125,9 @@ const NEW_ENUM = new RegExp(`^CREATE TYPE ${NAME}\\.${NAME} AS ENUM `);
 const OWNED_BY = new RegExp(`^ALTER SEQUENCE ${NAME}\\.${NAME} OWNED BY ${NAME}\\.${NAME}\\.`);
 
 /**
- * Splits adding a foreign key into NOT VALID and VALIDATE, because validation alone needs no privileges on both tables.
- * Before Postgres 18, that is impossible for a partitioned table.
+ * Splits a statement that adds a foreign key into ADD … NOT VALID and VALIDATE CONSTRAINT. Only the first needs
+ * privileges on both tables, and only the second reads rows. The statement for a partitioned table is left whole,
+ * because Postgres before 18 rejects NOT VALID there.
  */
 function withSeparateValidation(merged: FactBase, sql: string): string[] {
   const [, table, schema, name, constraint] = FOREIGN_KEY.exec(sql) ?? [];

@@ -28,8 +28,8 @@ export interface SchemaStep {
   /** The target's schema, as pg-delta reads it, before and after all of the merge's statements (verify-schema.ts). */
   readonly verification?: { readonly before: FactBase; readonly expected: FactBase; readAgain(): Promise<FactBase> };
   /**
-   * The statements to commit in a separate transaction first. Postgres requires that for enum labels, and the merge's
-   * other databases need the same roles.
+   * The statements to commit in a separate transaction before the merge. They add enum labels, which Postgres cannot
+   * use before they are committed, and roles, which the merge's transactions in other databases need too.
    */
   readonly alone: readonly string[];
   /** Maps each redacted statement to the one with the real secrets, which is run instead. */

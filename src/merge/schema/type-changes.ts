@@ -67,8 +67,8 @@ export function isTypeChange(statement: string): boolean {
 }
 
 /**
- * Maps each planned type change to the statement to run instead. The planned cast would truncate long values, and
- * rewrite a table whose column only gets longer.
+ * Maps each column type change that pg-delta planned to the statement to run instead. pg-delta's explicit cast would
+ * truncate overlong values, and would rewrite the table even if only the length limit grows.
  */
 export async function typeChangeStatements(
   { theirs, ours }: Pick<SchemaSides, 'theirs' | 'ours'>,

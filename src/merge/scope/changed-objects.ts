@@ -25,8 +25,8 @@ const type = (column: string): string => `('pg_type'::regclass::oid, ${column})`
 const routine = (column: string): string => `('pg_proc'::regclass::oid, ${column})`;
 
 /**
- * For each catalog, the objects that a row describes, as a VALUES list. A change in any other catalog may affect
- * anything.
+ * For each system catalog, the database objects that one of its rows describes, as a SQL VALUES list. A change in a
+ * catalog that is not listed here cannot be attributed to an object.
  */
 const DESCRIBED: Readonly<Record<string, string>> = {
   pg_aggregate: routine('aggfnoid::oid'),

@@ -55,8 +55,8 @@ const OBJECTS_MAX = 20_000;
 const PG_NAMESPACE = 2615;
 const PG_STATISTIC_EXT = 3381;
 /**
- * The catalogs whose objects may be affected in a scoped merge. Other objects, such as publications, may be rebuilt
- * from parts that are not in scope.
+ * The catalogs whose objects a merge with a scope may alter or rebuild. If any other object is affected, such as a
+ * publication, the merge reads the whole schema, because rebuilding it may need parts outside the scope.
  */
 const MAY_BE_AFFECTED: ReadonlySet<number> = new Set([
   ...Object.values(SCOPED_CATALOGS),

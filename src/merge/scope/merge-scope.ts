@@ -39,8 +39,9 @@ export async function findMergeScope(
 ): Promise<MergeScope | undefined> {
   const { comparison, counterparts, earlier = [], pick = [] } = merge;
   const inOurs = merge.isTargetOfBase ? 'past' : counterparts?.ours;
-  // Read the whole schema if no earlier merge recorded a source-to-target object mapping, because this merge must
-  // record a complete one. Also do so after cherry-picks or renumbering, which concern unchanged tables.
+  // Read the whole schema in two cases. If the mapping from the base's objects to the target's is unknown, this merge
+  // must compute a complete one. And after a cherry-pick or a renumbering, the merge needs tables that have not changed
+  // since the base.
   if (inOurs === undefined || earlier.length > 0) return undefined;
   const scope = await findScope({
     base,

@@ -59,8 +59,9 @@ const isForeignKey = (catalog: string, oid: string, condition = 'true'): string 
   `(${catalog} = 'pg_constraint'::regclass
     AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
 /**
- * Matches foreign keys that propagate IDs. A column of a unique index may be referenced in turn, and Django identifies
- * a permission by its content type.
+ * Matches the foreign keys through which a renumbered ID can affect further tables. One kind has a column in a unique
+ * index, which another foreign key may reference in turn. The other references Django's content types, which are part
+ * of a permission's identity.
  */
 const PASSES_ON_IDS = `(
   EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)

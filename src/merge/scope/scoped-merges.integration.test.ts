@@ -82,7 +82,10 @@ function visible({ statements, tables, conflicts, notes, warnings = [] }: MergeO
   return [...statements, ...written, ...conflicts, ...notes, ...warnings].map((each) => JSON.stringify(each)).sort();
 }
 
-/** Adds a changed row of pg_am. That cannot be attributed to an object, so the merge reads the whole schema. */
+/**
+ * Adds a fake change to pg_am to the changed pages. The merge cannot attribute it to an object, and is therefore forced
+ * to read the whole schema.
+ */
 function withoutScope(changed: ChangedPages): ChangedPages {
   const [first = ''] = changed.files;
   const extra = first.replace(/\d+$/, String(PG_AM));

@@ -25,8 +25,8 @@ interface ApartTable {
   readonly isPartitioned: boolean;
   readonly parent: string | undefined;
   /**
-   * The only one of the generated branches that may rename the table, drop its column `spare` and change the type of
-   * its column `narrow`.
+   * The index of the only branch that may rename this table, drop its column `spare` and change the type of its column
+   * `narrow`.
    */
   readonly keeper: number;
 }
@@ -85,8 +85,9 @@ function makeTable(dice: Dice, table: ApartTable): string[] {
 }
 
 /**
- * An initial row references the parent row with the same number, which belongs to the same side. A new row references a
- * shared row, which is never deleted.
+ * Builds the INSERT for the rows with these numbers. Their foreign keys are chosen so that no branch deletes a row that
+ * another references. An initial row references the parent row with the same number, which the same branch owns. A new
+ * row references a shared row, which is never deleted.
  */
 function insert(dice: Dice, { name, key, types, parent }: ApartTable, numbers: readonly number[]): string {
   const columns = [...Object.keys(key), ...SIDES.map((side) => `${name}_c${side}`), 'n', 'narrow', 'place'];
@@ -142,7 +143,7 @@ class Side {
 
   #rename({ name, keeper }: ApartTable, named: (sql: string) => string): string[] {
     const isTable = keeper === this.#side && this.#dice.roll(2) === 0;
-    // Rename a column that another side writes.
+    // Rename either the table, or the column that the next of the generated branches writes.
     const from = isTable ? name : `${name}_c${(this.#side + 1) % SIDES.length}`;
     if (this.#names.has(from)) return [];
     const to = `renamed_${this.#next++}`;
@@ -204,8 +205,8 @@ class Side {
           ? [`ALTER TABLE ${name} DROP IF EXISTS spare`]
           : [`COMMENT ON COLUMN ${name}.${name}_c${this.#side} IS '${own}'`];
       case 3: {
-        // Change the type only in a table with a key, where updates cannot be mistaken for conversions. Change it only
-        // once, so that the order of merges does not matter.
+        // Change a column's type only in a table with a key. Without a key, a merge could mistake updated rows for the
+        // result of a USING clause. Change it only once, so that the order of merges does not matter.
         const isFirst = !this.done.some((each) => each.includes(`${name} ALTER narrow`));
         const to = dice.one(['bigint', 'numeric(8, 2)', 'text']);
         return isKeeper && isFirst && hasKey(table) ? [`ALTER TABLE ${name} ALTER narrow TYPE ${to}`] : [];

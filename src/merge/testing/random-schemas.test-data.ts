@@ -172,7 +172,8 @@ function some(dice: Dice, { key, columns }: RandomTable): string {
 function rowChange(dice: Dice, table: RandomTable, side: number): string[] {
   const { name, key, columns } = table;
   const { name: column, type } = dice.one(columns);
-  // Occasionally choose a new key that the other side may also insert.
+  // Occasionally take the new row's key from a range that both sides of the merge use, so that their inserts can
+  // collide.
   const at = dice.roll(8) === 0 ? 900 + dice.roll(2) : 100 + side * 100 + dice.roll(100);
   const [first] = key;
   switch (dice.roll(9)) {

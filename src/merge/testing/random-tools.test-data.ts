@@ -18,7 +18,7 @@ interface Tool {
   readonly id: string;
   /** The SQL that this tool writes after REFERENCES in a foreign key. */
   readonly foreignKey: string;
-  /** SQL that gives `links` its only key, which is named `links_key`. */
+  /** SQL that gives the test table `links` its only unique key, named `links_key`, as this migration tool would. */
   readonly linkKey: string;
   readonly migrations: Migrations;
 }
@@ -261,7 +261,10 @@ const COMMON: Migrations = {
   drafts: ['DROP TABLE drafts CASCADE'],
 };
 
-/** The schema changes of the merge's first branch. They leave the second branch's migrations valid. */
+/**
+ * The schema changes that the first of the two generated branches may make. None of them invalidates a migration of the
+ * second branch.
+ */
 const ADDITIONS = [
   `ALTER TABLE users ADD COLUMN locale text NOT NULL DEFAULT 'en'`,
   'ALTER TABLE posts ADD COLUMN views integer; UPDATE posts SET views = 7 WHERE id = 1',

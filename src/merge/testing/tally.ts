@@ -40,8 +40,8 @@ export class Tally {
   }
 
   /**
-   * Each round of a random merge test counts once. A wrong result replaces an earlier rejection, and any outcome
-   * replaces `required`, a justified conflict.
+   * Records the outcome of a round that did not simply succeed. Each round counts once, with its first outcome, except
+   * that `wrong` replaces `rejected`, and any outcome replaces `required` (a justified conflict).
    */
   add(round: FailedRound): void {
     const earlier = this.#failed.get(round.name)?.verdict;

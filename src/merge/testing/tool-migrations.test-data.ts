@@ -8,7 +8,7 @@ export interface ToolMigration {
    * before `theirs`.
    */
   readonly ours?: string;
-  /** A table that the merge rewrites although the migration does not. */
+  /** A table that the merge is expected to rewrite, although running the migration directly does not rewrite it. */
   readonly rewrites?: string;
 }
 

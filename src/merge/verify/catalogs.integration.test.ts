@@ -66,8 +66,8 @@ async function merge(
   };
   const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
   assert.deepEqual(outcome!.conflicts, []);
-  // A changed text search object is a merge conflict. The merge adds the note about it only once that conflict is
-  // resolved.
+  // The only conflicts that `--ours` may have resolved are those for changed text search objects. The merge adds its
+  // notes about them only once they are resolved.
   assert.deepEqual(
     outcome!.resolved!.filter(({ message }) => !/^the \w+ of text search /.test(message!)),
     [],
@@ -155,8 +155,8 @@ test('merge handling is defined for every system catalog column, and for no unkn
 });
 
 /**
- * Shared catalogs are excluded, because the three databases share one cluster. merge-cases.integration.test.ts covers
- * the database's properties.
+ * Returns false for a column of a cluster-wide catalog. These tests cannot cover those, because the base, source and
+ * target are in one cluster. merge-cases.integration.test.ts covers the database's own properties.
  */
 const isLocal = (column: string): boolean => CATALOGS[column.split('.')[0]!]!.isShared !== true;
 

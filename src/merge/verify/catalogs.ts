@@ -9,7 +9,10 @@
  */
 
 export interface Catalog {
-  /** The object that a row describes, as SQL for its catalog, oid and column number. By default, the row itself. */
+  /**
+   * SQL that identifies the database object which a row of this catalog describes: the object's catalog, OID and column
+   * number. By default, it is the object with the row's own OID.
+   */
   readonly object?: string;
   /** Set for a cluster-wide catalog, which can change although no catalog of the database does. */
   readonly isShared?: true;
@@ -36,7 +39,10 @@ export interface Reported {
    * merged.
    */
   readonly aspect?: string;
-  /** Set if the merge does apply a change that resets the value, so that the catalog row no longer matches `where`. */
+  /**
+   * Set if a change back to the default is merged, although other changes to these catalog columns are only reported.
+   * After such a change, the catalog row no longer matches `where`.
+   */
   readonly isResetMerged?: true;
   /**
    * Set if stored data, such as an index, is computed with this kind of object. A source change that the target lacks
@@ -183,7 +189,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
       confupdtype confdeltype confmatchtype conislocal coninhcount connoinherit conkey confkey confdelsetcols conexclop
       conbin conenforced conperiod`,
     reported: [
-      // NOT NULL constraints have their own rows since Postgres 18. The merge only sets and drops NOT NULL.
+      // Since Postgres 18, NOT NULL constraints have rows in pg_constraint. A merge only sets and drops NOT NULL, so it
+      // reports a custom name, NOT VALID and NO INHERIT in a note.
       whole(
         'conname convalidated connoinherit',
         `${IS_CREATED} AND contype = 'n' AND conrelid <> 0
@@ -341,7 +348,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   },
   pg_seclabel: {
     object: 'classoid, objoid, objsubid',
-    // pg-delta merges the security labels of some kinds of objects, which then get no note.
+    // Report all security labels. pg-delta does merge the labels of some kinds of objects, but a change that reached
+    // the target gets no note.
     reported: [aspect('security label', 'objoid classoid objsubid provider label', 'true')],
   },
   pg_sequence: {

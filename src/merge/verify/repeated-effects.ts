@@ -1,4 +1,7 @@
-/** Builds notes on work that may have been done on both branches, or that the merge repeats. */
+/**
+ * Builds merge notes on effects that may occur twice: a migration that ran on both branches, and triggers or rules that
+ * fire again for the merged rows.
+ */
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { readCells, type Table } from '../core/tables.ts';

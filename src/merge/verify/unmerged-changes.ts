@@ -1,7 +1,7 @@
 /**
- * Builds notes on the catalog columns that a merge only reports (catalogs.ts). They are compared three ways, and then
- * with the target after the merge's statements. A change that did reach the target therefore gets no note, and a value
- * that the statements lost gets one.
+ * Builds notes on changes to the catalog columns that a merge reports instead of applying (catalogs.ts). The base,
+ * source and target are compared first. The target is then read again after the merge's statements have run. A change
+ * that reached the target anyway gets no note, and a value that the statements lost gets one.
  */
 import type { Client } from 'pg';
 import type { Conflicts } from '../core/conflicts.ts';
@@ -11,7 +11,10 @@ import { CATALOGS, type Reported } from './catalogs.ts';
 import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
 
 export interface UnmergedChanges {
-  /** The notes for a merge that stopped at a conflict, which an unmerged object may have caused. */
+  /**
+   * The notes on unmerged changes, for use if the merge stops at a conflict. They can explain the conflict, because an
+   * object that is not merged may have caused it.
+   */
   readonly notesAfterConflict: readonly string[];
   /**
    * Returns the final notes on the source changes that were not merged, and may add conflicts. Call it after all
@@ -72,7 +75,10 @@ function isShared({ catalog }: Selection): boolean {
   return CATALOGS[catalog]!.isShared === true;
 }
 
-/** If one of the branches lacks the unmerged object, it gets only a note and no conflict. */
+/**
+ * Adds a conflict for each object whose change in the source could not be applied to the target. An object that the
+ * source or the target lacks gets only a note.
+ */
 function addConflicts({ rule, base, theirs }: Compared, result: CatalogValues, conflicts: Conflicts): void {
   for (const [object, there] of theirs) {
     if (there === base.get(object) || there === (result.get(object) ?? there)) continue;

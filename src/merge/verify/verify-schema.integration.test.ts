@@ -62,8 +62,8 @@ test('an unexpected merged schema is rolled back unless each difference is accep
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const state = `SELECT to_regclass('i'), to_regclass('u'), count(*)::int FROM t`;
-  // The merge still verifies its schema, because the statements verified in a trial merge (`verifiedStatements`) differ
-  // from its own.
+  // Pass `verifiedStatements` that differ from the statements of this merge, so that it cannot skip schema
+  // verification.
   const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours', verifiedStatements: ['SELECT 1'] });
   assert.deepEqual(
     conflicts.map(({ message }) => /^schema verification failed: (.*?): .*merge again/.exec(message!)![1]!).sort(),
@@ -94,8 +94,8 @@ test("a cast that alters a merged definition's meaning conflicts, unlike one a n
        EXECUTE FUNCTION suppress_redundant_updates_trigger();
      CREATE FUNCTION public.f(x int) RETURNS bool RETURN ${half('x')} > 1`;
   await create('plain', 'template0', 'CREATE DOMAIN amount int; CREATE TABLE t (id int PRIMARY KEY, n int, d numeric)');
-  // The source also sets a statistics target, because a merge runs that statement last. The event trigger below waits
-  // for it.
+  // The source also sets a statistics target, because a merge runs that statement last. The event trigger below fires
+  // on it, and so alters the objects after the merge has created them.
   await create('halves', 'plain', `${objects((value) => `${value} / 2`)}; ALTER TABLE t ALTER id SET STATISTICS 7`);
   await create('retyped', 'plain', 'ALTER TABLE t ALTER n TYPE numeric');
   const retyped = await merge('plain', 'halves', 'retyped');

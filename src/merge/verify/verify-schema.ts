@@ -31,8 +31,8 @@ const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscr
 const MERGE_ROLE = /strata_merge_[0-9a-f]{16}/g;
 
 /**
- * Selects the relations that the merge has locked for a change. A dropped relation has no name, but the properties read
- * before the merge have its OID.
+ * Selects the relations that the merge has altered, judging by its locks. For a dropped relation it returns only the
+ * OID, which can be looked up in the properties that were read before the merge.
  */
 const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
   FROM pg_locks LEFT JOIN pg_class c ON c.oid = relation LEFT JOIN pg_namespace n ON n.oid = relnamespace
@@ -123,8 +123,8 @@ function mismatchesOf(core: Core, before: FactBase, expected: FactBase, found: F
     const mismatch = { id, problem: `differs (${attributes.join(', ')})`, expected: show(fact), found: show(other) };
     if (similar.length < attributes.length) return [mismatch];
     const inCasts = similar.length > 0 ? [{ ...mismatch, similar }] : [];
-    // Skip the owner check if the expected schema names no owner, as for an object of a predefined role. catalogs.ts
-    // reports such an owner.
+    // Skip the owner check if the expected schema names no owner, as for an object that a predefined role owns. The
+    // merge reports such an owner in a note instead (catalogs.ts).
     if (owners.length === 0 || owners.join() === actualOwners.join()) return inCasts;
     return [...inCasts, { id, problem: 'differs (owner)', expected: owners.join(), found: actualOwners.join() }];
   });
@@ -150,8 +150,8 @@ function isAsExpected(core: Core, name: string, before: Fact | undefined, expect
   const texts = printedTexts(name, expected, found);
   if (texts === undefined) return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
   if (isSimilarDefinition(...texts)) return stableDefinition(texts[0]) === stableDefinition(texts[1]);
-  // The aliases in a printed query depend on the tables that it reads, so only check that a query which should change
-  // did change.
+  // A definition with a query cannot be compared exactly, because the aliases that Postgres prints depend on the tables
+  // that it reads. Accept it if it differs from the definition before the merge.
   return /\bSELECT\b/.test(texts[0]) && is !== was;
 }
 

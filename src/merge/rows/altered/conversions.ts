@@ -35,7 +35,10 @@ interface Target {
 interface ColumnState {
   readonly isNotNull: boolean;
   readonly isPartitioned: boolean;
-  /** True if other tables inherit from this one. The type change would affect their rows too. */
+  /**
+   * True if other tables inherit from this one. The fallback conversions that discard values are then not used, because
+   * they would affect those tables' rows too.
+   */
   readonly hasChildren: boolean;
   readonly isReferenced: boolean;
 }
@@ -83,14 +86,18 @@ export class Conversions {
     return false;
   }
 
-  /** Returns the planned statements, with each type change whose cast failed replaced by what actually ran. */
+  /**
+   * Returns the planned schema statements as they actually ran. A column type change whose cast failed is replaced with
+   * the fallback statements that succeeded.
+   */
   executed(planned: readonly string[]): string[] {
     return planned.flatMap((statement) => this.#replaced.get(statement) ?? statement);
   }
 
   /**
-   * Adjusts a table comparison so that it reads the merge base's rows as the target has them after a column's failed
-   * cast was replaced by another conversion. The source has rewritten every row.
+   * Adjusts a table comparison for the columns whose cast to a new type failed and was replaced with a fallback
+   * conversion. The merge base's rows are read with the same conversion, so that they match the target's. This relies
+   * on the source having rewritten every row.
    */
   applyTo(pair: TablePair): TablePair {
     const { schema, name: table, columns } = pair.afterTable;

@@ -23,7 +23,10 @@ export class MissingColumns {
     );
   }
 
-  /** Looks for new values in the columns that the target dropped. Must be called with all of the source's changes. */
+  /**
+   * Checks whether the source wrote new values to columns that the target dropped. Every batch of the source's row
+   * changes must be passed to it.
+   */
   async see(changes: readonly RowChange[]): Promise<void> {
     for (const column of this.#dropped) {
       const { name } = column;

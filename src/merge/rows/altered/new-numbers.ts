@@ -1,7 +1,7 @@
 /**
- * Handles new serial and identity columns of existing tables. Adding one numbers the target's rows, and the source's
- * rows then bring their own numbers. A row that only the target has is renumbered if its number collides with one of
- * those.
+ * Handles a serial or identity column that a merge adds to an existing table. Adding the column gives each of the
+ * target's rows a number. Rows that the source has then get the source's numbers. A row that only the target has is
+ * renumbered if its number collides with one of the source's.
  */
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
 import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequence.ts';
@@ -15,7 +15,10 @@ import { toFurther } from '../merge-sequences.ts';
 export interface NewNumbers {
   readonly key: string;
   readonly column: NumberedColumn;
-  /** The subtransaction that rewrote the table. Rows that the merge writes afterwards have another xmin. */
+  /**
+   * The ID of the subtransaction that added the column and thereby rewrote the table. Rows that still have this xmin
+   * were not written by the merge afterwards.
+   */
   readonly xmin: string;
 }
 

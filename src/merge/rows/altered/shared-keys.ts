@@ -74,8 +74,8 @@ export class SharedKeys {
 }
 
 /**
- * Returns the table with `columns` as its key, if they are unique and not null. The columns are another side's key, so
- * their types have equality.
+ * Returns the table with `columns` as its key, or undefined if their values are not unique and non-null. Grouping by
+ * these columns is safe: they are a key on another side of the merge, so their types have an equality operator.
  */
 async function withUnique(client: Client, table: Table, columns: readonly Column[]): Promise<Table | undefined> {
   const key = columns.map(({ name }) => name);
