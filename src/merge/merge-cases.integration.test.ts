@@ -1277,7 +1277,7 @@ test('merged rows that a trigger altered are detected, and block the merge until
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
 });
 
-describe("a merge's index lookups of rows and their referenced rows, for each key type", () => {
+describe('how a merge finds rows by key, for each type of key', () => {
   const keys = [
     { name: 'rows are found by a text key that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
     {
@@ -1460,7 +1460,7 @@ describe('merging after both sides ran the same migration that inserts rows', ()
   ];
 
   for (const prefer of ['ours', 'theirs'] as const) {
-    test(`with --${prefer}, identical inserted rows are merged into one, with their references`, async () => {
+    test(`with --${prefer}, equal rows that both sides inserted under different IDs become one`, async () => {
       assert.notDeepEqual((await merge(`twice_${prefer}`, cases)).conflicts, []);
       const { conflicts, notes } = await mergeAgain(`twice_${prefer}`, { prefer });
       assert.deepEqual(conflicts, []);
@@ -1472,7 +1472,7 @@ describe('merging after both sides ran the same migration that inserts rows', ()
     });
   }
 
-  test('a merge deduplicates no row that differs in another cell or is in the base', async () => {
+  test('a merge combines rows with different keys only if both are new and otherwise equal', async () => {
     const table = 'CREATE TABLE t (id serial PRIMARY KEY, email text UNIQUE, name text)';
     await merge('apart', [
       { base: table, ours: `INSERT INTO t VALUES (1, 'a', 'Ann')`, theirs: `INSERT INTO t VALUES (2, 'a', 'Al')` },
@@ -1503,7 +1503,7 @@ test("each row conflict is resolved by choosing a side or by following its messa
   assert.deepEqual((await mergeAgain('ways', { prefer: 'ours' })).conflicts, []);
 });
 
-test('a merge adds a note if a side wins an ID collision or the merge base is uncertain', async () => {
+test('a merge adds notes about colliding IDs and about rows that may already be merged', async () => {
   const insert = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { base: SERIAL, theirs: insert, ours: insert.replace("'x'", "'y'") },
@@ -1535,7 +1535,7 @@ test('a merge adds notes for a migration that ran on both sides and for new enum
   );
 });
 
-test('a merge adds a note for a table without a key whose rows were cherry-picked', async () => {
+test('a merge warns that it cannot identify cherry-picked rows in a table without a key', async () => {
   await merge('picked', [{ base: 'CREATE TABLE t (a text)' }]);
   await run('picked_theirs', "INSERT INTO case_0.t VALUES ('x')");
   const { remembered = [] } = await mergeAgain('picked', { pick: [{ table: 't' }] });
@@ -1545,7 +1545,7 @@ test('a merge adds a note for a table without a key whose rows were cherry-picke
   assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
 });
 
-test('a merge notes the columns that reference a large object that either side unlinked', async () => {
+test('a merge adds a note for each column that references an unlinked large object', async () => {
   const { notes } = await merge('unlinked', [
     {
       base:

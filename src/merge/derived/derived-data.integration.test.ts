@@ -133,7 +133,7 @@ test('merging a changed text search object is a conflict, which --ours resolves 
 });
 
 for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: ORPHANED })) {
-  describe(`conflicts for rows that are ${database} after a definition changes`, () => {
+  describe(`conflicts for rows that violate a changed definition (${database})`, () => {
     let outcome: MergeOutcome;
     before(async () => {
       await createSides(database, Object.values(cases));
@@ -150,7 +150,7 @@ for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: O
   });
 }
 
-test('a failed merge renames no enum label, and a retry can accept rows that violate a check', async () => {
+test('a merge can be retried after a conflict left a new enum label under a temporary name', async () => {
   await createSides('retried', [
     REJECTED['a function change that violates a check constraint is a conflict']!,
     MERGED['the source can give a new enum label the former name of a renamed label']!,

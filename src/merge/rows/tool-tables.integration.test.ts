@@ -287,7 +287,7 @@ async function merge(
   return (await mergeDatabases(side(ours), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('migration tables that merge without options, in both directions, and can be undone', () => {
+describe("migration tools' tables that merge both ways, and are undone, without conflicts", () => {
   let outcomes: MergeOutcome[];
   before(async () => {
     await createSides('m', Object.values(MERGED));

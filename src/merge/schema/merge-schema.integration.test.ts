@@ -141,7 +141,7 @@ test("merged rows follow the target's column rename, and a new table's sequence 
   assert.deepEqual(await run('renamed_ours', "INSERT INTO tags (tag) VALUES ('second') RETURNING n"), [{ n: 2 }]);
 });
 
-test("merging a rename of a part of a type or table keeps the target's changes to that part", async () => {
+test("a merge keeps the target's edits to an attribute or constraint that the source renamed", async () => {
   const base = `CREATE TYPE place AS (street text, town text); CREATE TABLE places (place place); INSERT INTO places
     VALUES ('(Main Street,Rome)');
     CREATE DOMAIN share AS numeric CONSTRAINT positive CHECK (VALUE >= 0);
@@ -210,7 +210,7 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
   assert.deepEqual(await run('both_ours', OBJECTS), await run('both_theirs', OBJECTS));
 });
 
-test('a merge with --ours keeps objects the target wrote, and restores none that it dropped', async () => {
+test("a merge with --ours keeps the target's version in conflicts between drops and writes", async () => {
   await sidesOf(
     'kept',
     `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; ` +
@@ -368,7 +368,7 @@ for (const [name, theirs, ours, side] of [
   });
 }
 
-test('a USING type change merges if the other side left the column alone; a cast always does', async () => {
+test('a column type change merges unless it has USING and the other side wrote the column', async () => {
   await sidesOf(
     'cast',
     `ALTER TABLE written ALTER price TYPE int USING price * 100; ALTER TABLE added ALTER price TYPE int;
