@@ -30,9 +30,8 @@ export async function leaseForTest(context: NodeTestContext, template: TemplateS
     if (context.passed === false) {
       for (const line of (await failureReport(lease)).split('\n')) context.diagnostic(line);
     }
-    // Release the leased database only when the test's signal aborts. The test's own cleanup hooks, which close its
-    // connections, run between this hook and that abort.
-    // Ignore a failure to release the test database, because its branch expires anyway.
+    // Release the leased database only when node:test aborts the test's signal. That happens after the test's own
+    // cleanup hooks have closed its connections. Ignore a failure to release it, because its branch expires anyway.
     const release = (): void => void lease.release().catch(() => {});
     if (context.signal.aborted) release();
     else context.signal.addEventListener('abort', release);
@@ -53,7 +52,10 @@ export function vitestFixture(
   };
 }
 
-/** For any runner: leases a database while `use` runs. If `use` throws, reports and keeps the database. */
+/**
+ * Leases a test database while `use` runs, with any test runner. If `use` throws, prints a failure report and preserves
+ * the database for inspection.
+ */
 export async function withLease<T>(template: TemplateSource, use: (lease: Lease) => T | PromiseLike<T>): Promise<T> {
   const lease = await leaseFrom(template);
   let result: T;

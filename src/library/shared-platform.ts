@@ -15,7 +15,9 @@ export function apiOrigin(text: string): string {
 
 export function sharedHost(origin: string, projectId: string): BrokerHost {
   const api = new URL(origin);
-  // An endpoint's own loopback address does not work through a published port of a container, or from another machine.
+  // Assume that the platform is on this machine only on Linux and with plain HTTP. Otherwise, use the API's host
+  // instead of an endpoint's loopback address, which is unreachable from another machine or through a container's
+  // published port.
   const isSameHost = api.protocol === 'http:' && process.platform === 'linux';
   return {
     clientHost: (url) => (isSameHost || !isLocal(new URL(url)) ? undefined : hostOf(api)),

@@ -7,7 +7,10 @@ import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { PlatformClock } from './clock.ts';
 
-/** The command line passes its own API client, which does not estimate the platform's time. */
+/**
+ * The API client that the broker uses. `nowMs` is optional, because the CLI passes its own client, which does not
+ * estimate the platform's time.
+ */
 export interface Api extends ApiClient {
   /** Returns the current time by the platform's clock. */
   nowMs?(): number;

@@ -5,14 +5,17 @@ import { setTimeout } from 'node:timers/promises';
 /** Captures the real `setTimeout`, because `mock.timers` of node:test replaces the module's export. */
 export const sleep = setTimeout;
 
-/** An estimate of the platform's clock, which decides when branches expire. It lags by up to a second. */
+/**
+ * An estimate of the platform's clock, which the platform uses to expire branches. The estimate is up to a second
+ * behind.
+ */
 export class PlatformClock {
   /** The platform's time minus this machine's uptime. */
   #offsetMs: number | undefined;
 
   /**
-   * Updates the estimate from a response's Date header. A response can be read late, so the largest offset is the most
-   * accurate.
+   * Updates the estimate of the platform's clock from a response's Date header. Any delay in reading a response makes
+   * the clock seem earlier, so the largest offset seen is retained.
    */
   observe(header: string | undefined): void {
     const offsetMs = Date.parse(header ?? '') - uptime() * 1000;

@@ -53,7 +53,9 @@ export class Pool {
   }
 
   #noteUse(): void {
-    this.drainIfIdle(); // If the machine was asleep, the branches of the spare test databases may have expired.
+    // Discard the spare test databases after a long idle time, because their branches may have expired while the
+    // machine was asleep.
+    this.drainIfIdle();
     this.#isDrained = false;
     this.#usedAtMs = Date.now();
   }

@@ -24,8 +24,8 @@ const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
 /**
- * Maximum number of rejected attempts to create the branch in which a template is built, while no other process is seen
- * building it.
+ * How often a process retries after the platform refuses to create the branch for a template build. A refusal does not
+ * count if another process is already building the template.
  */
 const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;
@@ -55,7 +55,8 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
         if (awaitedId === undefined && ++rejectionCount > REJECTIONS_MAX) throw error;
       });
       if (own !== undefined) {
-        // Another process may have built the whole template since the branches were listed.
+        // Check for the template again, because another process may have finished building it since the branches were
+        // listed.
         if (named(await branches.list(hash), TEMPLATE_PREFIX + hash) === undefined) return { kind: 'build', ...own };
         await branches.delete(own.id);
       }

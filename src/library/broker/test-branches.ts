@@ -24,8 +24,8 @@ const OWN_NAME = /^test-(template|build|failure|lease|kept)-[0-9a-f]{12}/;
 const MARK = 'strata-test';
 const OPERATION_POLL_MS = 20;
 /**
- * Limits the deletion backlog. The platform deletes a project's branches one at a time, and each compute keeps running
- * until its turn.
+ * The maximum number of test branch deletions in progress. The platform deletes a project's branches one at a time, and
+ * each branch's compute keeps running until its turn.
  */
 const PENDING_DELETIONS_MAX = 8;
 const DIFF_ROWS = 100;
