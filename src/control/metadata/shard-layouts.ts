@@ -96,7 +96,10 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
   });
 }
 
-/** Builds the shard layout that follows `layout`. It takes effect after every commit in the millisecond `nowMs`. */
+/**
+ * Builds the next version of the shard layout. Its start time is later than the millisecond `nowMs`, so that commits in
+ * that millisecond still belong to the previous layout.
+ */
 export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
   const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };

@@ -79,7 +79,7 @@ export class SqliteDatabase implements MetadataDatabase {
 
   rollback(): void {
     this.#executed = undefined;
-    // On a full disk, SQLite has already rolled the transaction back.
+    // SQLite may already have rolled the transaction back, as it does on a full disk.
     if (this.#database.isTransaction) this.#database.exec('ROLLBACK');
   }
 

@@ -73,7 +73,10 @@ interface BranchesTable {
    * timeline changes.
    */
   readonly parent_id: string | null;
-  /** The parent's LSN when the branch was created or last reset. Null if the data came from another branch. */
+  /**
+   * The parent's LSN when the branch was created or last reset. Null if the branch's data did not come from its current
+   * parent, as after a restore from another branch.
+   */
   readonly parent_lsn: number | null;
   /** The requested time, if the point in the parent was given as a time. */
   readonly parent_timestamp_us: number | null;
@@ -89,8 +92,8 @@ interface BranchesTable {
   /** 1 if the branch may have enabled subscriptions that belong to its source. The next compute start disables them. */
   readonly copies_subscriptions: number;
   /**
-   * JSON array of the disabled subscriptions' names, for display. Before the first start, the parent's known
-   * subscriptions.
+   * JSON array of the names of the branch's disabled subscriptions, for display. Until the branch's first compute
+   * start, it has the subscriptions that its parent was known to have.
    */
   readonly disabled_subscriptions: string;
   /**
@@ -99,8 +102,8 @@ interface BranchesTable {
    */
   readonly ids_ahead: number;
   /**
-   * The unique offset to which a compute start advances the branch's sequences, so that its IDs differ from other
-   * branches'. 0 leaves them as they were copied.
+   * The offset, unique to this branch, to which a compute start advances the branch's sequences, so that its IDs differ
+   * from other branches'. If 0, the sequences continue from the parent's values.
    */
   readonly ids_apart: number;
   /** JSON object of string annotations, stored for clients. */
@@ -108,8 +111,8 @@ interface BranchesTable {
   readonly creation_source: string;
   readonly init_source: 'parent-data' | 'schema-only';
   /**
-   * For an internal branch, identifies what needs it. Most such branches have `deleted_at` set from the start, and are
-   * removed once this is null.
+   * For an internal branch, the purpose that it serves, such as a shard or a pinned merge base. Most internal branches
+   * have `deleted_at` set from their creation, and are removed once this column becomes null.
    */
   readonly kept_for: string | null;
   /**
@@ -147,7 +150,7 @@ interface MergesTable {
   readonly from_lsn: number;
   readonly into_timeline_id: string;
   readonly merged_at: number;
-  /** Null for a fast-forward, and for merges by releases that did not record the database. */
+  /** The database that was merged. Null for a fast-forward, and for merges by releases that did not record it. */
   readonly db_name: string | null;
   /**
    * The merge's commit record lies between `before_lsn` and `after_lsn`. `after_lsn` is null if the merge changed
@@ -174,7 +177,7 @@ interface MergesTable {
 
 interface IdsMovesTable {
   readonly timeline_id: string;
-  /** The LSN up to which the timeline's sequences were ahead of the first branch's by the offset `ids_ahead`. */
+  /** Up to this LSN, the timeline's sequences were `ids_ahead` steps ahead of those of the project's first branch. */
   readonly lsn: number;
   readonly ids_ahead: number;
 }
@@ -201,7 +204,10 @@ interface RestoresTable {
   readonly branch_id: string;
   /** The branch and its backup have the same history up to this time, in microseconds since 1970. */
   readonly shared_until_us: number;
-  /** The time of the restore. Null while the restore is running; the backup's row then still has the new timeline. */
+  /**
+   * The time of the restore. Null while the restore is running. Until it ends, the restored timeline belongs to the
+   * backup branch, because the two branches have not swapped timelines yet.
+   */
   readonly restored_at: number | null;
 }
 
@@ -373,7 +379,10 @@ interface NodesTable {
   readonly project_id: string | null;
 }
 
-/** The agent on which an endpoint was last started. The computes of a schema copy have no endpoint row. */
+/**
+ * The agent on which each endpoint was last started. `endpoint_id` may have no row in `endpoints`, as for the temporary
+ * computes that copy a schema.
+ */
 interface PlacementsTable {
   readonly endpoint_id: string;
   readonly node_id: string;

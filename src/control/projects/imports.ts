@@ -127,8 +127,8 @@ export class Imports {
   }
 
   /**
-   * After a restart, retries the first start of each cluster that was fully read. `Control.recover` handles the imports
-   * that were still reading.
+   * After a platform restart, retries the first compute start of each import whose data directory was fully read.
+   * `Control.recover` handles the imports that were still reading.
    */
   resume(): void {
     const { metadata, operations, now } = this.#context;

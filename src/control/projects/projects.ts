@@ -197,8 +197,8 @@ export class Projects {
   }
 
   /**
-   * Inserts the project's rows. Call it in a transaction. Without `ancestor`, the timeline is its own ancestor, and its
-   * first LSN is not known yet.
+   * Inserts the metadata rows of a new project. Call it in a transaction. Without `ancestor`, the first branch records
+   * its own timeline as its ancestor, with LSN 0 because its starting LSN is not known yet.
    */
   #insert(
     options: ProjectCreateOptions,
@@ -246,8 +246,8 @@ export class Projects {
       pg_version: pgVersion,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
-      // Mark the stored roles and databases as up to date with Postgres, because they cannot change before the
-      // compute's first start has created them.
+      // The roles and databases in the metadata need not be read back from Postgres. The compute's first start creates
+      // them from the metadata, and nothing can change them before that.
       catalog_is_seen: 1,
       copies_subscriptions: action === 'import_data' ? 1 : 0,
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
@@ -290,14 +290,14 @@ export function refusePgVersion(
   { metadata, config }: Pick<ControlContext, 'metadata' | 'config'>,
   version: number,
 ): void {
-  // Storage nodes of an earlier cluster version cannot read the WAL of Postgres 19.
+  // Postgres 19 requires cluster version 6, because storage nodes of earlier versions cannot read its WAL.
   const obstacle = version === 19 ? clusterVersionObstacle(metadata, 6) : undefined;
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;
-  // If a supported Postgres major version has no binaries, Strata must be running from a container image that was built
-  // without it.
+  // For a supported version, suggest adding it to the container image. Its binaries can be missing only in an image
+  // that was built without them.
   const orAdd = PG_VERSIONS.some((each) => each === version) ? ', or add it to POSTGRES_MAJORS of the image' : '';
   throw new StrataError(
     'bad-request',

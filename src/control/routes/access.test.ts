@@ -114,7 +114,10 @@ test("a project's API key can neither read nor change another project through an
     });
   const before = stored();
 
-  /** Returns the response with the requested IDs masked. */
+  /**
+   * Calls the route for the objects in `names`. Masks their IDs in the response, so that responses for different
+   * objects can be compared.
+   */
   const answerTo = async (route: string, names: Names) => {
     const { status, body } = await api.call(...requestOf(route, names), { authorization: `Bearer ${key}` });
     let text = JSON.stringify({ ...body, request_id: '' });
@@ -126,7 +129,7 @@ test("a project's API key can neither read nor change another project through an
     const ofOther = await answerTo(route, other);
     assert.deepEqual(ofOther, await answerTo(route, NOBODY), `${route} of another project, and of none`);
     if (/:(?!organization)/.test(route)) assert(ofOther.status >= 400, `${route} answered ${ofOther.status}`);
-    // Repeat the request with the key's own project in the path.
+    // Repeat the request with the API key's own project in the path, but with the other project's remaining IDs.
     const within = await answerTo(route, { ...other, project: own.project });
     const nowhere = await answerTo(route, { ...NOBODY, project: own.project });
     assert.equal(within.status, nowhere.status, `${route}: ${within.text}`);

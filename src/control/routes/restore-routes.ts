@@ -13,8 +13,8 @@ export function registerRestores(api: FastifyInstance, { projects, restores, ope
     return {
       branch: {
         ...shapes.branch(restored.branch),
-        // Neon's clients read the ID of a restore's named backup branch from the restored branch's `parent_id`. Only
-        // this response overrides that field.
+        // If the request names a backup branch, return its ID as the restored branch's `parent_id`, because Neon's
+        // clients read it from there. Other responses show the real parent.
         ...(request.body.preserve_under_name === undefined ? {} : { parent_id: restored.backup.id }),
       },
       operations: operations.byIds(restored.operationIds).map(shapes.operation),

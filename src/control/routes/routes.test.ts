@@ -252,7 +252,8 @@ test("a restore responds in Neon's format, with a named backup's ID in parent_id
 test('following pagination cursors returns every item exactly once', async () => {
   await using api = new Api();
   for (let index = 0; index < 7; index++) {
-    api.world.nowMs += index % 2; // Some projects get the same creation time.
+    // Advance the clock only for every second project, so that pagination must handle equal creation times.
+    api.world.nowMs += index % 2;
     await api.ok(201, 'POST', '/projects', { project: { name: `p${index}` } });
   }
   const projects: string[] = [];

@@ -124,8 +124,8 @@ export class IdleMonitor {
   async #decide(endpoint: EndpointRow): Promise<SuspendDecision & { readonly lsn: string | undefined }> {
     const { computes, config, now, log, metadata } = this.#context;
     const timeoutSeconds = effectiveSuspendTimeout(endpoint.suspend_timeout_seconds, config.suspendTimeoutSeconds);
-    // The cached activity time may belong to an earlier compute, if the endpoint was suspended and woken between two
-    // polls.
+    // Count the compute's start as activity. If the endpoint was suspended and woken between two polls, the cached
+    // activity time belongs to the previous compute.
     const { started_at: startedAtMs } = endpoint;
     const lastActiveMs = Math.max(this.#lastActiveMs.get(endpoint.id) ?? startedAtMs ?? now(), startedAtMs ?? 0);
     const sample = await computes.activity(endpoint.id).catch((error: unknown) => {

@@ -27,8 +27,8 @@ export interface ReplicaDecision {
 const ADD_AFTER_MS = 10_000;
 const REMOVE_AFTER_MS = 120_000;
 /**
- * Session count thresholds for adding and removing a replica, as fractions of a compute's `max_connections`. The pool
- * leaves the remaining connections to direct clients.
+ * Session count thresholds for adding and removing a replica, as fractions of a compute's `max_connections`. They are
+ * low because the pool uses only part of that limit, and leaves the rest to direct clients.
  */
 const BUSY_SHARE = 0.4;
 const SPARE_SHARE = 0.2;

@@ -15,7 +15,10 @@ import { IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
-/** A compute's default `max_connections`. A hot standby's limit is never below its primary's. */
+/**
+ * A compute's default `max_connections`. Replica scaling assumes at least this limit, because a hot standby's limit is
+ * never below its primary's.
+ */
 const MAX_CONNECTIONS = 100;
 
 const changes = counters('strata_replica_changes_total', 'Computes added to or removed from read replicas, by cause', [

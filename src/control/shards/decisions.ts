@@ -10,8 +10,9 @@ export async function pruneDecisions(parts: ShardParts, { home, layout }: Sharde
   const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
   const [homeId, ...otherIds] = writerIds as [string, ...string[]];
   if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
-  // Read the home shard's two-phase commit decisions first. Every shard prepared a transaction before it was decided,
-  // so a shard that does not list it as unfinished afterwards has committed it.
+  // Read the home shard's two-phase commit decisions before the other shards' unfinished transactions. A transaction is
+  // prepared on every shard before it is decided. So if it was decided and no shard lists it as unfinished afterwards,
+  // all shards have committed it.
   const decided = await computeShards.run(homeId, layout.version, 'listDecisions');
   if (decided.length === 0) return;
   const others = await Promise.all(otherIds.map((id) => computeShards.run(id, layout.version, 'listUnfinished')));

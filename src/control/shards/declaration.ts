@@ -47,8 +47,8 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Install the declaration of sharded tables in the database a second time, because clients could change the schema
-  // until the computes stopped.
+  // Install the declaration of sharded tables again after the restart. Clients may have changed the schema between the
+  // first installation and the moment when the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {
@@ -61,7 +61,10 @@ export async function initShards(
   await skipUsedNumbers(parts, home, database);
 }
 
-/** Makes the branch unsharded. Idempotent, because the platform may have stopped before the database was changed. */
+/**
+ * Makes the branch unsharded: first in the metadata, then in the user's database. It can be repeated, because the
+ * platform may have stopped between the two steps.
+ */
 export async function removeShards(parts: ShardParts, home: BranchRow): Promise<void> {
   const { metadata, computeShards, now } = parts.context;
   const layout = lastLayout(metadata, home.timeline_id);

@@ -18,8 +18,8 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   if (clusterVersionObstacle(parts.context.metadata, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.metadata)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
-      // Report only errors with the code `conflict` from comparing reference tables. Other errors come from a compute
-      // that has stopped meanwhile, or from a running migration.
+      // Report a failed comparison only if its error code is `conflict`. Ignore any other error, because it comes from
+      // a compute that has just stopped or from a running migration.
       const { code, message } = toStrataError(error);
       return code === 'conflict' ? [{ problem: `could not compare its reference tables: ${message}` }] : [];
     });
@@ -28,7 +28,10 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   return findings;
 }
 
-/** Reports the shards whose reference tables `examineReferenceCopies` does not compare. */
+/**
+ * Returns a message for each sharded branch in which `examineReferenceCopies` cannot compare all copies of the
+ * reference tables, with the reason.
+ */
 export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => string): string[] {
   const { metadata } = parts.context;
   const obstacle = clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION);
@@ -41,7 +44,9 @@ export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => strin
   });
 }
 
-/** A shard's endpoint ID is undefined here unless its compute is running. */
+/**
+ * Returns each shard's name and read-write endpoint ID. The ID is undefined if that endpoint's compute is not running.
+ */
 function writersOf({ context: { metadata, computes }, endpoints }: Parts, home: BranchRow) {
   return (currentLayout(metadata, home)?.shards ?? []).map((shard) => {
     const id = endpoints.records.writerOf(branchOfShard(metadata, home, shard).id)?.id;

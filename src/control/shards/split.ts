@@ -39,8 +39,8 @@ const SHARD_NUMBER_MAX = 1024;
  */
 const START_TIMEOUT_MS = 10_000;
 /**
- * A new shard's start that is merely slow may take longer, but the writes that the split blocks fail after 60 seconds
- * (proxy/router/shards.ts).
+ * The upper limit for starting the new shard in a split, even if the start is making progress. The writes that the
+ * split blocks fail after 60 seconds (proxy/router/shards.ts).
  */
 const PAUSE_MAX_MS = 50_000;
 

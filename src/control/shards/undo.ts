@@ -1,8 +1,10 @@
 /**
- * Undoes a split by moving a shard's rows into the preceding shard (docs/internals/sharding.md).
+ * Undoes a split by moving the rows of one shard (the source) into the preceding shard (the target). See
+ * docs/internals/sharding.md.
  *
- * Until the transaction that stores the layout, the source has all its rows, and the target does not own its copies of
- * them. After a crash, the shard monitor stops the change recording and deletes those copies.
+ * The undo takes effect in the metadata transaction that stores the new layout. Until then, the source has all its
+ * rows, and the target does not own the copies that it has received. After a crash before that point, the shard monitor
+ * tells the source to stop recording row changes, and deletes the target's copies.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
@@ -69,8 +71,8 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // From here on, sending the layout to the source shard (`assign`) is harmless: it releases the transaction snapshot
-  // used to copy the rows, but the shard keeps recording row changes.
+  // `beginMove` took a snapshot for copying the rows, and `assign` would release it. Once the rows are copied, a
+  // concurrent `assign` is harmless, because the source shard keeps recording row changes.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
@@ -84,8 +86,9 @@ async function moveRows(
 }
 
 /**
- * Stops the source shard's computes once their reads have ended. The earlier wait for open transactions skips
- * single-statement reads that already have their snapshot.
+ * Stops the computes of the shard that an undone split removes, once their running statements have ended or the timeout
+ * has passed. Reads may still be running, because the layout switch does not wait for single-statement reads that
+ * already have their snapshot.
  */
 async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): Promise<void> {
   const { lifecycle, records, shards } = parts.endpoints;
@@ -146,8 +149,8 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
     metadata.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;
-  // Give the removed shard the new layout too. It then rejects the routers that still use it, which tells them that the
-  // layout has changed.
+  // Send the new layout to the removed shard too. It then rejects requests from routers that still have the old layout,
+  // which tells them that the layout has changed.
   await Promise.all(runningEndpoints(parts, source.branch).map(({ id }) => tryAssign(parts, id)));
   return { pauseMs };
 }

@@ -111,8 +111,8 @@ export async function rejectObstacles(
 }
 
 /**
- * Finds the settings that the new Postgres version rejects. A value that the old version also rejects here is valid
- * only inside a session, so it is left to the trial upgrade.
+ * Finds the settings of roles and databases that the new Postgres version rejects. A value that the old version rejects
+ * in the same check can be validated only inside a session. It is not reported, and is left to the trial upgrade.
  */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,
@@ -142,8 +142,8 @@ function adviceForMissing(extension: string, pgVersion: number, builds: readonly
 }
 
 /**
- * Returns the major upgrade's warnings. `inventory`, the description of the source cluster, is absent for an upgrade
- * into a new branch, whose parent loses nothing.
+ * Returns the warnings for a major upgrade. `inventory` describes the cluster to upgrade, and is used to warn about
+ * what the upgrade loses. It is absent for an upgrade into a new branch, because the original branch stays intact.
  */
 export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): string[] {
   const { method } = upgrade;

@@ -1,8 +1,9 @@
 /**
- * Builds an internal branch that has the contents of a point under a later major version. Like all temporary branches,
- * it is removed at the platform's next start, so an interrupted upgrade leaves nothing behind.
+ * Builds an internal branch that has the data of a point in a branch's history, upgraded to a later Postgres major
+ * version. Like all temporary branches, it is removed at the platform's next start, so an interrupted upgrade leaves
+ * nothing behind.
  *
- * With pg_upgrade, its timeline is a child of the point. With dump and restore, it starts from the new version's
+ * With pg_upgrade, its timeline branches from that point. With dump and restore, it starts from the new version's
  * template, and has no ancestor in the project. Either way, a compute has run on it before it is used.
  */
 import type { UpgradeInventory } from '../../api/agent.ts';
@@ -50,8 +51,8 @@ export class UpgradedCopies implements Disposable {
   }
 
   /**
-   * Throws if the inventory of the source cluster shows an obstacle to the major upgrade. Upgraded copies built
-   * afterwards use the extension owners of the latest accepted inventory.
+   * Throws if `inventory`, the description of the cluster to upgrade, shows an obstacle to the upgrade. Otherwise
+   * stores its extensions and its warnings about roles, for use when the upgraded branch is built.
    */
   async accept(inventory: UpgradeInventory): Promise<void> {
     await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
@@ -83,8 +84,9 @@ export class UpgradedCopies implements Disposable {
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
-    // Record the upgrade at the last commit's LSN rather than at the head. A time resolves to the end of a commit, so
-    // no time after the upgrade then resolves to an earlier LSN.
+    // Record the upgrade at the LSN of its last commit, not at the head. A timestamp is converted to the LSN of the
+    // last commit before it. With the head's LSN, a time just after the upgrade would map to a point before the
+    // upgrade.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
     metadata.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
     this.#logStep('switch');

@@ -100,7 +100,7 @@ export class Upgrades {
 
     using copies = new UpgradedCopies(this.#parts, upgrade);
     const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
-    // For an upgrade by dump and restore, `create` inspects the source compute itself.
+    // Check the source for obstacles to the upgrade. With dump and restore, `create` does this itself.
     if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
     const { id, notes } = await copies.create(source);
     const created = metadata.transaction(() => {
@@ -190,7 +190,8 @@ export class Upgrades {
     const exchange = (): void => {
       rejectChanged();
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
-      // After an upgrade by dump and restore, only the backup branch has the earlier history.
+      // The last argument is the time up to which the branch and its backup share their history. After a dump and
+      // restore they share none, because only the backup has the earlier history.
       restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
       metadata.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
       operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');

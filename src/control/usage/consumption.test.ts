@@ -20,7 +20,7 @@ async function projectIn(api: Api) {
 
 test("a compute's active time is metered to the second, and a crash loses only unsaved time", async () => {
   await using api = new Api({ counts: true });
-  const { world } = api; // The clock starts at 12:00.
+  const { world } = api; // The test's simulated clock starts at 12:00.
   const { id, branch, endpoint, figures } = await projectIn(api);
   const awake = async () => (await figures())['active_time_seconds'];
   world.nowMs += 90 * MINUTE;
@@ -88,7 +88,7 @@ test('the consumption history lists the hours, days and months that had usage', 
   const other = await projectIn(api);
   world.nowMs += 11 * HOUR + 30 * MINUTE;
   await api.consumption.measure();
-  world.nowMs += HOUR; // The clock is now at 00:30 on 1 February.
+  world.nowMs += HOUR; // The test's simulated clock is now at 00:30 on 1 February.
   await api.consumption.measure();
   const ask = async (path: string, granularity: string, more = '') => {
     const window = 'from=2026-01-31T10:20:00Z&to=2026-03-01T00:00:00Z';

@@ -360,7 +360,7 @@ export class Consumption {
     const [known] = this.#file.all(meteredLsnOf(timelineId));
     // WAL that was written before metering began is not attributed to the current hour.
     const fromLsn = known?.lsn ?? (branch.created_at < this.#begunAtMs ? newestLsn : startLsnOf(branch));
-    // A concurrent measurement may already have stored a later LSN.
+    // Never move the stored LSN back, because a concurrent measurement may already have stored a later one.
     if (known === undefined || newestLsn > fromLsn) {
       this.#file.run(fileDb.insertInto('metered_wal').orReplace().values({ timeline_id: timelineId, lsn: newestLsn }));
       if (newestLsn > fromLsn) this.#add(projectId, id, now(), { written_bytes: newestLsn - fromLsn });

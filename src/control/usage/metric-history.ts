@@ -184,7 +184,7 @@ export class MetricHistory {
       if (!FIGURES[name].grows) return value;
       const earlier = before?.[name];
       if (!isContinued || earlier === undefined) return null;
-      // A value below the previous sample means that the counter was reset.
+      // A value below the previous sample means that the counter was reset, so the whole value is the increase.
       return value < earlier ? value : value - earlier;
     };
     const values = Object.fromEntries(NAMES.map((name) => [name, valueOf(name)])) as Figures;
