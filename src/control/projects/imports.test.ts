@@ -56,7 +56,7 @@ test('an imported cluster that cannot start is removed unless keep is set', asyn
   }
 });
 
-test('an imported cluster whose start lacks memory waits instead of being removed', async () => {
+test('an import is not abandoned if its compute first fails to start for lack of memory', async () => {
   await using world = new World();
   world.computes.startFailures.push(new StrataError('out-of-memory', 'not enough memory'));
   const { row, project, endpoint } = await world.control.imports.begin(DIRECTORY);

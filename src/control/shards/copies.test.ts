@@ -42,7 +42,7 @@ test("branching a sharded head pauses two-phase commits and reads the home shard
   assert.equal(world.metadata.byId('endpoints', writerId!)!.branch_id, copy.id);
 });
 
-test('branching a suspended home shard wakes nothing, and retries if it wrote meanwhile', async () => {
+test('branching includes a concurrent commit on a suspended home shard without waking it', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   world.computes.crash(shop.homeId);
@@ -178,7 +178,7 @@ test('a new sharded branch is removed if creating a shard fails, and resumed aft
   }
 });
 
-test('a shard split rejects restores and deletions, and briefly delays branching and role changes', async () => {
+test('restores and deletions are rejected during a shard split, while branching only waits', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   const { restores, branches, catalogChanges, deletedBranches } = world.control;
@@ -204,7 +204,7 @@ test('a shard split rejects restores and deletions, and briefly delays branching
   assert(!hasRole());
 });
 
-test('a backup pauses the two-phase commits of a sharded branch only if it is running', async () => {
+test("a backup pauses two-phase commits only if the branch's home shard is running", async () => {
   await using world = new World();
   const [first, second] = [await shardedShop(world, 's1'), await shardedShop(world, 's1')];
   world.computes.crash(second.homeId);

@@ -56,7 +56,7 @@ test("a compute's active time is metered to the second, and a crash loses only u
   await consumption.close();
 });
 
-test('written WAL is metered once, and storage for as long as it exists', async () => {
+test('usage metering counts each WAL byte once, and stored bytes for every hour', async () => {
   await using api = new Api({ counts: true });
   const { world } = api;
   const { id, branch, timeline, figures } = await projectIn(api);
