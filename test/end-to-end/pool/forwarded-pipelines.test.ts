@@ -28,7 +28,7 @@ const oracle = Object.assign(new URL(platform.connectionString), { pathname: '/o
 const reader = (await platform.cli(['connection-string', id, '--pooled'])).stdout.trim();
 for (const uri of [platform.connectionString, oracle]) await platform.psql(SET_UP, uri);
 
-test(`a replica runs random pipelines as the primary does, or rejects them (seed ${SEED}, ${ROUNDS} rounds)`, async () => {
+test(`random pipelines match the primary or are rejected (seed ${SEED}, ${ROUNDS} rounds)`, async () => {
   const random = randomFrom(SEED);
   for (let round = 0; round < ROUNDS; round++) {
     const sessions = [await RawSession.connectTo(oracle), await RawSession.connectTo(reader)];
