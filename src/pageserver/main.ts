@@ -50,7 +50,8 @@ export interface PageserverConfig {
   /** The object store that holds timelines durably. If absent, they exist only on the local disk. */
   readonly remote?: RemoteConfig;
   /**
-   * Set in a cluster, where the pageserver has only the projects that the control plane attaches. Requires `remote`.
+   * Present only if the pageserver runs in a Strata cluster. It then serves only the projects that the control plane
+   * attaches to it. Requires `remote`.
    */
   readonly cluster?: { readonly safekeeperGroupSize: number };
   /** The directories to search for native libraries. */

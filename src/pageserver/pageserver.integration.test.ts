@@ -1,6 +1,7 @@
 /**
- * Tests the pageserver with WAL from a vanilla Postgres, real safekeepers, and clients of both its ports. Pages are
- * compared with an in-memory store; ingest/workload.integration.test.ts shows that they match Postgres.
+ * Tests the pageserver with WAL from a stock Postgres and with real safekeepers, through its RPC port and its page
+ * port. Its pages are compared with those of an in-memory timeline that ingests the same WAL.
+ * ingest/workload.integration.test.ts checks that ingested pages match Postgres' own.
  */
 
 import assert from 'node:assert/strict';

@@ -60,7 +60,10 @@ export interface ImportOptions {
   /** Called every few pages with the number of relation bytes read so far. */
   readonly onProgress?: (doneBytes: number) => void;
   readonly signal?: AbortSignal;
-  /** Set for a major upgrade (upgrade.ts): the timeline whose history the directory continues. */
+  /**
+   * Set only when importing the result of a major upgrade (upgrade.ts). Describes the timeline from before the upgrade,
+   * which becomes the new timeline's ancestor.
+   */
   readonly ancestor?: {
     readonly clock: ClockState;
     /** Returns true if, in a major upgrade, this relation file's pages are inherited from the ancestor timeline. */
@@ -97,8 +100,9 @@ export async function importDataDirectory(
 }
 
 /**
- * Builds the first chunk of the WAL index, which maps commit times to LSNs. An import has no times before its
- * checkpoint. A major upgrade counts as a commit, so that earlier times resolve to the ancestor timeline.
+ * Builds the first chunk of the WAL index, which maps commit times to LSNs. For an import, it records the checkpoint's
+ * time as the earliest time that can be looked up. For a major upgrade, it records a commit at the current time, so
+ * that lookups of earlier times resolve to the ancestor timeline.
  */
 function firstChunk({ controlFile, recordStartLsn, lsn }: StoppedCluster, clock: ClockState | undefined): Buffer {
   const record = { starts: [recordStartLsn], ends: [lsn] };
@@ -159,7 +163,8 @@ async function putRelations(
           await sink.drain();
           await turn();
         }
-        // A block without a value reads as zeros, so zero pages need no key unless an ancestor may have a value.
+        // Skip an all-zero page, because a block that is not stored reads as zeros. In a major upgrade it must be
+        // stored, because the ancestor timeline's version of the block would otherwise be read.
         if (ancestor === undefined && isZero(page)) continue;
         if (hasChecksums) {
           if (!verifyPageChecksum(page, blk + index)) {

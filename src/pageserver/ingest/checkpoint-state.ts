@@ -132,7 +132,7 @@ export class CheckpointTracker {
     this.#shutdownLsn = state.shutdownLsn;
   }
 
-  /** A live view of the state. Later records mutate it. */
+  /** The current checkpoint state. It is not a copy, so ingesting later records changes it. */
   get state(): CheckpointState {
     return {
       checkPoint: this.#checkPoint,
@@ -228,7 +228,8 @@ export class CheckpointTracker {
     Object.assign(to, from, { oldestMulti, oldestMultiDb });
     this.advanceOldestMultixact(from.oldestMulti, from.oldestMultiDb);
     if (shutdown) return;
-    // An online checkpoint's counters date from when it began, so they must not move the state backwards.
+    // An online checkpoint records the counters from when it began, and later WAL may have advanced them. Restore the
+    // previous values, and take the checkpoint's only where they are ahead.
     Object.assign(to, { nextOid, nextMulti, nextMultiOffset, oldestXid, oldestXidDb });
     Object.assign(to, { oldestCommitTsXid, newestCommitTsXid, logicalDecodingEnabled });
     to.nextXid = Math.max(nextXid, from.nextXid);

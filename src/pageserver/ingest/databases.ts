@@ -37,7 +37,10 @@ interface CopiedFork {
   readonly blocks: number;
 }
 
-/** A database copy whose pages are already written, for the record that ends at `endLsn`. */
+/**
+ * The result of `prepareCopy`: the pages of a copied database are written, but its CREATE DATABASE record, which ends
+ * at `endLsn`, is not ingested yet.
+ */
 export interface PreparedCopy {
   readonly endLsn: Lsn;
   readonly map: Buffer;
@@ -62,8 +65,8 @@ export async function prepareCopy(
     return [writer.get(databaseKey(fromSpc, fromDb)) ?? Buffer.alloc(0), found] as const;
   }, repair);
   await writer.putBulk(copiedPages(writer, change, forks, repair), endLsn, signal);
-  // Fetch the layers that ingesting the record will read. They may have been evicted during the copy, and a miss during
-  // ingest would repeat the whole copy.
+  // Read the new database's keys now, so that the layers that ingesting the record needs are on disk. They may have
+  // been evicted during the copy. If ingest found one missing, it would repeat the whole copy.
   await readWithRepair(() => void directoryOf(writer, change.spc, change.db), repair);
   return { endLsn, map, forks };
 }
@@ -84,7 +87,7 @@ async function* copiedPages(
       );
       yield Array.from({ length: count }, (_, i): KeyValue => {
         const page = pages.subarray(i * BLOCK_SIZE, (i + 1) * BLOCK_SIZE);
-        // Store a zero page as a tombstone, because a block without a value reads as zeros.
+        // Store an all-zero page as a tombstone, which is smaller and also reads as zeros.
         const value = ZERO_PAGE.equals(page) ? encodeTombstone() : encodeImage(page);
         return [relationBlockKey(spc, db, rel, fork, first + i), value];
       });

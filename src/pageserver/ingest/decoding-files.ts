@@ -25,7 +25,10 @@ import { type Change, NO_CHANGES } from './change.ts';
 
 const REWRITE_HEADER_BYTES = 40;
 const MAPPING_BYTES = 36;
-/** The timeline ID stored with logical decoding's rewrite mapping files, which a branch shares with its ancestors. */
+/**
+ * The all-zero timeline ID that is stored with logical decoding's rewrite mapping files. They belong to no single
+ * timeline, because a branch shares them with its ancestors.
+ */
 const NO_TIMELINE = '0'.repeat(32);
 
 export function fileMessageChanges(record: WalRecord): readonly Change[] {
@@ -64,8 +67,9 @@ function keyOf(path: string, offset: number): Key {
 }
 
 /**
- * Returns the logical decoding files for a basebackup at `lsn`. A timeline without its own replication slots gets only
- * the list of pages to prewarm.
+ * Returns the logical decoding files for a basebackup at `lsn`. Replication slots of ancestor timelines are left out.
+ * If the timeline has no slot of its own, the only file returned is the list of pages to prewarm, which is stored in
+ * the same way.
  */
 export function decodingFilesAt(reader: Pick<TimelineReader, 'scan'>, timelineId: string, lsn: Lsn): BasebackupFile[] {
   const pieces = reader.scan(prefixRange(KEY_KIND.decodingFile), lsn).map(([, value]) => decodeFile(value));

@@ -1,10 +1,11 @@
 /**
- * Maintains free space maps from the estimates that WAL allows (heap.ts). Postgres does not WAL-log these maps. A
- * timeline therefore has the maps that its compute saved at its last shutdown (compute/wal/shutdown-state.ts), plus the
- * updates made here.
+ * Maintains free space maps, using the free space that heap.ts estimates from WAL records. Postgres does not WAL-log
+ * these maps. A timeline therefore has the maps that its compute saved at its last shutdown
+ * (compute/wal/shutdown-state.ts), plus the updates made here.
  *
- * The upper pages of a map direct the search for space. They are updated only when a leaf's free space increases,
- * because vacuum visits consecutive blocks of the same leaf.
+ * The upper pages of a map direct the search for space. Vacuum visits consecutive blocks of the same leaf page, which
+ * would update the same upper pages repeatedly. For consecutive updates of one leaf, they are therefore rewritten only
+ * if the free space increases.
  */
 
 import { FORK_FSM } from '../../postgres/relation.ts';
@@ -22,7 +23,10 @@ const TOMBSTONE = encodeTombstone();
 export class FreeSpaceMaps {
   readonly #writer: TimelineWriter;
   readonly #sizes: ForkSizes;
-  /** The free space map leaf that was last propagated to the upper pages, and its free space. */
+  /**
+   * The last free space map leaf page for which the upper pages were updated, and the free space written to them.
+   * Another update is skipped unless that leaf's free space is greater.
+   */
   #known: RelationKey & { readonly leaf: number; readonly freeBytes: number } = {
     spc: 0,
     db: 0,
@@ -51,7 +55,10 @@ export class FreeSpaceMaps {
     if (above.length > 0) this.#known = { spc, db, rel, leaf: leaf.page, freeBytes };
   }
 
-  /** Resets the cached leaf page. Call when other code has changed a free space map. */
+  /**
+   * Forgets which free space was last written to the upper map pages, so that the next update writes them again. Call
+   * when other code has changed a free space map.
+   */
   forget(): void {
     this.#known = { spc: 0, db: 0, rel: 0, leaf: 0, freeBytes: 0 };
   }

@@ -71,7 +71,7 @@ export function impliedChanges(record: WalRecord, version: PgVersion): readonly 
       return databaseChanges(record);
     case RM_RELMAP:
       return relationMapChanges(record);
-    // Index and sequence records reference every page that they change.
+    // Index and sequence records reference every page that they change, so they imply no further changes.
     case RM_BTREE:
     case RM_HASH:
     case RM_GIN:

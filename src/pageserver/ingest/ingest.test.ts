@@ -67,8 +67,8 @@ function writePages(byte: number, blocks: readonly number[], fork = FORK_MAIN): 
 }
 
 /**
- * Returns the byte with which the test filled each of the first `count` blocks, read at an LSN from the middle of the
- * page.
+ * Reads the fork's first `count` blocks at LSN `at`, and returns the middle byte of each. Tests fill a page with one
+ * byte value, so this byte identifies the page's contents.
  */
 function fillOf(count: number, at = timeline.lastRecordLsn, fork = FORK_MAIN): number[] {
   const pages = timeline.getPages({ ...REL, fork }, 0, count, at);

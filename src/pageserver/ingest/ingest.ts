@@ -94,8 +94,9 @@ export class Ingest {
   }
 
   /**
-   * Starts the slow work that must precede `ingest` for this record. Returns undefined for nearly all records. If the
-   * promise rejects, nothing has changed and the call can be retried.
+   * Starts the slow work that must precede `ingest` for this record: copying the pages of a FILE_COPY database
+   * creation. Returns undefined for all other records. If the promise rejects, nothing has changed and the call can be
+   * retried.
    */
   prepare(record: WalRecord, options: PrepareOptions = {}): Promise<void> | undefined {
     return isFileCopy(record) ? this.#prepareCopies(record, options) : undefined;
@@ -136,7 +137,10 @@ export class Ingest {
     this.#index.append(record.startLsn, endLsn, commitTimeUs);
   }
 
-  /** The fast path for the most common commit, which has one xid and only a timestamp. Returns that timestamp. */
+  /**
+   * Ingests the most common kind of commit record, which has one xid and no data besides its timestamp. Returns that
+   * timestamp.
+   */
   #takePlainCommit(record: WalRecord): number {
     const { xid, originId, endLsn } = record;
     const timeUs = plainCommitTimeUs(record);

@@ -40,8 +40,8 @@ export class WalIndexWriter {
   }
 
   /**
-   * Stores the WAL index's last, incomplete chunk at the last record's LSN. Readers can already see that LSN, so they
-   * see the chunk at once.
+   * Stores the last, incomplete chunk of the WAL index (record boundaries and commit times). The chunk is written at
+   * the last record's end LSN, which is already readable, so it is visible immediately.
    */
   flush(): void {
     const endLsn = this.#tail.lastEnd;

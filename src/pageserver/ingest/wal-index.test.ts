@@ -170,7 +170,7 @@ test('after the clock is set back, an ambiguous time resolves to its later occur
   const before = timeline.add(64, 100 * second);
   timeline.add(64, 3700 * second); // The clock jumps an hour ahead.
   const ahead = timeline.add(64, 3710 * second);
-  timeline.add(64, 105 * second); // The clock is corrected.
+  timeline.add(64, 105 * second); // The clock is set back to the correct time.
   const between = timeline.add(64);
   const last = timeline.add(64, 4000 * second);
   const at = (s: number) => lsnForTimestamp(timeline.indexed, s * second);

@@ -80,8 +80,8 @@ interface Reception {
   /** The safekeepers that have sent corrupt WAL since the last valid record. */
   readonly damagedAt: Map<number, WalError>;
   /**
-   * An offset into the candidate safekeepers. A failure increments it, so that the next attempt uses another
-   * safekeeper.
+   * Selects which of the candidate safekeepers to stream WAL from. It is incremented after a failure, so that the next
+   * attempt uses another safekeeper.
    */
   rotation: number;
 }

@@ -148,7 +148,8 @@ test("ingested pages match the data directory after Postgres' consistency maskin
   for (const relation of backup.relations) {
     const path = relationPath(relation, cluster.version);
     if (relation.fork === FORK_FSM || relation.sourceFork !== relation.fork) continue;
-    // A relation created by a prepared transaction is not visible in the catalog yet.
+    // Default to the heap resource manager for a relation that the catalog query missed. A relation created by a
+    // prepared transaction is not visible in the catalog yet.
     const manager = managers.get(relationPath({ ...relation, fork: FORK_MAIN }, cluster.version)) ?? RM_HEAP;
     const pages = timeline.getPages(relation, 0, relation.blocks, backup.lsn);
     for (let blk = 0; blk < relation.blocks; blk++) {
@@ -169,7 +170,10 @@ test("ingested pages match the data directory after Postgres' consistency maskin
   assert.ok(compared > 3000, `${compared} pages`);
 });
 
-/** Masks last_value and log_cnt in a sequence's only tuple, because WAL runs up to 32 values ahead of the page. */
+/**
+ * Zeroes last_value and log_cnt in a sequence's page before comparison. Postgres logs up to 32 sequence values in
+ * advance, so the replayed page differs from the primary's in these fields.
+ */
 function maskLastValue(page: Buffer): void {
   page.fill(0, BLOCK_SIZE - 32, BLOCK_SIZE - 16);
 }

@@ -1,6 +1,7 @@
 /**
- * A pool of reusable arenas for memory layers. Allocating and dropping 4 MiB a hundred times per second would trigger a
- * full garbage collection every few dozen arenas, and make the kernel zero their pages again.
+ * A pool of reusable arenas: the large memory blocks in which in-memory layers store their entries. Allocating and
+ * dropping 4 MiB a hundred times per second would trigger a full garbage collection every few dozen arenas, and make
+ * the kernel zero their pages again.
  *
  * Invariant: no view of a released arena may be retained. A released arena is either reused by the next layer or
  * detached immediately, so a stale view soon fails instead of showing unrelated data.
@@ -11,16 +12,17 @@ import { viewOf } from './copy-bytes.ts';
 export const ARENA_BYTES_MAX = 4 * 1024 * 1024;
 const ARENA_BYTES_MIN = 16 * 1024;
 /**
- * The most memory arenas to pool, which is enough for one large in-memory layer. Any further released arenas are freed.
+ * The most released memory blocks (arenas) to pool for reuse, which is enough for one large in-memory layer. Any
+ * further blocks are freed.
  */
 const FREE_COUNT_MAX = 16;
-/** Pooled arenas are freed after this long without demand. */
+/** The pooled memory blocks are freed if none has been requested for this long. */
 const FREE_MS = 5_000;
 
 export interface Arena {
   readonly bytes: Buffer;
   readonly view: DataView;
-  /** The arena's memory as 32-bit words, in native byte order. */
+  /** The same memory as `bytes`, viewed as 32-bit words in native byte order. */
   readonly words: Int32Array;
 }
 
@@ -40,7 +42,7 @@ export function takeArena(bytesMin: number, bytesWanted: number): Arena {
   return { bytes, view: viewOf(bytes), words: new Int32Array(bytes.buffer, 0, size >>> 2) };
 }
 
-/** Releases an arena. The caller must hold no views of it. */
+/** Returns a memory block to the pool, or frees it if it cannot be pooled. The caller must hold no views of it. */
 export function releaseArena(arena: Arena): void {
   if (arena.bytes.length === ARENA_BYTES_MAX && free.length < FREE_COUNT_MAX) {
     free.push(arena);
@@ -50,14 +52,14 @@ export function releaseArena(arena: Arena): void {
   }
 }
 
-/** Frees all pooled arenas. */
+/** Frees all pooled memory blocks immediately. */
 export function freeArenas(): void {
   clearTimeout(timer);
   timer = undefined;
   for (const arena of free.splice(0)) detach(arena);
 }
 
-/** Frees the arena's memory immediately, without waiting for garbage collection. */
+/** Frees a memory block immediately by detaching its ArrayBuffer, instead of waiting for garbage collection. */
 function detach({ bytes }: Arena): void {
   (bytes.buffer as ArrayBuffer).transfer(0);
 }

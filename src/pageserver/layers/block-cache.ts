@@ -18,8 +18,8 @@ import { GenerationCache } from './generation-cache.ts';
 /** Allocations are rounded up to a multiple of this size, so that one block's memory can be reused for another. */
 const STEP_BYTES = 2048;
 /**
- * The size of the separate block cache for scans. It holds the layer blocks that one page needs from all layers,
- * because the following pages need them too.
+ * The size of the separate block cache for scans. It has room for the blocks that one page read needs from all layers,
+ * because a scan's next pages need the same blocks.
  */
 const SCANNED_BYTES = 2 * 1024 * 1024;
 
@@ -79,8 +79,8 @@ export class BlockCache {
   }
 
   /**
-   * Invalidates all previously returned blocks, so that evicted memory can be reused. `isScan` selects the cache for
-   * loads until the next call.
+   * Invalidates all previously returned blocks, so that the memory of evicted blocks can be reused. If `isScan` is
+   * true, blocks that are loaded until the next call go into the separate cache for scans.
    */
   recycle(isScan = false): void {
     this.#isScan = isScan;

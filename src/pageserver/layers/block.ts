@@ -66,8 +66,8 @@ export class LayerAbsentError extends LayerCorruptError {
 }
 
 /**
- * Appends a block with its header to `out`, and returns its length. Compresses synchronously, because stream and
- * wake-up overhead would double the CPU time for blocks of this size on the thread pool.
+ * Compresses a block, appends it with its header to `out`, and returns its length. Compression is synchronous: for
+ * blocks of this size, the overhead of using the thread pool would double the CPU time.
  */
 export function appendBlock(out: WriteBuffer, type: number, raw: Buffer): number {
   out.ensure(BLOCK_HEADER_BYTES + compressedLengthMax(raw.length));

@@ -30,7 +30,9 @@ const LSNS = { lsnStart: 100, lsnEnd: 400 };
 /** The most memory that one read of a layer of about 100 KB may use. */
 const MEMORY_MAX = 64 * 1024 * 1024;
 
-/** One mutation: bytes are overwritten, removed, inserted or zeroed. */
+/**
+ * One random corruption that the fuzzer applies to a layer file: bytes are overwritten, removed, inserted or zeroed.
+ */
 interface Mutation {
   readonly at: number;
   readonly how: 'set' | 'big' | 'zero' | 'cut' | 'grow';
@@ -107,8 +109,8 @@ describe('reading a corrupt layer file', () => {
   after(() => rmSync(directory, { recursive: true }));
 
   /**
-   * Reads the file through every access path. Any failure must be a LayerCorruptError. If `isChecked`, all returned
-   * data must also be correct.
+   * Writes `bytes` as a layer file, and reads it in every supported way. Any failure must be a LayerCorruptError. If
+   * `isChecked`, all returned data must also be correct.
    */
   async function read(bytes: Buffer, isChecked: boolean): Promise<void> {
     writeFileSync(path, bytes);

@@ -13,10 +13,10 @@ const MAX_ENTRY_BYTES = 1 + KEY_SIZE_BYTES + 8 + 5 + 5 + 1;
 /** Sorted keys stored in typed-array columns, which are compact and fast to compare. */
 export class KeyColumns {
   readonly count: number;
-  /** Each key's `kind * 2^32 + spc`. */
+  /** Each key's kind and tablespace, packed as `kind * 2^32 + spc`. */
   readonly #space: Float64Array;
   readonly #db: Uint32Array;
-  /** Each key's `rel * 2^8 + fork`. */
+  /** Each key's relation and fork, packed as `rel * 2^8 + fork`. */
   readonly #fork: Float64Array;
   readonly #blk: Uint32Array;
 

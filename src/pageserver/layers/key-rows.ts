@@ -15,7 +15,10 @@ export const NO_ROW = -1;
 const NONE = -1;
 const ROWS_MIN = 16;
 const FORK_CACHE_SIZE = 64;
-/** Once an in-memory layer has this many keys, it is expected to grow as large as the previous layer. */
+/**
+ * The number of keys at which an in-memory layer's key table stops doubling step by step, and grows directly to the
+ * size of the previous layer's table.
+ */
 const ROWS_EXPECTING = 4096;
 /** The offsets, in 32-bit words, of the fields in a row of an in-memory layer's key table. */
 const FORK = 0;
@@ -54,7 +57,10 @@ export class KeyRows {
   readonly #forkMap = new Map<number, Fork>();
   readonly #forkCache: (Fork | undefined)[] = Array.from({ length: FORK_CACHE_SIZE }, () => undefined);
 
-  /** `expectedCount` is the capacity to which the key table grows at once when it reaches `ROWS_EXPECTING` rows. */
+  /**
+   * `expectedCount` is the expected final number of keys. Once the table has `ROWS_EXPECTING` rows, it grows to that
+   * size in one step.
+   */
   constructor(expectedCount: number) {
     this.#expectedCount = expectedCount;
   }
@@ -123,7 +129,10 @@ export class KeyRows {
     this.#rows[at + CHANGED_BYTES] = 0;
   }
 
-  /** Returns the rows of the in-memory layer's key table that pass both filter arguments, in key order. */
+  /**
+   * Returns, in key order, the rows of the in-memory layer's key table whose relation fork passes `isWanted` and that
+   * pass `isRowWanted`.
+   */
   sorted(isWanted: (fork: ForkKey) => boolean = () => true, isRowWanted?: (row: number) => boolean): Int32Array {
     const forks = this.#forkList
       .filter(isWanted)
@@ -190,8 +199,8 @@ export class KeyRows {
   }
 
   /**
-   * Returns the next capacity of an in-memory layer's key table. A large table jumps to its expected final size,
-   * because each doubling copies all rows and leaves as much garbage.
+   * Returns the next capacity of an in-memory layer's key table. A small table doubles. A large table grows directly to
+   * its expected final size, because each doubling copies all rows and turns the old array into garbage.
    */
   #largerCount(): number {
     return Math.max(this.#count * 2, this.#count >= ROWS_EXPECTING ? Math.ceil(this.#expectedCount * 1.1) : 0);

@@ -31,8 +31,8 @@ describe('writing and reading layer files', () => {
   after(() => rmSync(directory, { recursive: true }));
 
   /**
-   * Writes a layer file. An image that is its key's last entry goes into the file's section for newest images if its
-   * LSN is even.
+   * Writes a layer file. A key's last entry goes into the `newest` section if it is an image with an even LSN, so that
+   * the tests cover images in both sections.
    */
   async function write(
     entries: readonly Entry[],

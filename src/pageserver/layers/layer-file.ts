@@ -45,8 +45,8 @@ export class LayerCache {
 
   constructor(options: LayerCacheOptions) {
     this.blocks = new BlockCache(options.blockBytesMax * 0.4);
-    // The index keys for 1 GB of pages take only 6 MB of cache, and decoding a layer's key block costs several times as
-    // much as reading a page.
+    // Key blocks get most of the cache, because they save the most work per byte. The keys of 1 GB of pages take only 6
+    // MB, and decoding a key block costs several times as much as reading a page.
     this.keyBlocks = new GenerationCache(options.blockBytesMax * 0.6);
     this.#openFilesMax = options.openFilesMax;
   }
@@ -59,7 +59,8 @@ export class LayerCache {
   opened(layer: LayerFile): void {
     this.#open.add(layer);
     if (this.#open.size <= this.#openFilesMax) return;
-    // Second-chance eviction: a file that was used since the last pass moves to the back of the set.
+    // Close layer files, oldest first, until the limit on open files is met. A file that was used since it was last
+    // considered gets a second chance, and moves to the back of the set.
     for (const candidate of this.#open) {
       if (candidate === layer) continue;
       this.#open.delete(candidate);
@@ -139,8 +140,8 @@ export class LayerFile implements ValueSource {
   }
 
   /**
-   * Yields all entries in layer order, for compaction. A key may appear twice in a row. `memory` is called for each
-   * block.
+   * Yields the layer's entries grouped by key, in key order, for compaction. Two consecutive groups may have the same
+   * key. `memory` allocates the buffer for each decoded block.
    */
   entries(memory: Memory): Generator<KeyEntries, undefined> {
     const { history, newest } = this.#opened();

@@ -94,7 +94,7 @@ export interface LayerDescription {
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
   readonly sizeBytes: number;
-  /** Distinguishes layers that cover the same ranges. Defaults to 0. */
+  /** Distinguishes layers that have the same key range and LSN range. Defaults to 0. */
   readonly revision?: number;
 }
 

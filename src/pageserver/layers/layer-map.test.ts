@@ -72,7 +72,8 @@ describe("the map from keys and LSNs to a timeline's layers", () => {
           .sort((a, b) => a.blk - b.blk || a.lsn - b.lsn);
         const map = new LayerMap();
 
-        // Delta layers: each key range is cut at its own LSNs, so LSN ranges overlap across key ranges.
+        // Write the delta layers. Each key range is split into layers at different LSNs, so layers of different key
+        // ranges have overlapping LSN ranges.
         const keyEdges = [0, ...keyCuts, KEYS];
         for (let k = 0; k + 1 < keyEdges.length; k++) {
           const lsnEdges = [1, ...lsnCuts[k]!.filter((cut) => cut > 1), LSNS];
@@ -93,7 +94,8 @@ describe("the map from keys and LSNs to a timeline's layers", () => {
           }
         }
 
-        // Image layers, which supersede all values up to their LSN. Some keys in their range are omitted.
+        // Write the image layers, each of which supersedes all values up to its LSN. Leave out some keys of each
+        // layer's range, to test keys that do not exist at that LSN.
         const imageAt = new Map<string, Buffer | undefined>();
         for (const [lsn, from, count] of images) {
           const to = Math.min(KEYS, from + count);

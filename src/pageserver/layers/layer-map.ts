@@ -23,7 +23,7 @@ import type { LayerFile } from './layer-file.ts';
 interface Run {
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
-  /** The run's layers, sorted by key. */
+  /** The layers that have this LSN range, sorted by key. */
   readonly layers: LayerFile[];
 }
 
@@ -54,7 +54,8 @@ export class LayerMap {
     const { kind, lsnStart, lsnEnd, keyStart } = layer.description;
     const runs = kind === 'image' ? this.#images : this.#deltas;
     let at = firstRun(runs, (run) => run.lsnEnd < lsnEnd || (run.lsnEnd === lsnEnd && run.lsnStart <= lsnStart));
-    // A multi-part import can produce layers with equal LSN ranges and overlapping keys. Those go into separate runs.
+    // Add the layer to an existing run with the same LSN range, unless its keys overlap a layer of that run. An import
+    // in several parts can produce such overlaps, and the layer then goes into another run.
     for (; runs[at]?.lsnStart === lsnStart && runs[at]?.lsnEnd === lsnEnd; at++) {
       const { layers } = runs[at]!;
       const place = layersBelow(layers, keyStart);
@@ -82,7 +83,10 @@ export class LayerMap {
     this.#changed(-1);
   }
 
-  /** Implements `ValueSource.collect` across all layers. */
+  /**
+   * Adds the key's values with `floor < LSN <= lsn` from all layers to `chain`, newest first (see
+   * `ValueSource.collect`).
+   */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
     const image = this.#imageAtOrBelow(key, lsn, floor);
     const deltaFloor = image === undefined ? floor : image.description.lsnStart;
@@ -94,8 +98,8 @@ export class LayerMap {
       const layer = covering(run, key);
       if (layer === undefined || !layer.collect(key, lsn, deltaFloor, chain)) continue;
       if (chain.end !== 'floor' || image === undefined) return true;
-      // The search of the delta layers stopped at the image layer's LSN, above the caller's lower bound, so continue in
-      // that image layer.
+      // The delta layers were searched only down to the image layer's LSN, so the search is not over. Continue in the
+      // image layer.
       chain.end = undefined;
       break;
     }
@@ -121,8 +125,8 @@ export class LayerMap {
   }
 
   /**
-   * Returns the delta runs that may have values with `floor < LSN <= lsn`, each sorted by key. Image layers are
-   * omitted, because they do not record when a key changed.
+   * Returns the runs of delta layers (the layers with one LSN range, sorted by key) that may have values with `floor <
+   * LSN <= lsn`. Image layers are omitted, because they do not record when a key changed.
    */
   runsWithin(floor: Lsn, lsn: Lsn): (readonly LayerFile[])[] {
     return this.#deltas.filter((run) => run.lsnStart <= lsn && run.lsnEnd > floor + 1).map((run) => [...run.layers]);
@@ -150,8 +154,9 @@ export class LayerMap {
   }
 
   /**
-   * Element i is the lowest start LSN of the sorted runs of delta layers 0 to i. A read at an LSN can skip all runs
-   * before the first element at or below that LSN.
+   * Element i is the lowest start LSN among `#deltas[0]` to `#deltas[i]`, the runs of delta layers. A read at LSN L
+   * binary-searches this array for the first element at or below L. It skips all earlier runs, because they start after
+   * L.
    */
   get #deltaMinStarts(): Float64Array {
     let minStart = Infinity;

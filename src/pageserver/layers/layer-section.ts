@@ -24,13 +24,13 @@ export interface KeyEntries {
   readonly key: Key;
   readonly entries: readonly LayerEntry[];
   /**
-   * The memory of decoded layer blocks that the caller may reuse after consuming these entries. No later entry refers
-   * to it.
+   * The buffers of decoded layer blocks that no later entry refers to. The caller may reuse them once it has consumed
+   * these entries.
    */
   readonly left: readonly ArrayBufferLike[];
 }
 
-/** The parts of the layer file that its sections need. */
+/** What a section of a layer file needs from that file: its path, start LSN, caches and read function. */
 export interface SectionSource {
   readonly path: string;
   readonly lsnStart: Lsn;
@@ -43,7 +43,7 @@ export interface SectionSource {
 export class LayerSection implements StoredValues {
   readonly #index: SectionIndex;
   readonly #source: SectionSource;
-  /** The block cache key of the first block of this part of the layer file. Block n has this key + n. */
+  /** The block cache key of this section's first block. Block n of the section is cached under this key + n. */
   readonly #cacheKeyStart: number;
   #lastKeyBlock: KeyBlock | undefined;
   #lastKeyBlockNumber = -1;

@@ -20,7 +20,10 @@ import type { AppendBlock } from './section-writer.ts';
 import { WriteBuffer } from './write-buffer.ts';
 import { syncDirectory } from '../../base/disk/durable-file.ts';
 
-/** The total size of values, in bytes, after which a caller that writes many layers starts a new layer. */
+/**
+ * The target size of a layer, as the total bytes of its values. Code that writes a series of layers starts the next one
+ * at this size.
+ */
 export const LAYER_BYTES = 128 * 1024 * 1024;
 /**
  * The size of a layer file's blocks of WAL records and older images: large enough to amortise zstd's setup, and small

@@ -1,11 +1,11 @@
 /**
  * The newest part of a timeline's history, held in memory until it is flushed to a delta layer.
  *
- * A put costs two lookups and a copy. Entries are stored consecutively in arenas, each as a five-word header followed
- * by its value, so that both are usually fetched together. Each entry links to the next older entry of its key. Keys
- * are rows of an array, found through a hash table (KeyRows). The garbage collector thus sees only a few large arrays,
- * however many values there are, and the next layer reuses the arenas (arena.ts). Puts arrive in WAL order, so a key's
- * LSNs never decrease.
+ * Storing a value costs two lookups and a copy. Entries are stored consecutively in *arenas*, which are large memory
+ * blocks (arena.ts). Each entry is a five-word header followed by its value, so that both are usually fetched together.
+ * Each entry links to the next older entry of its key. Keys are rows of an array, found through a hash table (KeyRows).
+ * The garbage collector thus sees only a few large arrays, however many values there are, and the next layer reuses the
+ * arenas. Values are stored in WAL order, so a key's LSNs never decrease.
  *
  * An entry is identified by its *place*: its arena number times 2^20, plus the word offset of its header. The header:
  *
@@ -15,8 +15,8 @@
  *   word 3  low half of the LSN
  *   word 4  high half of the LSN
  *
- * For each page, the layer counts the changes since the last self-contained value. `takeHot` returns the pages that
- * need a new image.
+ * For each page, the layer counts the changes since the last value that needs no older one, such as an image. `takeHot`
+ * returns the pages that need a new image.
  */
 
 import assert from 'node:assert/strict';
@@ -34,9 +34,8 @@ import type { ForkKey } from './key-rows.ts';
 import type { LayerWriter } from './layer-writer.ts';
 
 /**
- * A page needs an image after this many consecutive changes if they total a page in size, or after `HOT_CHANGES_MAX`
- * changes of any size. The value is one more than the number of minimal index tuples that fill a page, so filling a
- * page once does not make it hot.
+ * A new full image of a page is stored after this many changes if they total at least 8 KiB, or after `HOT_CHANGES_MAX`
+ * changes of any size. At most 407 index tuples fit on a page, so merely filling a page does not trigger an image.
  */
 export const HOT_CHANGES = 408;
 export const HOT_CHANGES_MAX = 512;
@@ -62,7 +61,10 @@ const NONE = -1;
 /** Values up to this size are copied in a byte loop, which is faster than a native call. */
 const BYTES_LOOP_MAX = 16;
 
-/** A key and its entries, which are `places[start]` up to but excluding `places[end]`, oldest first. */
+/**
+ * A key of an in-memory layer and its entries, oldest first. `places[start]` up to but excluding `places[end]` hold the
+ * entries' locations in the layer's memory.
+ */
 export interface KeyEntries {
   readonly key: Key;
   readonly places: Int32Array;
@@ -76,24 +78,27 @@ export class MemoryLayer implements ValueSource {
   readonly createdAtMs: number;
   readonly #keys: KeyRows;
   #hot: number[] = [];
-  /** The size of the previous layer, used to size this layer's arenas. */
+  /** The size of the previous in-memory layer, which is used to choose the size of this layer's memory blocks. */
   readonly #expectedBytes: number;
   #entryCount = 0;
   #discardedCount = 0;
   #arenas: Arena[] = [];
   #arena: Arena = NO_ARENA;
-  /** The number of used words in the current arena. `#arenaEnds` has the same for the earlier arenas. */
+  /**
+   * The number of 32-bit words used in the in-memory layer's current memory block (`#arena`). `#arenaEnds` has this
+   * number for each earlier block.
+   */
   #arenaWords = 0;
   readonly #arenaEnds: number[] = [];
   #newestLsn: Lsn = 0;
   #sizeBytes = 0;
   /**
-   * The number of unfinished iterators over this in-memory layer's keys (`keysWithin`). An abandoned iterator is
-   * counted forever.
+   * The number of unfinished `keysWithin` iterators over this in-memory layer. While it is above zero, `release` does
+   * not pool the layer's memory. An abandoned iterator stays counted.
    */
   #walkers = 0;
 
-  /** `before` is the previous memory layer, whose size predicts this layer's. */
+  /** `before` is the timeline's previous in-memory layer. Its size is used to preallocate this layer's memory. */
   constructor(lsnStart: Lsn, nowMs: number, before?: MemoryLayer) {
     this.lsnStart = lsnStart;
     this.createdAtMs = nowMs;
@@ -128,8 +133,8 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Stores a WAL record as the value of one of its blocks. Writes the `encodeRecord` format (value.ts) directly into
-   * the arena. Returns the increase in `sizeBytes`.
+   * Stores a WAL record under the key of one block that it references. To avoid a copy, it writes the `encodeRecord`
+   * format (value.ts) directly into the layer's memory. Returns the increase in `sizeBytes`.
    */
   putRecord(record: WalRecord, block: WalBlock, isBase: boolean): number {
     const { totalLength } = record;
@@ -147,8 +152,8 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Returns the pages with so many changes since their last image that they need a new one. A page is returned again
-   * only after as many further changes.
+   * Returns the pages that have had so many changes since their last full image that a new image should be stored.
+   * Resets their change counts, so that they are not returned again until they reach the threshold again.
    */
   takeHot(): readonly Key[] {
     if (this.#hot.length === 0) return NO_KEYS;
@@ -206,8 +211,8 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Implements `keysWithin`. It holds its own reference to the arenas, so that iteration can continue after the layer
-   * is flushed and released.
+   * Implements `keysWithin`. It takes the layer's memory blocks (`arenas`) as an argument, so that iteration can
+   * continue after the layer is flushed and released.
    */
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     const isWithin = (row: number): boolean => {
@@ -224,9 +229,9 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Yields all keys in order, each with its entries, oldest first. While sorting, it yields undefined after each arena,
-   * so that the caller can pause. Entries are sorted in one sequential pass, because following each key's links would
-   * cause a cache miss per entry.
+   * Yields all keys in order, each with its entries, oldest first. It first sorts the entries in one sequential pass
+   * over the layer's memory, because following each key's links would cause a CPU cache miss per entry. During that
+   * pass, it yields undefined after each memory block, so that the caller can pause.
    */
   *inOrder(): Generator<KeyEntries | undefined, undefined> {
     const keys = this.#keys;
@@ -281,7 +286,10 @@ export class MemoryLayer implements ValueSource {
     writer.addFrom(key, lsn, view, start, start + words[at + LENGTH]!);
   }
 
-  /** Returns the arenas to the pool. The layer must have no more readers, and no views of its values may remain. */
+  /**
+   * Releases the in-memory layer's memory for reuse. The layer must have no more readers, and no views of its values
+   * may remain.
+   */
   release(): void {
     const arenas = this.#arenas;
     this.#arenas = [];
@@ -298,8 +306,8 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Allocates a new entry for the key in the in-memory layer. Returns the byte offset in the current arena at which to
-   * write the value.
+   * Allocates a new entry for the key in the in-memory layer. Returns the byte offset at which to write the value,
+   * within the layer's current memory block (`#arena`).
    */
   #addEntry(row: number, lsn: Lsn, length: number): number {
     assert(lsn >= this.#newestLsn && lsn >= this.lsnStart, 'puts come in the order of the log');

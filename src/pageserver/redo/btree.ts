@@ -390,8 +390,8 @@ function restoreMeta(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Adds the tuples in the block data, which are in physical page order, last item first. Adding them in item order
- * reproduces their original positions.
+ * Adds the B-tree tuples in the record's block data to the page. The record has them in physical page order, which is
+ * the reverse of item order. Adding them in reverse therefore puts each at its original position.
  */
 function restoreTuples(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;

@@ -87,7 +87,7 @@ test('truncating a heap zeroes its free space slots and recomputes the upper nod
   const leaf = (slot: number): number => 28 + 4095 + slot;
   page[leaf(0)] = 10;
   page[leaf(1)] = 200;
-  // Set the free space map page's nodes from slot 1 up to the root of its array-based binary tree.
+  // Propagate slot 1's value, 200, to all its ancestors in the free space map page's binary tree.
   for (let node = 4095; node > 0;) {
     node = (node - 1) >> 1;
     page[28 + node] = 200;
@@ -127,7 +127,7 @@ test("a multixact sets its own offset and the next one's, across pages and wrapa
   const [last, first] = multixactOffsetChanges(0xffffffff, 0xfffffffe, 2, 17);
   assert.equal(last?.page, 2 ** 32 / 2048 - 1);
   assert.equal(first?.page, 0);
-  // Offset 0 is skipped, and multixact IDs wrap around to 1.
+  // The next multixact ID wraps around to 1. Its offset wraps around to 0, which is invalid, and so is stored as 1.
   assert.equal(apply(Buffer.alloc(8192), first).readUInt32LE(4), 1);
 });
 

@@ -157,8 +157,9 @@ function freeSpacePage(number: number, level: number): number {
 const FSM_BYTES_PER_CATEGORY = PAGE_SIZE / 256;
 
 /**
- * Returns the changes that record a heap block's free space: one for its leaf page and, if it has free space, one for
- * each upper page. Upper pages keep an existing greater value, which Postgres corrects when it finds less space.
+ * Returns the changes that record a heap block's free space in the free space map: one for the leaf page and, if the
+ * block has free space, one for each upper page. An upper page's value is only ever raised. If it is too high, Postgres
+ * corrects it during a search.
  */
 export function freeSpaceChanges(heapBlock: number, freeBytes: number): DerivedChange[] {
   const category = Math.min(255, Math.floor(freeBytes / FSM_BYTES_PER_CATEGORY));
@@ -210,9 +211,9 @@ export function advanceMultixactOffset(offset: number, count: number, version: P
 }
 
 /**
- * Returns the offset changes for a new multixact. They set its own offset and the next multixact's offset, which marks
- * the end of its members. Postgres has set the latter since the minor releases of late 2025; for older WAL, the value
- * is the same.
+ * Returns the changes to the offsets SLRU for a new multixact. They set its own offset and the next multixact's offset,
+ * which marks the end of its members. Postgres sets the latter too since the minor releases of late 2025. This is also
+ * safe for older WAL, where the next multixact's record sets the same value.
  */
 export function multixactOffsetChanges(
   multi: number,
@@ -423,7 +424,7 @@ function splitByPage<T>(
   pageOf: (entry: T) => number,
   encode: (entries: readonly T[]) => Buffer,
 ): DerivedChange[] {
-  // Fast path: nearly every WAL record produces a derived change with a single entry.
+  // Fast path: nearly every WAL record has a single entry, which needs no grouping by page.
   if (entries.length === 1) return [{ page: pageOf(entries[0]!), subtype, payload: encode(entries) }];
   const byPage = Map.groupBy(entries, pageOf);
   return [...byPage].map(([page, onPage]) => ({ page, subtype, payload: encode(onPage) }));

@@ -172,8 +172,8 @@ function insert(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Inserts the posting item at record offset `at` before the item at `index`, and points that existing item to the right
- * half.
+ * Inserts the posting item at record offset `at` before the item at `index`. That existing item is redirected to
+ * `rightChild`, the right half of the child page that was split.
  */
 function addPostingItem(page: Buffer, record: WalRecord, index: number, at: number, rightChild: number): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);

@@ -295,7 +295,10 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
   setPageUpper(page, upper);
 }
 
-/** Replays LOCK_UPDATED. Unlike a plain lock, it does not change ctid, HEAP_HOT_UPDATED or the command ID. */
+/**
+ * Replays LOCK_UPDATED. Unlike the redo of a heap LOCK record, it does not change the tuple's ctid, HEAP_HOT_UPDATED or
+ * command ID.
+ */
 function redoLockUpdated(page: Buffer, record: WalRecord): void {
   need(record, 8);
   const { bytes, mainOffset: main } = record;

@@ -159,7 +159,7 @@ function assertDescriptions(records: readonly RecordSummary[], theirs: readonly 
     if (description === '') continue;
     described.add(`${rmgr}/${type.replace('+INIT', '')}`);
     const words = theirs[i]!.replace(LEFT_OUT, '');
-    // The server formats times differently from pg_waldump.
+    // Ignore timestamps in the comparison, because the Postgres server formats them differently from pg_waldump.
     assert.equal(description.replace(TIME, 'time'), words.replace(TIME, 'time'), `${rmgr}/${type}: ${theirs[i]}`);
   }
   const usual = 'INSERT DELETE UPDATE HOT_UPDATE LOCK INPLACE'.split(' ').map((type) => `Heap/${type}`);

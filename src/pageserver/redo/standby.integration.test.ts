@@ -150,8 +150,8 @@ async function waitUntil(client: Client, sql: string, what: string): Promise<voi
 }
 
 /**
- * Ingests the primary's WAL. Returns the resource manager of each relation that was changed by more than full-page
- * images.
+ * Ingests the primary's WAL. Returns, for each relation, the resource manager of the records that changed it. Full-page
+ * image (XLOG) records and changes to visibility maps do not count.
  */
 async function ingestAll(primary: Cluster, timeline: Timeline): Promise<Map<string, number>> {
   const managers = new Map<string, number>();
@@ -218,7 +218,8 @@ class Comparison {
     }
     for (const [path, file] of files) {
       const { fork } = parseRelationPath(path)!;
-      // A standby creates a visibility map page in order to clear a bit, but Strata creates it only when a bit is set.
+      // Ignore a visibility map that only the standby has, if no bit is set in it. A standby creates a map page even to
+      // clear a bit, whereas Strata creates one only to set a bit.
       const isEmptyMap = fork === FORK_VM && file.every((byte, at) => byte === 0 || at % BLOCK_SIZE < 24);
       if (!seen.has(path) && fork !== FORK_FSM && !isEmptyMap) this.differences.push(`${path} is the standby's only`);
     }

@@ -67,7 +67,7 @@ for (const [when, isSeenThen] of [
     assert.deepEqual(await stateOf(await start('second')), right, 'the store has it');
   });
 
-/** Corrupts all delta layers, which can be rebuilt from WAL. */
+/** Corrupts all delta layer files. Image layers are left intact, because they cannot be rebuilt from WAL. */
 function damageDeltas(directory: string): void {
   let count = 0;
   for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {

@@ -33,8 +33,8 @@ const REACH_MS = 60_000;
  */
 const CHANGES = 1500;
 /**
- * Crash points that involve only the local disk (store/crash.integration.test.ts). The store must still be consistent
- * after them.
+ * Crash points that involve only the local disk, which store/crash.integration.test.ts also tests. Here they check that
+ * the object store stays consistent too.
  */
 const LOCAL: readonly Step[] = [
   'index written',
@@ -48,8 +48,9 @@ const OF_EMPTY_DISKS: readonly Step[] = ['other layers removed', 'index taken', 
 describe(`crash safety of the object store, with and without the local disk (seed ${seed})`, () => {
   const model = newModel();
   /**
-   * The state that writers have acknowledged. `flushedLsn` is durable on the current disk. The confirmed LSN and the
-   * created and deleted timelines are durable in the object store.
+   * What the pageservers acknowledged before they were killed, and so must not lose. WAL up to `flushedLsn` is durable
+   * on the current disk. WAL up to `confirmedLsn`, and the creation and deletion of timelines, are durable in the
+   * object store.
    */
   let flushedLsn = START_LSN;
   let confirmedLsn = START_LSN;
@@ -74,7 +75,8 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   function use(disk: string): void {
     disks = [...disks.filter((each) => each !== disk), disk].slice(-3);
-    // WAL that was flushed only to the previous pageserver's disk, and not uploaded, is ingested again.
+    // After a switch of disks, only uploaded data is expected to survive. WAL that was flushed only to the previous
+    // disk is ingested again.
     flushedLsn = confirmedLsn;
   }
 
@@ -145,7 +147,8 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   /** Returns an outdated pageserver data directory that still has timelines that were deleted later. */
   async function diskOfBefore(): Promise<string> {
-    // The crashed pageserver had three timelines before it began to delete one.
+    // Run a pageserver until it crashes at its first timeline deletion, when it has had three timelines, and copy its
+    // disk. Then run more pageservers until one of the copied timelines is deleted.
     assert(await write('timeline deleted', 1));
     const disk = newDisk();
     cpSync(disks.at(-1)!, disk, { recursive: true });

@@ -1,5 +1,6 @@
 /**
- * Deletes unreferenced objects in background batches, once their deletion has been confirmed (remote.ts).
+ * Deletes unreferenced objects from the object store in background batches. Objects are queued only after the control
+ * plane has confirmed this pageserver's generation (remote.ts).
  *
  * The queue is bounded and held in memory. Entries lost to a crash or an overflow leave orphans in the store, which
  * scrub finds. They never cause missing data.
@@ -64,7 +65,7 @@ export class DeletionQueue {
     return this.#waiting.length > 0 && !this.#stopped.aborted;
   }
 
-  /** Resolves when the queue is empty. */
+  /** Resolves when no object deletions are queued or running. */
   settled(): Promise<void> {
     return this.#runs.settled();
   }

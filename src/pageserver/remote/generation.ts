@@ -1,5 +1,5 @@
 /**
- * A pageserver's generation, and the record of it in the data directory.
+ * Records in a pageserver's data directory which pageserver generations have used it.
  *
  *   <data dir>/generation    `strata-generation 2 <generation> <since>\n`
  *
@@ -9,10 +9,11 @@
  * If a new generation is exactly one higher, no other pageserver has started in between. The local disk is then
  * current, and the object store need not be consulted. Otherwise the store is authoritative (reconcile.ts).
  *
- * An index with a generation below `since` was taken over from another disk, whose pageserver may still be running and
- * writing newer indexes of its own generation. The next pageserver could adopt such an index, and it might lack history
- * that this pageserver has promised to retain. Each inherited index is therefore uploaded again under our generation
- * (timeline-upload.ts). This happens promptly, and always before any promise that depends on it.
+ * A timeline index with a generation below `since` is *inherited*: a pageserver with another disk wrote it. That
+ * pageserver may still be running, and writing newer indexes under its own generation. The next pageserver could adopt
+ * such an index, which might lack history that this pageserver has promised to retain, such as a new branch point. Each
+ * inherited index is therefore uploaded again under this pageserver's generation (timeline-upload.ts). This happens
+ * promptly, and always before the pageserver makes such a promise.
  */
 
 import { readFileSync } from 'node:fs';
@@ -38,8 +39,8 @@ export function readGeneration(dataDir: string): KnownGeneration | undefined {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;
   }
-  // Version 1 of the generation file does not record since which generation this disk has been in use, so treat that as
-  // unknown. The object store is then consulted.
+  // Treat a version 1 generation file as missing, because it lacks the `since` field. The pageserver then reconciles
+  // its disk with the object store.
   if (/^strata-generation 1 \d+\n$/.test(text)) return undefined;
   const match = /^strata-generation 2 (\d+) (\d+)\n$/.exec(text);
   if (match === null)
@@ -55,8 +56,8 @@ export function writeGeneration(dataDir: string, { generation, since }: KnownGen
 }
 
 /**
- * Asks the control plane whether a generation is still the latest. Callers that arrive during a request share the next
- * request, which starts after all of them.
+ * Asks the control plane whether a generation is still the latest. A request that is already in flight may give an
+ * outdated answer, so callers that arrive meanwhile wait for the next request, and share it.
  */
 export class GenerationCheck {
   readonly #generations: Pick<Generations, 'isLatest'>;

@@ -38,7 +38,10 @@ const TENANT = 'a'.repeat(32);
 const START = 0x100000;
 const RECORD = 8;
 const BLOCKS = 12;
-/** The test's relations. All blocks of `COPIED_REL` are occasionally written in bulk. */
+/**
+ * The file numbers of the test's relations. Some records write all blocks of `COPIED_REL` at once, directly to layer
+ * files.
+ */
 const RELS = [7, 8, 9] as const;
 const COPIED_REL = 8;
 const HISTORY = 150 * RECORD;
@@ -57,7 +60,7 @@ interface Branch {
   readonly parent: Branch | undefined;
   /** The end LSNs of the records that write all blocks of `COPIED_REL` directly to layer files, bypassing memory. */
   readonly bulkLsns: Set<number>;
-  /** WAL below this LSN has been deleted. */
+  /** The branch's WAL below this LSN counts as deleted from the simulated safekeepers. */
   walStart: number;
   /** True once the branch's creation has been acknowledged. */
   isKnown: boolean;
@@ -167,7 +170,7 @@ class World {
       await oldest.node.abandon();
       next = oldest.directory;
     }
-    // The previous pageserver keeps running for a while, like one that is wrongly believed dead.
+    // Leave the replaced pageserver running for a while, to simulate a pageserver that is wrongly believed to be dead.
     this.stale.push(this.current!);
     if (this.stale.length > 2) await this.stale.shift()!.node.abandon();
     await this.start(next);
@@ -191,9 +194,9 @@ class World {
     }
   }
 
-  // ---- writing history
+  // ---- writing WAL records to the branches
 
-  /** Ingests the model's records that the timeline does not have yet. */
+  /** Ingests the branch's generated records that this pageserver's timeline does not have yet. */
   async catchUp(node: TestNode, branch: Branch): Promise<void> {
     const timeline = node.timelines.find(id(branch.n));
     if (timeline === undefined || timeline.isStopped || timeline.lastRecordLsn < branch.walStart) return;
@@ -212,7 +215,8 @@ class World {
       }
       timeline.advance(lsn, lsn - RECORD);
       timeline.freezeIfFull();
-      // Poll, because a wait for a crashed pageserver to accept writes again would never end.
+      // Wait until the timeline accepts more writes. Check every 10 ms whether the pageserver has crashed, because the
+      // promise would then never resolve.
       for (let room = timeline.writable(); room !== undefined; room = timeline.writable()) {
         await Promise.race([room, sleep(10)]);
         if (node.isDead || timeline.isStopped) return;
@@ -290,7 +294,8 @@ class World {
       await node.timelines.create({ tenantId: TENANT, timelineId: id(n), ...at });
       branch.isKnown = true;
     } catch {
-      // The branch may exist despite the error. A real caller either retries or never uses the branch.
+      // The creation failed, but the branch may exist anyway. If the running pageserver does not have it, stop tracking
+      // it, like a real caller that gives up and never uses the branch.
       if (node.timelines.find(id(n)) === undefined && !node.isDead) this.forget(branch);
     }
   }
@@ -344,7 +349,10 @@ class World {
     }
   }
 
-  /** Reads all keys of a branch. Returns undefined if the read fails when failure is permitted. */
+  /**
+   * Reads all keys of a branch. Returns undefined if the read fails on a replaced pageserver or while faults are being
+   * injected, where failures are allowed.
+   */
   async scan(node: TestNode, branch: Branch, lsn: number, isStale: boolean): Promise<KeyImage[] | undefined> {
     for (let attempt = 1; ; attempt++) {
       try {

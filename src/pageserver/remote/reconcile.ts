@@ -42,7 +42,10 @@ export interface ReconcileOptions {
   readonly dataDir: string;
   readonly store: ObjectStore;
   readonly generations: Generations;
-  /** Skips the CRC32 check for layers that the last known remote index also lists. Reads still verify each block. */
+  /**
+   * If true, a local layer is reused without checking its CRC32, provided that the local copy of the last uploaded
+   * index lists it too. Reads still verify each block.
+   */
   readonly trustsKnownLayers?: boolean;
   readonly log: Logger;
   readonly onStep?: OnStep;
@@ -89,7 +92,8 @@ async function followStore(options: ReconcileOptions, taken: number, broken: Map
   let generation = taken;
   const seen = Math.max(0, ...[...remote.values()].map((indexes) => indexes.at(-1)!.generation));
   if (seen >= generation) {
-    // The control plane's metadata is older than the store, such as after a restore from a backup.
+    // The object store already has this generation or a later one, so take a new generation above it. This happens if
+    // the control plane's metadata was restored from a backup.
     generation = await generations.next(seen);
     log.warn({ taken, seen, generation }, 'the object store has later generations than the control plane recorded');
   }
@@ -104,7 +108,10 @@ async function followStore(options: ReconcileOptions, taken: number, broken: Map
   return generation;
 }
 
-/** Brings the local disk to the state of these indexes. Adds the timelines whose index is corrupt to `broken`. */
+/**
+ * Updates the local timeline directories to match `newest`, the newest index of each timeline in the object store. Adds
+ * the timelines whose index is corrupt to `broken`.
+ */
 export async function adoptIndexes(
   options: Omit<ReconcileOptions, 'generations'>,
   newest: readonly IndexName[],

@@ -25,7 +25,10 @@ import { layerObjectName } from './object-names.ts';
 export interface RemoteIndex {
   readonly generation: number;
   readonly sequence: number;
-  /** The timeline's index. Its layers are the descriptions in `layers`. */
+  /**
+   * The timeline index that was uploaded. It lists the same layers as `layers`, which adds each object's checksum and
+   * generation.
+   */
   readonly timeline: TimelineIndex;
   readonly layers: readonly RemoteLayer[];
 }

@@ -90,7 +90,10 @@ describe('a pageserver with an object store', () => {
     }
   }
 
-  /** Writes the records of the test's reference model that the pageserver lacks, as WAL ingest would. */
+  /**
+   * Writes records to a pageserver until its timeline reaches the last LSN that the test has written so far, as WAL
+   * ingest would after a restart.
+   */
   function catchUp(to: TestNode): void {
     write(to, (model.lastRecordLsn - to.timelines.get(id(1)).lastRecordLsn) / RECORD);
   }
@@ -180,7 +183,8 @@ describe('a pageserver with an object store', () => {
     await other.abandon();
     for (const name of await names('indexes/')) if (/-00000002-/.test(name)) await plain.delete(name);
     generations.isReachable = true;
-    // Pretend that the second pageserver never started, so that the first one's generation is confirmed.
+    // Reset the fake control plane's latest generation to 1, as if the second pageserver had never started. The first
+    // pageserver's generation can then be confirmed.
     generations.latest = 1;
     assert(await nodes[0]!.remote.settled());
     assert.equal(nodes[0]!.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
@@ -217,7 +221,8 @@ describe('a pageserver with an object store', () => {
     const attempts = new Map<string, number>();
     let indexCount = 0;
     store.plan = ({ operation, name }) => {
-      // Delay deletions until both indexes have been uploaded.
+      // Fail object deletions until two timeline indexes have been uploaded, so that the deletions run after both
+      // uploads.
       if (operation === 'deleteMany' && indexCount < 2) return { kind: 'error', errorKind: 'transient' };
       if (operation === 'put') {
         indexCount++;
@@ -291,7 +296,7 @@ describe('a pageserver with an object store', () => {
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
     await assert.rejects(branch(node, 2, LSN), { code: 'conflict' });
-    // The branch whose creation failed no longer prevents the deletion of its ancestor.
+    // The failed creation of timeline 2 must not prevent the deletion of its ancestor, timeline 1.
     await node.timelines.delete(id(1));
   });
 
@@ -328,7 +333,7 @@ describe('a pageserver with an object store', () => {
       .get(id(1))
       .index.layers.filter((layer) => existsSync(layerPath(join(root, 'a/timelines', id(1)), layer)));
     assert.equal(retained.length, 2, 'the import and the first flush');
-    // A corrupt layer of the right length must not be mistaken for the store's layer.
+    // Corrupt a local layer without changing its length. Startup must delete it instead of reusing it.
     const path = layerPath(join(root, 'a/timelines', id(1)), retained.at(-1)!);
     const bytes = readFileSync(path);
     bytes[100]! ^= 1;
@@ -387,8 +392,8 @@ describe('a pageserver with an object store', () => {
     const newer = await start('b');
     const branchLsn = LSN + 100 * RECORD;
     await branch(newer, 2, branchLsn);
-    // The stale pageserver, unaware of the branch, collects history below its horizon and uploads an index under its
-    // own generation.
+    // The replaced pageserver does not know of the new branch. It garbage-collects the history at the branch point, and
+    // uploads an index under its old generation.
     await stale.timelines.garbage.run([stale.timelines.get(id(1))], true);
     await assert.rejects(stale.scan(id(1), ALL_KEYS, branchLsn), { code: 'history-gone' });
     await stale.remote.settled();
@@ -442,8 +447,8 @@ describe('a pageserver with an object store', () => {
     await node.remote.settled();
     await node.close();
     generations.latest = 0;
-    // The object store has an index of generation 1. A control plane that lost its generation counter gives generation
-    // 2 to both pageservers.
+    // Simulate a control plane that has lost its generation counter, so that both pageservers get generation 2. The
+    // object store's index has generation 1.
     const one = await start('b');
     await one.remote.settled();
     const other = await start('c', { generations: { next: async () => 2, isLatest: async () => true } });
@@ -609,7 +614,7 @@ describe('a pageserver with an object store', () => {
     await node.eviction.run();
     assert(localBytes() > 5_000, 'what is not in the store stays');
     store.plan = () => undefined;
-    await sleep(1_100); // A failed fetch is retried only after a delay.
+    await sleep(1_100); // Wait out the delay before a failed layer download is retried.
     await assertRight(node);
     assert(await node.remote.settled());
   });

@@ -50,7 +50,10 @@ export interface RemoteOptions {
   readonly log: Logger;
   /** The initial delay before a failed operation is retried. */
   readonly retryDelayMs?: number;
-  /** How long a caller of `stored` waits for a timeline's upload while the object store is failing. */
+  /**
+   * The time after which a call of `stored`, which waits for a timeline's upload, is rejected if the upload keeps
+   * failing.
+   */
   readonly storedWaitMs?: number;
   /** The limits on concurrent layer uploads and downloads, which all projects of a pageserver share. */
   readonly transfers?: Transfers;
@@ -61,7 +64,10 @@ export interface RemoteOptions {
   readonly onStep?: OnStep;
 }
 
-/** On one machine, one Remote serves all projects. In a cluster, each attached project has its own. */
+/**
+ * Finds the `Remote` (the pageserver's interface to the object store) for a timeline. On one machine, all projects
+ * share one. In a cluster, each attached project has its own.
+ */
 export interface Remotes {
   readonly status: ObjectStoreStatus;
   /** Throws `unavailable` if the timeline or its project is detached. */
@@ -209,8 +215,8 @@ export class Remote implements Remotes {
   }
 
   /**
-   * Resolves when the timeline's newest index in the store was written from this disk, so that any successor sees its
-   * contents. Rejects like `stored`.
+   * Resolves when the timeline's newest index in the object store comes from this pageserver's disk, and uploads one if
+   * necessary. The next pageserver then starts from this disk's history. Rejects in the same cases as `stored`.
    */
   async owned(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
@@ -529,7 +535,7 @@ export class Remote implements Remotes {
       for (const [upload, { lsn, oldestLsn, deletions }] of asked) {
         if (lsn > 0) upload.timeline.setRemoteLsns(lsn, oldestLsn);
         if (deletions.length === 0) continue;
-        // An object that was unreferenced when its deletion was queued may be needed again.
+        // Skip any object that an index references again, although it was unreferenced when its deletion was queued.
         const needed = upload.neededObjects();
         this.#deletions.add(deletions.filter((each) => each.kind === 'prefix' || !needed.has(each.name)));
       }

@@ -76,8 +76,9 @@ export interface StartupCheckOptions extends RestoreOptions {
 }
 
 /**
- * Runs at startup. Restores every timeline whose newest index is missing from the store, and removes old incomplete
- * uploads. Returns false if the remote was closed or became stale first.
+ * Runs at startup. For each timeline whose newest index is missing from the object store, uploads the lost objects
+ * again. Also removes old incomplete uploads. Returns false if the pageserver shut down or was replaced before this
+ * finished.
  */
 export async function restoreAtStart(options: StartupCheckOptions): Promise<boolean> {
   const { remote, store, tenantId, timelines, log } = options;

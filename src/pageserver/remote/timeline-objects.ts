@@ -121,12 +121,12 @@ export async function readIndex(store: ObjectStore, name: IndexName): Promise<Re
 }
 
 /**
- * Returns the objects that the timeline's newest index does not reference, and that no future index can: layers of
- * older generations or older than a day, and older indexes. `objects` must have been listed before `newest` was read.
- * `newest` is undefined if the timeline has no index.
+ * Returns a timeline's orphans: the objects that its newest index does not reference, and that no future index can
+ * reference. These are older indexes, and unreferenced layers that belong to an older generation or are over a day old.
+ * `objects` must have been listed before `newest` was read. `newest` is undefined if the timeline has no index.
  *
- * Returns nothing if the newest index has a generation below `since`, because the latest pageserver may still rely on
- * an older index (generation.ts).
+ * Returns no objects if the newest index has a generation below `since`, which means that a pageserver with another
+ * disk wrote it. The latest pageserver may then still rely on an older index (generation.ts).
  */
 export function orphansOf(
   objects: TimelineObjects,
@@ -140,7 +140,7 @@ export function orphansOf(
   const named = new Set(newest?.layers.map((layer) => objectNameOf(newest.timeline, layer)));
   const orphans: ListedObject[] = objects.layers.filter((layer) => !named.has(layer.name) && isOver(layer));
   if (newest === undefined) return orphans;
-  // List older indexes after the layers, so that they are deleted last.
+  // Put the superseded indexes after the layers in the result, so that they are deleted last.
   orphans.push(...objects.indexes.filter((index) => compareIndexes(index, newest) < 0));
   if (!newest.timeline.isDeleted || orphans.length > 0 || objects.layers.length > 0) return orphans;
   const tombstone = objects.indexes.find((index) => compareIndexes(index, newest) === 0);

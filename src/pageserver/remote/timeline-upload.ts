@@ -7,10 +7,11 @@
  * 'objects deleted'. A put whose response was lost is repeated with the same name and bytes.
  *
  * Invariants:
- * - An inherited index is replaced by our own promptly, and always before any promise that depends on it.
- * - Indexes are put one at a time, and only after all their layers are acknowledged.
- * - No layer upload outlives its pass, even if the pass fails. Otherwise the next pass could take that layer for
- *   unreferenced.
+ * - An index written by a pageserver with another disk is promptly uploaded again under this generation. This always
+ *   happens before this pageserver promises to retain any of its history (generation.ts).
+ * - Indexes are put one at a time, and only after the store has acknowledged all their layers.
+ * - A pass waits for all its layer uploads, even if it fails. Otherwise the next pass could mistake a layer that is
+ *   still uploading for an unreferenced one.
  * - Deletions are checked by object name. No object is deleted that the newest index or a future index may reference.
  * - `#stored` is always an index that the store has acknowledged.
  */
@@ -44,8 +45,8 @@ export interface UploadedTimeline {
   /** The timeline's durable local index. Each change creates a new JavaScript object rather than mutating this one. */
   readonly index: TimelineIndex;
   /**
-   * Called with the LSN up to which the timeline is confirmed durable in the store, and the oldest WAL that this state
-   * needs.
+   * Called once an upload is confirmed. `consistentLsn` is the LSN up to which the timeline is durable in the object
+   * store. `oldestLsn` is the start of the WAL that the uploaded timeline still needs.
    */
   setRemoteLsns(consistentLsn: Lsn, oldestLsn: Lsn): void;
 }
@@ -86,7 +87,10 @@ export interface Loss {
   readonly lost: readonly RemoteLayer[];
 }
 
-/** Another process is using our generation, so this pageserver must stop writing. */
+/**
+ * Thrown when the object store has an object that another pageserver wrote under this pageserver's generation. This
+ * pageserver must then stop writing.
+ */
 export class GenerationTakenError extends StrataError {
   constructor(name: string) {
     super('internal', `object ${name} was written by another pageserver of the same generation`);
@@ -226,9 +230,9 @@ export class TimelineUpload {
   }
 
   /**
-   * Checks that the store still has the newest index and its layers. `damaged` names objects that are known to be
-   * corrupt. The next pass uploads, under our generation, each lost layer that is intact on disk. Other lost layers
-   * stay in the index, because there is nothing to replace them with.
+   * Checks that the object store still has the timeline's newest index and its layers. Objects in `damaged` are known
+   * to be corrupt, and count as lost. A lost layer that is intact on disk is included in the next upload, under this
+   * pageserver's generation. A lost layer without an intact copy stays in the index, because nothing can replace it.
    */
   async findLoss(damaged: ReadonlySet<string>): Promise<Loss> {
     await this.load();
@@ -260,8 +264,8 @@ export class TimelineUpload {
   }
 
   /**
-   * Returns the last uploaded state as an upload result, so that a timeline that needs no upload after startup still
-   * gets its generation confirmed and its WAL released.
+   * Returns the result of the timeline's last upload, or undefined if there was none. A timeline that needs no upload
+   * after startup uses it to have its generation confirmed, so that the safekeepers can delete its old WAL.
    */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);

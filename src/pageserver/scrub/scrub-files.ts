@@ -284,7 +284,10 @@ function forkName(relation: RelationKey, fork: number): string {
   return `${relationName(relation)}.${fork}`;
 }
 
-/** Returns true for the files that WAL determines. Files such as `base/…/PG_VERSION` are ignored. */
+/**
+ * Returns true for the files that scrub compares: those whose contents can be rebuilt from WAL. This excludes files
+ * such as `base/…/PG_VERSION`.
+ */
 function isCompared(path: string): boolean {
   return path.endsWith('/pg_filenode.map') || path.startsWith(TWO_PHASE) || path === ORIGINS_FILE_PATH || isSlru(path);
 }

@@ -242,7 +242,10 @@ class ValueBlocks {
     this.#read = read;
   }
 
-  /** Records that a key block was unreadable, so the next value need not be contiguous with the previous one. */
+  /**
+   * Records that a key block could not be read. Its values are skipped, so the next value is not required to start
+   * where the last checked value ended.
+   */
   lost(): void {
     this.#isLost = true;
   }

@@ -1,16 +1,17 @@
 /**
- * An independent replay, which rebuilds a sample of a timeline's pages from its WAL for comparison with the page store.
- * It shares only redo with the store, and uses no layers, indexes, compaction or caches.
+ * Scrub's independent replay, which rebuilds a sample of a timeline's pages from WAL, to compare them with the
+ * pageserver's stored pages. It shares only the redo code with the pageserver, and uses no layers, indexes, compaction
+ * or caches.
  *
- * The WAL of one window of history is read once. The sample consists of the changed pages with the lowest hashes of
- * seed and page address. A page in the final sample has been in the sample since its first record, so one pass and the
- * memory for the sample suffice. Each page is compared at two points: at the end of the window, and after one randomly
- * chosen record.
+ * One LSN range (the window) is replayed. The sample consists of the changed pages with the lowest hashes of seed and
+ * page address. A page can drop out of the sample, but can join it only at its first record. One pass over the WAL
+ * therefore suffices, with memory only for the sampled pages. Each page is compared at two points: at the end of the
+ * window, and after one randomly chosen record.
  *
  * A page whose first record in the window initialises it or has its image is replayed from WAL alone. Any other page
- * starts from the store's version at the beginning of the window, which is trusted. Only main forks are sampled,
- * because changes to the maps are implied by records of other pages. scrub-files.ts replays everything that is not a
- * relation page.
+ * starts from the stored version at the beginning of the window, which is trusted. Only main forks are sampled, because
+ * changes to the visibility and free space maps are implied by records of other pages. scrub-files.ts replays
+ * everything that is not a relation page.
  */
 
 import { WalReader } from '../../postgres/wal/reader.ts';
@@ -31,7 +32,7 @@ export interface ReplayedPage {
   /** The end of the record after which the page had these contents. */
   readonly lsn: Lsn;
   readonly page: Buffer;
-  /** True if the page was rebuilt from WAL alone, without a base page from the store. */
+  /** True if the page was rebuilt from WAL alone, without starting from a version that the pageserver had stored. */
   readonly isFromWalAlone: boolean;
 }
 
@@ -105,8 +106,8 @@ class PageReplay {
   #limit = Infinity;
   readonly #random: () => number;
   /**
-   * For each truncated or dropped relation, the first block whose contents from before the replayed WAL range are gone.
-   * An entry for a database covers all its pages.
+   * For each relation that the replayed WAL has truncated or dropped, the first block that was removed. From that block
+   * on, the pages stored before the replayed range no longer apply. An entry for a database covers all its pages.
    */
   readonly #cut = new Map<string, number>();
   /** The databases created by FILE_COPY, whose pages are not in the WAL. */
@@ -144,7 +145,8 @@ class PageReplay {
         continue;
       }
       if (picked !== undefined && picked.lsn !== lastLsn) pages.push({ fork, blk, ...picked, isFromWalAlone });
-      // The page is unchanged between its last record and the end of the replayed WAL range.
+      // Also compare the page at the end of the replayed WAL range. It must be the same there as after its last record,
+      // or all zeros if it was truncated or dropped.
       pages.push({ fork, blk, lsn: endLsn, page: state.isGone ? Buffer.alloc(BLOCK_SIZE) : page, isFromWalAlone });
     }
     return { pages, refused };
@@ -204,7 +206,10 @@ class PageReplay {
     }
   }
 
-  /** Drops all sampled pages of a database. `refused` is the reason why their later contents are unknown. */
+  /**
+   * Marks all sampled pages of a database as dropped. If `refused` is given, the pages cannot be replayed any further,
+   * and it holds the reason.
+   */
   #removeDatabase(spc: number, db: number, refused?: string): void {
     this.#cut.set(`${spc}/${db}`, 0);
     for (const sampled of this.#sampled.values()) {

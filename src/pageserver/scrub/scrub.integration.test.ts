@@ -99,7 +99,10 @@ for (const [kind, open] of Object.entries(PLACES))
       rmSync(directory, { recursive: true });
     });
 
-    /** Registers a test that does not use the object store, so that it runs for only one store kind. */
+    /**
+     * Registers a test that does not use the object store. The suite runs once per kind of store, so such a test is
+     * skipped in the S3 run.
+     */
     const testOnce = kind === 'S3' ? (): void => {} : test;
     const layerNames = (): string[] => timeline.index.layers.map(layerFileName);
     const pathOf = (name: string): string => join(directory, 'timelines', ID, name);

@@ -244,7 +244,10 @@ class Scrub {
     }
   }
 
-  /** Reports a timeline that has no index in the store, unless it is on disk and may yet be uploaded. */
+  /**
+   * Called for a timeline that has no index in the object store. Reports it as lost, unless it is on the local disk and
+   * so may still be uploaded.
+   */
   #findLost(timelineId: string): void {
     if (existsSync(join(this.#options.directory, timelineId))) return;
     this.#find(

@@ -17,7 +17,8 @@ import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
 /**
- * A number of WAL bytes that exceeds how far before a compute's start LSN a new base (shared page cache) may be placed.
+ * A WAL distance larger than `LOOK_BACK_BYTES` in base-choice.ts. A new base (shared page cache) is never placed this
+ * far before a compute's start LSN.
  */
 const FAR = 0x1000000;
 const BLOCKS = 20_000;

@@ -1,12 +1,13 @@
 /**
- * Chooses the base for a starting compute (api/bases.ts), and lists the pages that changed since that base.
+ * Chooses the base (shared page cache) for a starting compute (api/bases.ts), and lists the pages that changed since
+ * that base.
  *
- * A base is usable if its point is on the compute's lineage, at or before its start, and still readable. A later point
- * is never usable, even for unchanged pages: their hint bits can describe commits that the compute does not have.
- * Computes of different majors share no base.
+ * A base is usable if its LSN is in the history of the compute's timeline, at or before the compute's start, and still
+ * readable. A later base is never usable, even for unchanged pages: their hint bits can describe commits that the
+ * compute does not have. Computes of different Postgres major versions share no base.
  *
- * Changed pages are not shared, and listing them delays the wake. So the nearest usable base is chosen only while few
- * pages have changed. Otherwise the compute gets a new base.
+ * Changed pages are not shared, and listing them delays the wake. The nearest usable base is therefore chosen only if
+ * few pages have changed. Otherwise the compute gets a new base.
  */
 
 import { createHash } from 'node:crypto';
@@ -24,8 +25,8 @@ import { countAll } from './storage-sizes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
 /**
- * The number of changed blocks (8 MB) that is always tolerated. Otherwise a small database would get a new base at
- * almost every wake.
+ * A compute can reuse an existing base (shared page cache) if up to this many blocks (8 MB) have changed since that
+ * base, however small the database is. Otherwise a small database would get a new base at almost every wake.
  */
 const CHANGED_BLOCKS_MIN = 1024;
 /** The most changed blocks (256 MB) to list, which bounds the time that a wake spends on the list. */
@@ -36,7 +37,10 @@ const CHANGED_BLOCKS_MAX = 32_768;
  */
 const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 
-/** Chooses the base for a compute that starts at `request.lsn`, which must already be visible. */
+/**
+ * Chooses the base (shared page cache) for a compute that starts at `request.lsn`. The timeline must already have
+ * ingested that LSN.
+ */
 export async function chooseBase(
   timeline: Timeline,
   { lsn, totalBlocks, candidates }: BaseRequest,
@@ -61,8 +65,9 @@ export async function chooseBase(
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-    // A base (shared page cache) has room only for the relation forks of its first compute. Do not place it at an
-    // earlier LSN if this branch has since dropped much data, which other branches would need.
+    // A base (shared page cache) has room only for the relation forks that its first compute has. If this branch has
+    // dropped much data since the earlier LSN, other branches would find no room for that data in a base there. In that
+    // case, place the base at this compute's own LSN.
     if (
       changed !== undefined &&
       (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
@@ -74,8 +79,9 @@ export async function chooseBase(
 }
 
 /**
- * Identifies a base (shared page cache) at `lsn`, with a stamp that tells histories apart. Every compute start writes a
- * checkpoint with the time, so two histories never have the same checkpoint state.
+ * Returns the identity of a base (shared page cache) at `lsn`. Its stamp includes a hash of the checkpoint state, which
+ * distinguishes two histories that reach the same LSN. Their checkpoint states differ because every compute start
+ * writes a checkpoint with the current time.
  */
 function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   const owner = ownerOf(timeline, lsn);
@@ -93,8 +99,8 @@ function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
 }
 
 /**
- * Returns the earliest branch point that is close enough before the compute's start for a new base to be placed there.
- * Leased LSNs count too, because other computes have started there.
+ * Returns the earliest branch point or leased LSN within `LOOK_BACK_BYTES` before `lsn`, or `lsn` if there is none. A
+ * new base (shared page cache) is placed there, so that the computes that start at that point can share it.
  */
 function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   const floor = Math.max(lsn - LOOK_BACK_BYTES, timeline.versions.fromLsn);

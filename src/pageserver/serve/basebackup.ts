@@ -172,7 +172,8 @@ function relationForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): Baseback
     sourceFork: fork,
     blocks: size.readUInt32LE(0),
   }));
-  // Keys are sorted, so a relation's forks are adjacent, with the init fork last.
+  // For an unlogged relation, replace the other forks with a main fork that is copied from the init fork. Keys are
+  // sorted, so the relation's other forks come directly before its init fork.
   const relations: BasebackupRelation[] = [];
   for (const fork of found) {
     if (fork.fork === FORK_INIT) {

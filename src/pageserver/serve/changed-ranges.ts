@@ -1,10 +1,10 @@
 /**
- * The blocks that changed between a base and the start of a compute, in the format of api/bases.ts. A wake waits for
- * them, so the work is bounded, and each timeline's own part is cached. The next wake of a child or sibling then scans
- * only the history that is new.
+ * Lists the blocks that changed between a base (shared page cache) and the start LSN of a compute, in the format of
+ * api/bases.ts. A wake waits for this list, so the work is bounded.
  *
- * The result is the union of the parts. It has every block that differs, and may also have blocks that were written and
- * then dropped.
+ * The LSN range may span several timelines. Each timeline's changes are listed and cached separately, so the next wake
+ * of a child or sibling branch scans only the history that is new. The result is the union of these lists. It has every
+ * block that differs, and may also have blocks that were written and then dropped.
  */
 
 import { CHANGED_RANGE_WORDS as WORDS } from '../../api/bases.ts';
@@ -19,14 +19,14 @@ const CACHE_BYTES_MAX = 16 * 1024 * 1024;
 /** The memory overhead of one cached list of changed blocks, excluding its block ranges. */
 const PART_BYTES = 256;
 /**
- * The most cached lists of changed blocks with the same timeline and start LSN. Several are useful, because children
- * can branch from many points of a timeline.
+ * The most lists of changed blocks to cache for one timeline and start LSN. The lists differ in their end LSN, because
+ * child branches can start at many points of the timeline.
  */
 const PARTS_PER_TIMELINE = 8;
 const START = 4;
 const END = 5;
 
-/** The changes of one timeline from a fixed LSN up to `toLsn`. */
+/** A cached list of the blocks that one timeline changed up to `toLsn`. The start LSN is part of the cache key. */
 interface Part {
   readonly toLsn: Lsn;
   readonly ranges: Uint32Array;
@@ -107,8 +107,8 @@ async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBu
     const { spc, db, rel, fork } = piece.fork;
     for (const [start, end] of piece.ranges) words.push(spc, db, rel, fork, start, end);
   }
-  // Check that both ends of the LSN range are still readable. Garbage collection may have passed either during the
-  // search, and dropped changes.
+  // Check that both ends of the LSN range are still readable. Garbage collection may have advanced past either end
+  // during the search, and the list would then lack some changed blocks.
   for (const lsn of [fromLsn, toLsn]) ownerOf(timeline, lsn).assertReadable(lsn);
   return new Uint32Array(words);
 }

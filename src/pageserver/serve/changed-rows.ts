@@ -45,7 +45,7 @@ export async function changedRows(timeline: Timeline, request: ChangedRowsReques
   const { fork, fromLsn, toLsn, ranges, withOpen } = request;
   const [before, after] = [fromLsn, toLsn].map((lsn) => {
     const owner = ownerOf(timeline, lsn);
-    // Blocks beyond the end of the fork read as zeros, which is a page without rows.
+    // A block beyond the end of the fork needs no special case: it reads as zeros, and so as a page without rows.
     return (blk: number, count: number): Buffer => owner.getPages(fork, blk, count, lsn);
   }) as [PageReader, PageReader];
   const isOpen = withOpen ? openTransactions(timeline, fromLsn) : undefined;
@@ -123,8 +123,8 @@ function mayAppear(page: Buffer, tuple: number, isOpen: (xid: number) => boolean
 }
 
 /**
- * Returns a test for transactions that are neither committed nor aborted at `lsn`. A transaction ended by a crash
- * counts as open.
+ * Returns a predicate that is true for an xid that clog shows as neither committed nor aborted at `lsn`. That includes
+ * a transaction that was ended by a crash.
  */
 function openTransactions(timeline: Timeline, lsn: number): (xid: number) => boolean {
   const owner = ownerOf(timeline, lsn);

@@ -363,7 +363,10 @@ describe('the scan for blocks that changed between two LSNs', () => {
   }
 });
 
-/** Returns the LSN at which two histories of the model diverge. */
+/**
+ * Returns the LSN up to which timeline `a` at `aLsn` and timeline `b` at `bLsn` share their history, computed from the
+ * test's own record of their ancestry.
+ */
 function expectedCommonLsn(a: ModelTimeline, aLsn: number, b: ModelTimeline, bLsn: number): number | undefined {
   const upTo = (model: ModelTimeline, lsn: number): Map<ModelTimeline, number> => {
     const path = new Map<ModelTimeline, number>();

@@ -38,11 +38,14 @@ export type BlockRange = readonly [start: number, end: number];
 
 export interface ForkChanges {
   readonly fork: RelationFork;
-  /** Ascending, disjoint ranges of changed blocks that exist at the end of the window. */
+  /**
+   * Ascending, disjoint ranges of the fork's changed blocks. Blocks that no longer exist at the end of the scanned LSN
+   * range are omitted.
+   */
   readonly ranges: readonly BlockRange[];
   /**
-   * The fork's size in blocks at both ends of the window, each undefined if the fork does not exist there. Omitted if
-   * the size was not set in the window.
+   * The fork's size in blocks at the start and the end of the scanned LSN range, each undefined if the fork does not
+   * exist there. Omitted if the size was not set in that range.
    */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
   /** True if more changed block ranges of this fork follow in the scan's next batch of results. */
@@ -68,7 +71,7 @@ export interface ChangesOptions {
 export interface ScanBudget {
   /** How many more changed blocks the scan may find before it gives up, including blocks that no longer exist. */
   keys: number;
-  /** The remaining number of layer key blocks that may be read. */
+  /** How many more key blocks the scan may read from layer files before it gives up. */
   keyBlocks: number;
 }
 
@@ -106,7 +109,8 @@ export class ChangeScan {
   readonly #sizes: ChangedKeys;
   readonly #blocks: ChangedKeys;
   /**
-   * The relation fork whose changed blocks continue in the scan's next batch of results, if any, and its size change.
+   * Set if the last batch of results ended partway through a relation fork. Holds that fork and its size change, so
+   * that the next batch can continue it.
    */
   #open: { readonly fork: RelationFork; readonly size: ForkChanges['size'] } | undefined;
 
@@ -160,7 +164,7 @@ export class ChangeScan {
     return { before: this.#sizeAt(key, this.#fromLsn), after: this.#sizeAt(key, this.#toLsn) };
   }
 
-  /** Returns the number of SLRU pages that have values in the window. */
+  /** Returns the number of SLRU pages that changed in the scanned LSN range. */
   async slruPageCount(): Promise<number> {
     const pages = this.#keysOf(SLRU_PAGES);
     let count = 0;
@@ -306,7 +310,10 @@ class SliceClock {
     return performance.now() - this.#startMs >= this.#sliceMs;
   }
 
-  /** Like `isOver`, but reads the clock only on every 256th call, for per-key use. */
+  /**
+   * Returns true if the time slice is used up. Unlike `isOver`, it reads the clock only on every 256th call, so it is
+   * cheap enough to call for each key.
+   */
   isOverNow(): boolean {
     return (this.#sliceMs === 0 || (++this.#asked & 255) === 0) && this.isOver;
   }

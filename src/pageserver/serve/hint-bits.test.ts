@@ -93,7 +93,8 @@ test('only a committed or aborted XID gets a hint bit, and no other bit changes'
     [RUNNING, 0, 0x0800, 0],
     [SUB_COMMITTED, 0, 0x0800, 0],
     [0, 0, 0x0800, 0], // A cancelled speculative insertion.
-    [ABORTED, 0, 0x0b00, 0], // A frozen tuple with an xmin from before a wraparound.
+    // A frozen tuple gets no hint, although clog shows its old xmin as aborted after a wraparound.
+    [ABORTED, 0, 0x0b00, 0],
     [COMMITTED, COMMITTED, 0, 0x0500],
     [COMMITTED, ABORTED, 0, 0x0900],
     [COMMITTED, RUNNING, 0, 0x0100],
@@ -101,7 +102,8 @@ test('only a committed or aborted XID gets a hint bit, and no other bit changes'
     [RUNNING, ABORTED, 0, 0],
     [COMMITTED, COMMITTED, 0x00c0, 0x0100], // An xmax that only locks the row.
     [COMMITTED, COMMITTED, 0x0040, 0x0100], // A row lock in the format before Postgres 9.3.
-    [COMMITTED, COMMITTED, 0x1040, 0x0100], // A multixact whose ID is also a valid XID.
+    // xmax is a multixact. It gets no hint, although its ID equals a committed XID.
+    [COMMITTED, COMMITTED, 0x1040, 0x0100],
     [COMMITTED, COMMITTED, 0x0800, 0x0100],
   ];
   const page = pageOf(cases.map(([xmin, xmax, infomask]) => [xmin, xmax, infomask]));

@@ -138,7 +138,7 @@ function hasOnlyHeapTuples(view: DataView, page: number): boolean {
   return hasTuples;
 }
 
-/** Sets the hint bits of a page's tuples. Returns false if every tuple is known to be live. */
+/** Sets the hint bits of a page's tuples. Returns true if the page may have dead tuples. */
 function hintTuples(view: DataView, page: number, timeline: HintSource, outcomes: Outcomes): boolean {
   const end = itemsEnd(view, page);
   let mayHaveDeadTuples = false;
@@ -201,8 +201,9 @@ class Outcomes {
   }
 
   /**
-   * Allows one uncached clog page read while setting hint bits on the next heap page. Without this limit, a table with
-   * more XIDs than the clog cache holds would be very slow.
+   * Call before setting the hint bits of each heap page. Each heap page may read at most one clog page that is not
+   * cached, and XIDs on other uncached pages get no hint. Without this limit, a table whose XIDs do not fit in the clog
+   * cache would be very slow to read.
    */
   beginPage(): void {
     this.#mayRead = true;

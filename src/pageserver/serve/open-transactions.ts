@@ -25,11 +25,13 @@ const PRECISION_BYTES = 64 * 1024;
 export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   const owner = ownerOf(timeline, lsn);
   const prepared = owner.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([{ db, rel }]) => db * 2 ** 32 + rel);
-  // At the start of a branch, only prepared transactions can still commit.
+  // No ordinary transaction continues across a branch point. Unless one is prepared, nothing before `lsn` can therefore
+  // still commit on this branch.
   if (prepared.length === 0 && beginsAt(timeline, lsn)) return lsn;
   const state = stateAt(owner, lsn);
   if (prepared.length === 0 && state.shutdownLsn === lsn) return lsn;
-  // Only prepared transactions survive a branch point or a shutdown.
+  // Bound the search for the start of the open transactions. They began after the timeline's branch point. Unless one
+  // is prepared, they also began after the last shutdown.
   const startLsn = Math.max(owner.index.startLsn, prepared.length === 0 ? state.shutdownLsn : 0);
   const { oldestActiveXid, nextXid } = state.checkPoint;
   const open = oldestActiveXid === 0 ? prepared : [...prepared, fullXid(oldestActiveXid, nextXid)];

@@ -50,8 +50,9 @@ export interface PageServiceOptions {
   readonly timelines: Timelines;
   readonly log: Logger;
   /**
-   * Set in a cluster, where a timeline may be moving to or from this pageserver. Its connections are then closed
-   * without an error, because the shim retries for a minute after a close, but only for seconds after an error.
+   * True in a cluster, where a timeline may be moving to or from this pageserver. Connections for such a timeline are
+   * closed without an error. The shim retries for a minute after a close, which covers the move, but only for seconds
+   * after an error.
    */
   readonly isInCluster?: boolean;
   /** How long a request waits for its LSN to be ingested. */
@@ -89,8 +90,8 @@ const readTimes = histograms(
 const pagesRead = counters('strata_pages_read_total', 'Pages that computes have read from the pageserver').of();
 
 /**
- * The number of page requests that wait for a layer to be downloaded or repaired. They keep waiting after their
- * connection has closed.
+ * The number of page requests, per timeline, that wait for a layer to be downloaded or repaired. A request stays
+ * counted until the wait ends, even if its connection has closed.
  */
 const repairWaits = new WeakMap<Timeline, number>();
 

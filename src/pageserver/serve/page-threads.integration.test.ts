@@ -46,7 +46,10 @@ describe('a pageserver that builds pages in worker threads', () => {
   let client: PageClient;
   let repair = (): void => assert.fail('no layer is corrupt');
 
-  /** Every seventh page is changed in the memory layer. */
+  /**
+   * Returns a block's expected contents. Every seventh block has a newer version in the in-memory layer, and blocks
+   * past the end are zeros.
+   */
   const pageOf = (blk: number): Buffer =>
     Buffer.alloc(8192, blk >= BLOCKS ? 0 : `${blk % 7 === 0 ? 'new' : 'old'} ${blk}`);
   const get = (blk: number, count: number): Promise<Buffer> =>

@@ -75,8 +75,9 @@ export class PageThreads {
   }
 
   /**
-   * Builds pages in a worker thread, and takes ownership of `response`. Resolves to the same memory with the pages at
-   * its end, or to undefined if they could not be built. Never rejects.
+   * Builds the requested pages in a worker thread, which writes them to the end of `response`. The buffer is
+   * transferred to the thread, so the caller must no longer use it. Resolves to the filled buffer, or to undefined if
+   * the pages could not be built. Never rejects.
    */
   async read(timeline: Timeline, range: PageRange, response: Buffer): Promise<Buffer | undefined> {
     const { length } = response;

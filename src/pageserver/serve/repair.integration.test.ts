@@ -18,8 +18,8 @@ import type { Step } from '../step.ts';
 const WRITER = join(import.meta.dirname, '../../../test/pageserver/repair-writer.ts');
 const REACH_MS = 60_000;
 /**
- * The crash points of a layer repair, plus those of compaction, whose code also installs the rebuilt layers and removes
- * the old ones.
+ * The crash points of a layer repair. They include two of compaction's, because a repair uses the compaction code to
+ * install the rebuilt layers and remove the old ones.
  */
 const STEPS: readonly Step[] = [...REPAIR_STEPS, 'compacted index written', 'compacted layer removed'];
 

@@ -66,8 +66,8 @@ export class Repairs {
   /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
   /**
-   * The WAL bytes ingested by all layer rebuilds together, as a measure of progress. All rebuilds count, because they
-   * wait for each other.
+   * The total WAL bytes that layer rebuilds have ingested, as a measure of progress. One counter covers all rebuilds,
+   * because a rebuild may be waiting for another one.
    */
   #rebuiltWalBytes = 0;
 
@@ -108,12 +108,13 @@ export class Repairs {
   }
 
   /**
-   * Returns true if the object store supplied the layer. Rejects if a missing layer's download fails transiently,
-   * because the object store should have it and a rebuild from WAL is unnecessary.
+   * Downloads a corrupt or missing layer. Returns true if the object store supplied it, and false if it must be rebuilt
+   * from WAL. Rejects instead if the layer is merely missing locally and the download fails transiently, because a
+   * retry will make a rebuild unnecessary.
    */
   async #fetch(timeline: Timeline, damage: LayerCorruptError, how: typeof fetchWanted): Promise<boolean> {
     const layer = timeline.findLayer(damage.file);
-    if (layer === undefined) return true; // A layer that has already been replaced needs no download.
+    if (layer === undefined) return true; // The timeline no longer has this layer, so there is nothing to download.
     const { log } = this.#options;
     const remote = this.#options.remote?.of(timeline);
     const { timelineId } = timeline;
@@ -196,7 +197,7 @@ export class Repairs {
   async #rebuild(file: string, fetchOnce: FetchOnce, signal: AbortSignal): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(file)));
     const damaged = timeline.index.layers.find((layer) => layerPath(timeline.directory, layer) === file);
-    if (damaged === undefined) return; // A layer that has already been replaced needs no rebuild.
+    if (damaged === undefined) return; // The timeline no longer has this layer, so there is nothing to rebuild.
     const run = deltaRuns(timeline.index.layers).find((each) => each.layers.includes(damaged));
     if (run === undefined)
       throw new StrataError('internal', `${file} is an image layer, which cannot be rebuilt from WAL`);

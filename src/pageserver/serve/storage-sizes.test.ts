@@ -23,7 +23,7 @@ const id = (n: number): string => n.toString(16).padStart(32, '0');
 describe('storage sizes of timelines', () => {
   let directory: string;
   let timelines: Timelines;
-  /** The blocks that each timeline has written itself. */
+  /** For each timeline, the blocks that the test has written to it, excluding those inherited from its ancestor. */
   const written = new Map<Timeline, Set<string>>();
 
   beforeEach(async () => {

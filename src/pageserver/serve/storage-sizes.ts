@@ -58,7 +58,8 @@ export class StorageSizes {
     let next: Timeline | undefined = timeline;
     let lsn = atLsn;
     for (; next !== undefined && blocks === undefined; next = next.ancestor) {
-      // After a restart, an ancestor may not have re-ingested WAL up to the branch point yet.
+      // Count only up to the ingested LSN. After a restart, an ancestor may not have ingested its WAL up to the branch
+      // point again yet.
       lsn = Math.min(lsn, next.lastRecordLsn);
       blocks = await this.#countOn(next, lsn);
       if (blocks === undefined) path.push({ timeline: next, lsn });

@@ -1,7 +1,7 @@
 /**
- * Runs a store on a disk with injected faults (test/pageserver/faults.c), both brief and lasting. The store must never
- * return a wrong page or report unflushed data as durable. It must resume by itself when the disk recovers, and must be
- * consistent after a final kill.
+ * Runs a pageserver's local storage on a disk with injected faults (test/pageserver/faults.c), both brief and lasting.
+ * The storage must never return a wrong page or report unflushed data as durable. It must resume by itself when the
+ * disk recovers, and must be consistent after its process is killed at the end.
  */
 
 import assert from 'node:assert/strict';
@@ -68,8 +68,8 @@ class Writer {
   }
 
   /**
-   * Waits until the child process that writes timelines has reported no durable data for `ms`. It may first still
-   * report data that was already durable: one flush, and any output not yet read.
+   * Waits until the writer process has reported no new durable LSN for `ms`. Before that, it may still report one more
+   * flush, and its earlier output may still be unread.
    */
   async confirmsNothingFor(ms: number): Promise<void> {
     let known = this.confirmedLsn;

@@ -32,7 +32,8 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         // A shutdown checkpoint changes no data, so a standby can start from the state at its end. For an online
         // checkpoint, the standby starts from the redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
-        // WAL is retained from the start of the segment in which the readable history begins.
+        // Check that the standby's starting state and the WAL from the redo LSN are both retained. WAL is retained from
+        // the start of the segment that contains the timeline's oldest readable LSN.
         const isRetained =
           lsn >= timeline.oldestLsn && segmentStart(checkPoint.redo) >= segmentStart(timeline.oldestLsn);
         return !isRetained ? null : { lsn, checkpointLsn, redoLsn: checkPoint.redo, newestLsn };
