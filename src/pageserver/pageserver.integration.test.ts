@@ -188,7 +188,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     assert((await client.timelineStatus(ROOT)).lastRecordLsn === startLsn, 'the ancestor is as it was');
   });
 
-  test('basebackups and pages match an in-memory store at any LSN, before and after a flush', async () => {
+  test('basebackups and pages at any LSN match a reference timeline, before and after a flush', async () => {
     const indexed = { reader: reference, startLsn, tail: ingest.indexTail };
     const pages = await connectPages(BRANCH);
     const ends = [...cluster.records(startLsn)].map((record) => record.endLsn);
@@ -228,7 +228,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     assert(found[0]!.lsn < found[1]!.lsn && found[1]!.lsn < found[2]!.lsn);
   });
 
-  test('a branch reads like its ancestor, and must start at the end of a record', async () => {
+  test("a new branch must start at a record boundary, and has its ancestor's basebackup there", async () => {
     const lsn = reference.lastRecordLsn;
     const child = 'c'.repeat(32);
     const request = { tenantId: TENANT, timelineId: child, pgVersion: cluster.version, ancestorTimelineId: BRANCH };

@@ -271,7 +271,7 @@ test('a transaction prepared in the previous xid epoch can still be committed', 
   assert.equal(timeline.get(key), undefined);
 });
 
-test('the WAL index is complete after a flush, and continues after a restart or an error', () => {
+test('a new Ingest continues the WAL index of the previous one, even after an error', () => {
   writePages(1, [0]);
   assert.equal(ingest.indexTail?.ends.length, 1);
   timeline.beforeFlush?.();

@@ -30,7 +30,7 @@ test('an SLRU segment is old only if all its pages precede the cutoff, with wrap
   assert.ok(slruSegmentIsOld(SLRU.commitTs, 3, 4 * 32, 17));
 });
 
-test('multixact truncation drops member segments across wraparound and keeps the oldest page', () => {
+test('multixact truncation drops the old member segments, even across a wraparound', () => {
   const lastSegment = Math.floor(0xffffffff / MULTIXACT_MEMBERS_PER_PAGE / 32);
   const member = (segment: number): number => segment * 32 * MULTIXACT_MEMBERS_PER_PAGE + 7;
   const main = u32(5, 1, 3 * multixactOffsetsPerPage(17), member(lastSegment - 1), member(2));

@@ -76,7 +76,7 @@ class TestTimeline {
 
 const START = 0x1000028;
 
-test('a WAL index chunk round-trips, even with decreasing commit times and record gaps', () => {
+test('a WAL index chunk decodes to what was encoded, even if commit times are out of order', () => {
   const starts = [START, START + 64, START + 8000, START + 0x9000];
   const ends = [START + 64, START + 128, START + 8080, START + 0x9040];
   const commits = [
@@ -149,7 +149,7 @@ test('a time lookup includes no later commit, even if commits are logged out of 
   assert.equal(timestampOfLsn(timeline.indexed, third.endLsn), 300);
 });
 
-test("stateOfTime returns a commit's end, but not before the branch point or GC horizon", () => {
+test("stateOfTime returns the last commit's LSN, but at least the oldest readable LSN", () => {
   const root = new TestTimeline(START + 112, START);
   const commit = root.add(64, 100);
   const quiet = root.add(64);
@@ -209,7 +209,7 @@ test('a time lookup includes all commits acknowledged by that time, and no later
   );
 });
 
-test("a time-to-LSN lookup gives 'nodata' without commits, and 'past' before the import", () => {
+test("a time lookup returns 'nodata' with no commits, and 'past' for a time before the import", () => {
   const empty = new TestTimeline(START + 112, START);
   empty.add(64);
   assert.deepEqual(lsnForTimestamp(empty.indexed, 5), { kind: 'nodata', lsn: empty.store.lastRecordLsn });

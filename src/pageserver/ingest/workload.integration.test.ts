@@ -207,7 +207,7 @@ test('filenode maps, version files, SLRUs and origin progress match the data dir
   assert.ok(paths.includes('pg_multixact/offsets/0000') && paths.some((path) => path.startsWith('pg_twophase/')));
 });
 
-test("scrub's independent replay agrees with ingest from any LSN, and detects differences", () => {
+test("scrub's replay of non-relation files matches ingest, and detects altered files", () => {
   const bases = [startLsn, resolveLsn(indexed(), mark.lsn).endLsn].map((lsn) => takeBasebackup(indexed(), lsn));
   for (const base of bases) {
     const replay = new FilesReplay(base, cluster.version);

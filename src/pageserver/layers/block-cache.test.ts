@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { BlockCache } from './block-cache.ts';
 
-test('a block from the block cache stays intact until recycle(), whatever else is loaded', () => {
+test('a buffer returned by the block cache is not reused before recycle() is called', () => {
   const step = fc.oneof(
     { weight: 10, arbitrary: fc.record({ key: fc.nat(40), length: fc.constantFrom(10, 2000, 2048, 5000, 9000) }) },
     { weight: 2, arbitrary: fc.constantFrom('recycle' as const, 'recycle for a scan' as const) },

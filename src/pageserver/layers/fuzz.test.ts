@@ -156,7 +156,7 @@ describe('reading a corrupt layer file', () => {
     );
   });
 
-  test('a mutation with valid checksums causes no error other than LayerDamagedError', async () => {
+  test('reading a corrupt layer with valid checksums throws only LayerCorruptError', async () => {
     const footerOffset = whole.length - LAYER_FOOTER_BYTES;
     const footer = decodeFooter(whole.subarray(footerOffset), path, footerOffset);
     const blockAt = (offset: number, length: number, type: number): Buffer =>

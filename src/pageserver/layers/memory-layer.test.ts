@@ -24,7 +24,7 @@ interface Put {
   readonly value: Buffer;
 }
 
-test('a memory layer returns all values that were put and not discarded, by key and LSN', () => {
+test('an in-memory layer finds every stored value by key and LSN, unless it was discarded', () => {
   const operations = fc.array(
     fc.oneof(
       { weight: 8, arbitrary: fc.record({ key: keys, isBase: fc.boolean(), bytes: fc.nat(40), further: fc.nat(2) }) },
@@ -103,7 +103,7 @@ function modelValues(
   return { found, isOver: false };
 }
 
-test('a page is due a new image after many changes totalling 8 KiB, or very many small ones', () => {
+test('a page needs a new image after many changes that total 8 KiB, or more changes of any size', () => {
   const layer = new MemoryLayer(100, 0);
   const put = (key: Key, count: number, bytes: number): void => {
     for (let i = 0; i < count; i++) layer.put(key, 200, encodeDerived(1, Buffer.alloc(bytes)));

@@ -115,7 +115,7 @@ test('transaction statuses take two bits each, on the clog page of their xid', (
   assert.equal(page[1], 0b1001);
 });
 
-test("a multixact sets its own offset and the next one's, across pages and wraparound", () => {
+test("creating a multixact sets its offset and the next one's, even across a wraparound", () => {
   const [change] = multixactOffsetChanges(7, 100, 3, 17);
   const page = apply(Buffer.alloc(8192), change);
   assert.equal(page.readUInt32LE(28), 100);

@@ -47,7 +47,7 @@ for (const version of PG_VERSIONS) {
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`all WAL record types that change no page occur in the workload and have names${where}`, async () => {
+  test(`the workload emits every record type that changes no page, under a known name${where}`, async () => {
     using wal = await recordWal(otherWorkload, { pgBinDir });
     const report = await verifyWal(await openWalDirectory(wal.directory));
     const types = new Set(report.types.map(({ rmgr, type }) => `${rmgr}/${type}`));

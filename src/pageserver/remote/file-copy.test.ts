@@ -123,7 +123,7 @@ describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', 
     await assertCopied();
   });
 
-  test('a database copy lost from store and disk is rebuilt from WAL and its template', async () => {
+  test('lost layers of a FILE_COPY database are rebuilt from WAL and the source database', async () => {
     const ingest = new Ingest(timeline);
     await ingest.prepare(record);
     ingest.ingest(record);
@@ -145,7 +145,7 @@ describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', 
     assert.equal(timeline.index.layers.length, 5);
   });
 
-  test('a database copy does not start if the timeline has been deleted', async () => {
+  test('putBulk fails without reading any pages if the timeline has been deleted', async () => {
     await node.timelines.delete(ID);
     async function* nothing(): AsyncGenerator<KeyValue[]> {
       yield assert.fail('nobody asks for it');

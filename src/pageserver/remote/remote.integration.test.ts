@@ -152,7 +152,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(empty.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
   });
 
-  test('a restart with the same disk makes no store calls and restores remoteConsistentLsn', async () => {
+  test('a pageserver restarted on the same disk makes no object store calls', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await node.close();
@@ -164,7 +164,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(node);
   });
 
-  test('uploads continue but deletions wait while the generation cannot be confirmed', async () => {
+  test('a pageserver uploads but deletes nothing while the control plane is unreachable', async () => {
     await node.remote.settled();
     generations.isReachable = false;
     for (let i = 0; i < 12; i++) {
@@ -244,7 +244,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(await start('b'));
   });
 
-  test('a missing ancestor timeline is never recreated, and returns once the store has it', async () => {
+  test('a lost ancestor timeline cannot be recreated, but loads once its index is restored', async () => {
     await branch(node, 2, LSN);
     assert(await node.remote.settled());
     await node.abandon();
@@ -291,7 +291,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(empty);
   });
 
-  test('a failed local timeline creation leaves a tombstone, and the ID cannot be reused', async () => {
+  test('if creating a timeline fails on disk, a tombstone is uploaded so its ID is not reused', async () => {
     writeFileSync(join(root, 'a/timelines', id(2)), 'a file where its folder should be');
     await assert.rejects(branch(node, 2, LSN), { code: 'EEXIST' });
     assert.match((await names(`indexes/${TENANT}/${id(2)}`)).at(-1)!, /-deleted$/);
@@ -300,7 +300,7 @@ describe('a pageserver with an object store', () => {
     await node.timelines.delete(id(1));
   });
 
-  test('a timeline that a crash left only in the store can be recreated or deleted', async () => {
+  test('a timeline that is in the object store but not on disk can be recreated or deleted', async () => {
     await branch(node, 2, LSN);
     await branch(node, 3, LSN);
     await node.close();
@@ -377,7 +377,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(third);
   });
 
-  test('late garbage collection by a stale pageserver does not break a newer branch', async () => {
+  test("garbage collection by a replaced pageserver does not break its successor's branch", async () => {
     await node.close();
     let nowMs = Date.now();
     const stale = await start('a', {
@@ -408,7 +408,7 @@ describe('a pageserver with an object store', () => {
     assert.deepEqual(await third.scan(id(2), ALL_KEYS, branchLsn), model.scan(ALL_KEYS, branchLsn));
   });
 
-  test('no object counts as an orphan until the new pageserver has written its own index', async () => {
+  test("no object is an orphan while the newest index is from the previous pageserver's disk", async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -466,7 +466,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(third.timelines.get(id(1)).lastRecordLsn, LSN + 100 * RECORD);
   });
 
-  test('a corrupt local layer is downloaded again, and a corrupt object is rejected', async () => {
+  test('a corrupt local layer is replaced from the object store, unless that copy is corrupt', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -552,7 +552,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(node);
   });
 
-  test('work queued just as a generation check finishes gets a generation check of its own', async () => {
+  test('a deletion queued just as a generation check ends triggers another check', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {
@@ -619,7 +619,7 @@ describe('a pageserver with an object store', () => {
     assert(await node.remote.settled());
   });
 
-  test('a large layer is fetched in pieces, and whole after many reads', async () => {
+  test('a large layer is downloaded in parts at first, and completely after many reads', async () => {
     const request = { tenantId: TENANT, timelineId: id(9), pgVersion: 17, lsn: LSN, recordLsn: LSN - RECORD } as const;
     const fork = { spc: 1663, db: 5, rel: 9, fork: 0 };
     const blocks = Array.from({ length: 600 }, () => randomBytes(8192));
@@ -689,7 +689,7 @@ describe('a pageserver with an object store', () => {
     assert.deepEqual(await empty.scan(id(777), ALL_KEYS, LSN + 80), model.scan(ALL_KEYS, LSN + 80));
   });
 
-  test('a store on the same file system shares layers through hard links', async () => {
+  test('an object store on the same file system hard-links layers instead of copying them', async () => {
     await node.close();
     rmSync(root, { recursive: true });
     plain = await FileSystemStore.open(join(root, 'store'));

@@ -123,7 +123,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('an emptied store is refilled even if the first restart crashes', async () => {
+  test('an emptied object store is refilled even if the pageserver crashes while starting', async () => {
     await node.close();
     for (const name of [INDEXES_PREFIX, LAYERS_PREFIX]) rmSync(pathOf(name), { recursive: true });
     const dying = start('a', {
@@ -137,7 +137,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('an object store restored from an old backup is refilled, even after a generation gap', async () => {
+  test('an object store restored from a backup is refilled, even if a generation was skipped', async () => {
     cpSync(storePath(), join(root, 'copy'), { recursive: true });
     await write();
     await node.close();

@@ -314,7 +314,7 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.deepEqual(orphans, []);
     });
 
-    test('scrub treats layers without an index as orphans only if their timeline is unknown', async () => {
+    test('scrub does not delete the layers of a known timeline that has lost its index', async () => {
       const [retained, gone] = ['e'.repeat(32), 'f'.repeat(32)];
       const [fileName] = layerNames();
       const layer = layerObjectName({ tenantId: TENANT, timelineId: retained, fileName: fileName!, generation: 1 });

@@ -158,7 +158,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
-  test('a branch that truncated a large table does not start a base for its siblings', async () => {
+  test('a branch that truncated a large table gets its own base, not one at its branch point', async () => {
     const child = await branch(2, main);
     child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
     const lsn = write(child, 0, 1);
@@ -166,7 +166,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.deepEqual([point.timelineId, point.lsn], [id(2), lsn]);
   });
 
-  test("a branch older than the retention period can lease and read its branch point's base", async () => {
+  test('a base at a branch point stays usable after that LSN leaves the retention period', async () => {
     const { point } = await choose(main);
     const child = await branch(2, main);
     const collectedLsn = write(child, 3, 4);
@@ -182,7 +182,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.throws(() => timelines.lease(child, 'base 2', collectedLsn), { code: 'history-gone' });
   });
 
-  test('bases from another history or before the retention period are discarded', async () => {
+  test('a cached base is obsolete if its history stamp differs or its LSN is not retained', async () => {
     const { point: collected } = await choose(main);
     write(main, 0, 1, FAR);
     const { point } = await choose(main);

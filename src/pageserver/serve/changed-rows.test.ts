@@ -26,7 +26,7 @@ function pageOf(xids: readonly number[]): Buffer {
   return page;
 }
 
-test("a row diff lists a page's few changed rows singly, and the whole page if many changed", async () => {
+test('a row diff lists individual rows if few changed on a page, and otherwise the page', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-changed-rows-'));
   const log = createLog({ name: 'test', level: 'silent' });
   const timelines = await Timelines.open(directory, { replay: replayPoke, log });

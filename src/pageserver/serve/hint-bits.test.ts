@@ -119,7 +119,7 @@ test("`hints: 'old'` sets no hint bits for transactions that may still count as 
   assert.deepEqual(old(RUNNING), [0x0900, 0x0a00]);
 });
 
-test('XIDs get hint bits across a wraparound, but not outside the range of clog', () => {
+test("hint bits are set only for XIDs in clog's range, even if it spans a wraparound", () => {
   const xids = [2 ** 32 - 11, 2 ** 32 - 10, 1, 3, 127, 128];
   const timeline = source(
     { oldestXid: 2 ** 32 - 10, nextXid: 2 ** 32 + 128 },
@@ -161,7 +161,7 @@ test('a page is served without hint bits if clog is unreadable', () => {
   assert.deepEqual(served(page, { ...source(), getImage }), page);
 });
 
-test('a served page keeps pd_prune_xid only if it is not inherited and may have dead tuples', () => {
+test('pd_prune_xid is cleared on inherited pages and on pages without dead tuples', () => {
   const pruneXid = (xmax: number, lsn: number, timeline = source()): number => {
     const page = pageOf([[COMMITTED, xmax, 0]]);
     setPageLsn(page, lsn);

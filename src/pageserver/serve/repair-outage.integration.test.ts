@@ -37,7 +37,7 @@ for (const [name, spoil] of [
   ['corrupt', (path: string) => writeFileSync(path, readFileSync(path).fill(0x55))],
   ['missing', (path: string) => rmSync(path)],
 ] as const) {
-  test(`ingest resumes soon after the repair of a ${name} layer lost its safekeeper connection`, async (context) => {
+  test(`ingest resumes if a safekeeper disconnects during the repair of a ${name} layer`, async (context) => {
     const { timelines, timeline } = await openSpoiled(context, spoil);
     let repairReads = 0;
     const address = await serveWal(context, timeline, (fromLsn) =>

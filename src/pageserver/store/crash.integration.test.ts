@@ -63,5 +63,5 @@ describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
     });
   }
 
-  test('killed pageservers still stored data', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the crash tests together wrote more than 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });

@@ -104,7 +104,7 @@ describe("a pageserver's set of timelines", () => {
     await assert.rejects(branch(3, 2, LSN), { code: 'bad-request' });
   });
 
-  test('a timeline with children cannot be deleted, and a deletion is permanent', async () => {
+  test('a timeline can be deleted only if it has no children, and its ID cannot be reused', async () => {
     await importRoot();
     await branch(2, 1, LSN);
     await assert.rejects(timelines.delete(id(1)), { code: 'conflict' });
@@ -160,7 +160,7 @@ describe("a pageserver's set of timelines", () => {
     assert.deepEqual(root.index.layers, []);
   });
 
-  test('an LSN wait ends when all ancestors have it, or on timeout, abort or ingest error', async () => {
+  test('waitLsn ends when the LSN is ingested, or on a timeout, an abort or an ingest error', async () => {
     const root = await importRoot();
     root.advance(LSN + 8, LSN);
     await root.flush();
@@ -233,7 +233,7 @@ describe("a pageserver's set of timelines", () => {
     assert.equal(replayed.length, 50);
   });
 
-  test('timelines match a reference model across writes, flushes, branches and restarts', async () => {
+  test('timeline reads return the written values after random flushes, branches and restarts', async () => {
     const keys = [
       relationSizeKey(1663, 5, 100, 0),
       relationBlockKey(1663, 5, 100, 0, 0),
@@ -422,7 +422,7 @@ describe("a pageserver's set of timelines", () => {
     assert.equal(deepest.lineage.length, 2, 'ancestors without history of their own are not visited');
   });
 
-  test('a read through hundreds of modified nested branches visits only a few of them', async () => {
+  test('a read in a branch with 300 modified ancestors visits only a few of them', async () => {
     const key = (blk: number): Key => relationBlockKey(1663, 5, 100, 0, blk);
     await importRoot(1, [[key(0), Buffer.alloc(8192, 1)]]);
     const model = new Map<number, number>([[0, 1]]);
