@@ -14,7 +14,10 @@ import { replicaLagBytes } from '../agent/replica-lag.ts';
 /** Maximum number of computes in one metrics response, at about twenty samples each. Further computes are omitted. */
 export const COMPUTES_MAX = 200;
 
-/** The metrics of this process and of the others, each of which is undefined if it has not responded. */
+/**
+ * Combines this process's metrics with those of the platform's other processes. In `others`, a process that did not
+ * respond has undefined metrics.
+ */
 export function processMetrics(
   version: string,
   others: readonly (readonly [name: string, metrics: readonly Metric[] | undefined])[],

@@ -39,7 +39,9 @@ class Directory {
     writeFileSync(join(directory.partial, 'state.db'), content);
   }
 
-  /** Returns what a platform starting from `path` would read. */
+  /**
+   * Opens the backup at `path` as a starting platform would, and returns its finish time and the contents of its files.
+   */
   content(path = this.path): unknown {
     const file = openBackup(path);
     const read = (name: string): string => readFileSync(join(path, name), 'utf8');

@@ -50,7 +50,10 @@ const INDEXES = 'indexes';
 const INCOMING = 'incoming';
 const PARTIAL = 'next.partial';
 const NEXT = 'next';
-/** A directory that a platform creates at startup, and that a backup never has. */
+/**
+ * A subdirectory that a platform creates at startup. Its presence shows that a directory is a platform's data directory
+ * rather than an unused backup.
+ */
 const STARTED = 'pageserver';
 /**
  * File names that are ignored when checking that a backup's target directory is empty. They come from a new file system
@@ -165,8 +168,9 @@ function unfinished(path: string): StrataError {
 }
 
 /**
- * Breaks any hard links to the metadata file. It is the only file modified in place, so linked copies (`cp -l`, `rsync
- * --link-dest`) would change with it.
+ * Replaces the backup's metadata file with a private copy if it has other hard links. It is the only file that a
+ * platform modifies in place, so hard-linked copies of the backup (`cp -l`, `rsync --link-dest`) would otherwise change
+ * with it.
  */
 function unshareMetadataFile(dataDirectory: string): void {
   const path = join(dataDirectory, STATE_FILE_NAME);

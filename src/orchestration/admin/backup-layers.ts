@@ -143,8 +143,9 @@ export class BackupLayers {
   }
 
   /**
-   * Checks whether the backup has an intact copy of a layer. Layers are immutable, but a copy may be truncated. A layer
-   * that no existing index references is read and checksummed.
+   * Returns true if the backup directory already has an intact copy of a layer. The copy's length and CRC32 must match.
+   * The CRC32 is taken from the earlier backup's indexes if they list the layer, and is otherwise computed from the
+   * file.
    */
   async #has({ name, sizeBytes, crc32 }: Layer): Promise<boolean> {
     if (this.#sizes.get(name) !== sizeBytes) return false;

@@ -49,8 +49,8 @@ export interface BackupContent {
 
 const TIMELINES_AT_A_TIME = 16;
 /**
- * Number of attempts to find a branch that is in the metadata but not in storage. Such a branch is being deleted, or is
- * lost.
+ * How many times a backup looks for a branch that is in the metadata but not in storage. The branch may be in the
+ * middle of being deleted. If it is still in the metadata after these attempts, it counts as lost.
  */
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
@@ -88,8 +88,8 @@ export class BackupRun {
   }
 
   /**
-   * Copies the metadata and the layers until the backup is consistent (steps 1 to 3), and stages the result. The caller
-   * then calls the directory's `commit`, and `tidy`.
+   * Copies the metadata and the layers, repeating until they are consistent with each other, and stages the result in
+   * the backup directory. The caller then calls the directory's `commit`, followed by `tidy`.
    */
   async run(): Promise<BackupContent> {
     this.#layers = await BackupLayers.open(this.#source.store, this.#target, this.#signal);
@@ -117,7 +117,7 @@ export class BackupRun {
     }
   }
 
-  /** Deletes the layers that only the older backup referenced. */
+  /** Deletes from the backup directory the layers that the new backup does not reference. */
   async tidy(): Promise<void> {
     await this.#layers?.removeOthers(this.#indexes());
   }
@@ -135,7 +135,8 @@ export class BackupRun {
         if (await this.#takeShards(homeId)) hasNews = true;
       }
       const lsns = await this.#bringToStore(wanted.filter((id) => this.#layouts.get(id) === undefined));
-      // List all indexes once instead of per timeline, because a directory may hold ten thousand.
+      // List the indexes of all timelines once, rather than once per timeline. Each listing may have to read a
+      // directory with ten thousand entries.
       const indexes = lsns.size === 0 ? new Map<string, IndexObject[]>() : await listIndexes(store);
       await forEachLimited(lsns, TIMELINES_AT_A_TIME, async ([timelineId, lsn]) => {
         this.#signal.throwIfAborted();
@@ -168,7 +169,8 @@ export class BackupRun {
         return false;
       }
       if (taken.some(({ index }, at) => index.timeline.diskConsistentLsn > ranges[at]!.lastLsn)) continue;
-      // A shard that has been removed from its branch's layout during the backup is backed up on its own.
+      // Replace the backup's indexes of this branch's shards with those just captured. A shard that was not captured
+      // has left the branch's layout, so it is backed up as an independent timeline.
       for (const timelineId of members) this.#taken.delete(timelineId);
       for (const each of taken) this.#taken.set(each.index.timeline.timelineId, each);
       for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
@@ -198,8 +200,8 @@ export class BackupRun {
   }
 
   /**
-   * Drops from the backup a deleted timeline and its children, which were deleted before it. The next copy of the
-   * metadata will confirm the deletion.
+   * Removes from the backup a timeline that was deleted while the backup ran. Its children are removed too, because
+   * they must have been deleted first. The backup's next copy of the metadata will no longer list them.
    */
   #leaveOut(timelineId: string): void {
     this.#taken.delete(timelineId);

@@ -1,4 +1,4 @@
-/** What a backup reads from a running platform or cluster. */
+/** The interface through which a backup reads the metadata and timelines of a running platform or cluster. */
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { HoldShards, TimelineRange } from '../../api/backups.ts';
@@ -20,8 +20,9 @@ export interface BackupSource {
    */
   storeHead(timelineId: string): Promise<Lsn>;
   /**
-   * Like `storeHead`, uploads every acknowledged commit, but for all shards of a branch. Returns an LSN range per
-   * shard, within which no choice of LSNs splits a two-phase commit.
+   * Uploads every acknowledged commit of all shards of a branch, as `storeHead` does for one timeline. Returns an LSN
+   * range per shard. If each shard is backed up at any LSN in its range, every two-phase commit is consistent across
+   * the shards.
    */
   storeShards(homeTimelineId: string): Promise<readonly TimelineRange[]>;
   /** Reads the platform's secret key files for a backup, by their names in `KEY_FILES`. */
@@ -38,8 +39,8 @@ export interface BackupSourceOptions {
 }
 
 /**
- * Key files without which no branch can wake and no password can be shown. Startup recreates the others if they are
- * missing.
+ * The secret files that a backup must contain. Without them, no branch can wake and no stored password can be
+ * decrypted. The other entries of `KEY_FILES` are optional, because startup recreates them.
  */
 const REQUIRED_FILES = ['secrets.json', 'password-key'];
 export const KEY_FILES = [...REQUIRED_FILES, 'api-key', 'tls/cert.pem', 'tls/key.pem'];
@@ -70,8 +71,8 @@ export function readKeyFiles(directory: string): Map<string, Buffer> {
 }
 
 /**
- * To back up a sharded branch consistently, commits are blocked only while each shard flushes a small layer. Large
- * layers are flushed before that, and uploads happen afterwards.
+ * Flushes and uploads all shards of a branch at one consistent point, for a backup. Commits are blocked only while each
+ * shard flushes a small layer: most data is flushed before that, and the uploads happen afterwards.
  */
 async function storeShards(options: BackupSourceOptions, homeId: string): Promise<TimelineRange[]> {
   const { pageserver, storage, holdShards } = options;
@@ -82,8 +83,8 @@ async function storeShards(options: BackupSourceOptions, homeId: string): Promis
   };
   const known = await holdShards(homeId, async (others) => [homeId, ...others]);
   await Promise.all(known.map(endLayer));
-  // For a consistent backup, read the home shard's LSN first. The other shards have then prepared every two-phase
-  // transaction that the home shard has decided.
+  // Read the home shard's LSN before those of the other shards. Every two-phase transaction that is decided in the
+  // backup of the home shard is then at least prepared in the backups of the others.
   const ranges = await holdShards(homeId, async (others) => [
     await endLayer(homeId),
     ...(await Promise.all(others.map(endLayer))),

@@ -122,7 +122,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     } finally {
       found.isReceiving = false;
     }
-    assertReceiving(); // The import may have been cancelled during the upload.
+    assertReceiving(); // Check again, because the import may have been cancelled during the upload.
     const received = statSync(path).size;
     if (received >= size) {
       this.#changed(found, { state: 'running', progress: undefined });

@@ -193,8 +193,9 @@ function holesIn(
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
-  // The LSN at which offloaded WAL should start is unknown if the WAL was rebuilt after a loss, because it may then
-  // begin later. It is also unknown without the pageserver's progress report, which says what may be deleted.
+  // Gaps before the first WAL object are reported only if it is known where the offloaded WAL should start. That is
+  // unknown if the WAL was rebuilt after a loss, because it may then begin later. It is also unknown if no safekeeper
+  // has the pageserver's report of which WAL may be deleted.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
   return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);

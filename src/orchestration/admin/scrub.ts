@@ -133,7 +133,8 @@ function filterOf({ timelineIds }: ScrubRequest): (timelineId: string) => boolea
 
 async function flush(pageserver: PageserverClient, timelineId: string): Promise<void> {
   try {
-    // Flush the ancestors too. Scrub reads them, and they may no longer belong to any branch.
+    // Flush the timeline's ancestors too, because scrub reads their layers. An ancestor may belong to no branch any
+    // more, so it would not be flushed otherwise.
     for (let id: string | undefined = timelineId; id !== undefined;) {
       const { memoryBytes, ancestorTimelineId } = await pageserver.timelineStatus(id);
       if (memoryBytes > 0) await pageserver.flush(id);

@@ -9,7 +9,7 @@ import type { Logger } from '../../base/log.ts';
 import { type CertificateFiles, readCertificate, watchCertificate } from './certificate-files.ts';
 
 export interface Certificates extends CertificateSource {
-  /** A description, for users, of what clients can verify with the server's TLS certificate. */
+  /** A description of the TLS certificate for users, which says what clients can verify with it. */
   readonly description: string;
   close(): void;
 }

@@ -45,7 +45,10 @@ export interface MetadataOptions {
   /** Where to store the metadata: a connection string, `file`, or undefined for its current location. */
   readonly place: string | undefined;
   readonly postgresCheck: PostgresCheck;
-  /** Replaces the default check that rejects a newer schema in Postgres, so that a cluster can roll back an upgrade. */
+  /**
+   * Replaces the default version check, which rejects metadata in Postgres whose schema is newer than this release. A
+   * cluster uses this to allow rolling back to an older Strata release.
+   */
   readonly checkVersion?: (unmigrated: Metadata) => void;
   readonly platformSecret: Buffer;
   readonly progress: (text: string) => void;
@@ -132,7 +135,10 @@ function refusalToFill(found: Holder, path: string): string | undefined {
   return `already holds metadata, and so does ${path}: remove the copy that you do not need`;
 }
 
-/** Returns the reason for rejecting the database at `place` if it does not hold the current metadata. */
+/**
+ * Checks that the Postgres database at `place` holds the platform's current metadata. Returns the reason for rejecting
+ * it, or undefined if it is acceptable.
+ */
 function outdatedMetadataReason(
   found: Holder,
   place: string,

@@ -63,8 +63,8 @@ export interface PlatformDirectory {
 const SECRET_BYTES = 32;
 export const SECRETS_FILE_NAME = 'secrets.json';
 /**
- * Patterns for every file that a platform writes. Needed for .gitignore only if the directory also holds the user's
- * files.
+ * The .gitignore patterns for every file that a platform writes. They are needed only if the data directory also holds
+ * the user's own files, so that it cannot be ignored as a whole.
  */
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],

@@ -292,7 +292,8 @@ for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
       const segment = segmentPath(directory, MID_SEGMENT_LSN);
       if (what === 'WAL') rmSync(segment);
       else {
-        // Corrupt the WAL after the commit LSN, where a starting safekeeper begins to search for the end of the WAL.
+        // Corrupt the safekeeper's control file, or its WAL just after the commit LSN. A starting safekeeper searches
+        // for the end of its WAL from that LSN, so it reads the corrupt bytes.
         const file = await open(what === 'control file' ? join(directory, CONTROL_FILE_NAME) : segment, 'r+');
         await file.write(Buffer.alloc(64, 0xff), 0, 64, what === 'control file' ? 40 : segmentOffset(endOf(30)) + 40);
         await file.close();

@@ -64,7 +64,10 @@ export interface LogRebuildOptions {
 
 const LOST: SafekeeperView = { kind: 'absent' };
 const UPLOAD_WAIT_MS = 30_000;
-/** A pageserver that has uploaded nothing after this long is assumed not to upload at all. */
+/**
+ * If the pageserver has uploaded nothing of the timeline after this long, the WAL rebuild assumes that it does not
+ * upload at all, and stops waiting.
+ */
 const FIRST_UPLOAD_WAIT_MS = 3_000;
 const POLL_MS = 200;
 /** Timeout for verifying all of a surviving safekeeper's WAL before a rebuild. */
@@ -73,8 +76,8 @@ const CHECK_TIMEOUT_MS = 10 * 60_000;
 /** A preview of a rebuild of lost WAL, including the LSN up to which WAL would be preserved. */
 export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
   /**
-   * The higher of `lostLsn` and the last commit LSN reported to the pageserver. WAL between `keptLsn` and this LSN is
-   * lost.
+   * The highest LSN that may have been committed: the greater of `lostLsn` and the last commit LSN reported to the
+   * pageserver. The rebuild loses the WAL between `keptLsn` and this LSN.
    */
   readonly heardLsn: Lsn | undefined;
 }
@@ -272,7 +275,8 @@ export class LogRebuild {
     });
     const { damage, soundLsn, lastCommitMs } = check;
     if (offloaded !== undefined && soundLsn < offloaded.endLsn) {
-      // Offloaded WAL is never rewritten, so readers would mistake it for any new WAL at the same LSNs.
+      // Refuse to end the rebuilt WAL before the offloaded WAL ends. New WAL would reuse those LSNs, and readers would
+      // get the old offloaded objects instead, because these are never rewritten.
       const where = damage.map(describeCorruption).join('; ');
       throw new StrataError(
         'unavailable',
@@ -294,8 +298,8 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
-      // If the rebuild copies a surviving safekeeper, that safekeeper's WAL has no commit beyond what the pageserver
-      // has ingested.
+      // The pageserver's commit time is correct if it has ingested all preserved WAL. It is also correct if the WAL is
+      // copied from a safekeeper, because a later commit in that WAL would have been returned above.
       const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
@@ -310,7 +314,8 @@ export class LogRebuild {
   async #madeDurable(timelineId: string): Promise<PageserverTimelineStatus> {
     const { pageserver } = this.#options;
     await pageserver.flush(timelineId);
-    // Move this upload ahead of possibly thousands of background uploads. The loop below checks the outcome.
+    // Request a flush that waits for the upload, which moves this timeline ahead of possibly thousands of background
+    // uploads. Its result is ignored, because the loop below polls the upload's progress.
     void pageserver.flush(timelineId, { isStored: true }).catch(() => {});
     const deadlineMs = performance.now() + UPLOAD_WAIT_MS;
     for (;;) {
@@ -347,7 +352,8 @@ export async function findOffloadedEnd(
     if (object.fromLsn <= endLsn && object.endLsn >= endLsn) [endLsn, last] = [object.endLsn, object];
   }
   if (last === undefined) return undefined;
-  // A full segment usually ends inside a record, which may begin several segments earlier.
+  // Find the end of the last complete record by searching backwards, one segment at a time. An offloaded segment
+  // usually ends inside a record, which may begin several segments earlier.
   for (let fromLsn = last.fromLsn; fromLsn >= timeline.startLsn;) {
     const found = await readBackwards(wal, timeline, fromLsn, endLsn);
     if (found !== undefined) return found;
@@ -442,8 +448,9 @@ function assertAccepted(timelineId: string, { plan, damage }: Decision, accepted
 }
 
 /**
- * Queries one safekeeper. One that has the WAL but cannot read it counts as unreachable, because it may still be
- * repaired. At an operator's request, corrupt WAL counts as lost.
+ * Queries one safekeeper about the timeline. A safekeeper that has the WAL but cannot read it counts as unreachable,
+ * because that WAL may still be repaired. If an operator requested the rebuild (`isAsked`), corrupt WAL counts as lost
+ * instead.
  */
 async function viewOf(
   { client }: Member,

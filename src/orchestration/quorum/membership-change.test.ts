@@ -149,8 +149,8 @@ test('a retried membership change cancels its WAL copies without waiting for a h
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The first attempt at the membership change sends the configuration to the new safekeeper twice: alone, then
-  // together with the old members.
+  // The joining safekeeper gets three `configure` calls. The first attempt at the membership change makes two: one to
+  // it alone, and one together with the old members.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);

@@ -45,7 +45,7 @@ export interface ChangeWorld {
    */
   replace(expectedVersion: number, next: Configuration): boolean;
   settledVersion(timelineId: string): number;
-  /** Returns undefined if the timeline no longer exists. */
+  /** Looks up a timeline's identity and whether it has WAL. Returns undefined if the timeline no longer exists. */
   identityOf(timelineId: string): Promise<(TimelineIdentity & { readonly hasWal: boolean }) | undefined>;
   readonly token: Token;
   readonly log: Logger;
@@ -162,7 +162,10 @@ async function tellMembers(
 interface Move {
   readonly identity: TimelineIdentity & { readonly hasWal: boolean };
   readonly joint: Configuration;
-  /** The old members that responded, which form a majority. Contacting the others would cost a timeout per timeline. */
+  /**
+   * The safekeepers of the old configuration that responded, which form a majority. Only these are contacted, because
+   * each unreachable one would cost a timeout per timeline.
+   */
   readonly reachable: readonly number[];
   readonly newcomers: readonly Newcomer[];
 }
@@ -187,8 +190,8 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
     if (world.directory.current.configuration.version !== joint.version)
       throw new Restart('it was changed concurrently');
     if (world.settledVersion(timelineId) >= joint.version) {
-      // The leader that settled the configuration may stop before the new members have caught up. Another leader is
-      // then elected.
+      // Wait only a limited time for the joining safekeepers to catch up, because the proposer that sends them WAL may
+      // have stopped. If they are still behind, elect a new proposer below.
       const deadlineMs = performance.now() + LEADER_CHECK_MS;
       if (await caughtUp(clients, timeline, move, () => performance.now() < deadlineMs, signal)) return;
     }
@@ -209,7 +212,8 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
       if (error instanceof Restart) throw error;
       signal.throwIfAborted();
       if ((await world.identityOf(timelineId)) === undefined) return;
-      // Retry: either another leader exists and will settle the configuration, or too few safekeepers are responding.
+      // Retry moving the timeline after a delay. Either another proposer leads it and will complete the configuration
+      // change, or too few safekeepers are responding.
       const { code, message } = toStrataError(error);
       if (code !== 'conflict') log.info({ timelineId, reason: message }, 'could not move a timeline yet');
       await sleep(RETRY_MS, undefined, { signal });
@@ -236,8 +240,8 @@ async function newLog(
         // Request the safekeeper's status first. That makes it open the timeline's files and find where the WAL ends.
         await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
-        // Read the term history only after fetching the LSN at which the new member's log will start, so that the
-        // history covers all WAL before that LSN.
+        // Read the term history after `resumeLsn`, so that it covers all WAL before that LSN. The joining safekeeper's
+        // WAL will start at `resumeLsn`.
         const { history, flushLsn } = await client.status(tenantId, timelineId);
         if (flushLsn < resumeLsn) throw new StrataError('unavailable', 'its WAL was rebuilt concurrently');
         if (latest === undefined || resumeLsn > latest.resumeLsn) latest = { resumeLsn, history };
@@ -250,7 +254,8 @@ async function newLog(
   );
   const found = latest as { readonly resumeLsn: Lsn; readonly history: TermHistory } | undefined;
   if (found === undefined) {
-    // No member has the timeline, so it may be in the middle of being created.
+    // If a majority of the old safekeepers lacks the timeline, it may be in the middle of being created. The joining
+    // safekeeper then starts with an empty log.
     const isAbsent = isQuorum({ version: joint.version, members: joint.members }, (nodeId) => absent.has(nodeId));
     if (isAbsent) return blankState(startLsn, joint);
     throw new StrataError(

@@ -104,8 +104,8 @@ export abstract class Membership extends ChangingSafekeepers {
   }
 
   /**
-   * Throws `conflict` if a change of the set of safekeepers is in progress. `isPreparing` means that the subclass is
-   * about to start one.
+   * Throws `conflict` if a safekeeper membership change is in progress. A subclass passes `isPreparing` while it is
+   * preparing a change, which also counts as in progress.
    */
   protected assertStable(isPreparing = false): void {
     if (!isPreparing && this.#run === undefined && this.current.configuration.newMembers === undefined) return;

@@ -1,13 +1,13 @@
 /**
  * Plans the rebuild of WAL that a majority of safekeepers has lost. The inputs are each safekeeper's status, the
- * offloaded WAL, the pageserver's ingested LSN and the check of the best survivor (survivor-check.ts). The rules are in
- * log-rebuild.ts.
+ * offloaded WAL, the pageserver's ingested LSN, and the verification of the most advanced surviving safekeeper
+ * (survivor-check.ts). The rules are in log-rebuild.ts.
  *
  * Invariants:
- * - Safekeepers whose existing WAL is replaced come first. The lost ones then remain a majority, so the next repair
- *   pass resumes the rebuild after a crash.
- * - WAL that ends before a survivor's has a newer term at its end, so that the survivor's old WAL cannot win an
- *   election if it returns.
+ * - Safekeepers whose existing WAL is replaced get the rebuilt WAL first. After a crash at that point, a majority still
+ *   lacks the timeline, so the next repair pass starts the rebuild again.
+ * - If the rebuilt WAL is shorter than a surviving safekeeper's, it ends with a newer term. That safekeeper's old WAL
+ *   then cannot win an election if it reappears.
  */
 import type { RebuildCorruption, RebuiltLog } from '../../api/files/rebuilt-wal.ts';
 import type { SafekeeperTimelineStatus, TimelineIdentity } from '../../api/safekeeper.ts';
@@ -33,7 +33,10 @@ export interface OffloadedEnd {
 
 export type RebuildPlan =
   | { readonly kind: 'none' }
-  /** A majority may have lost the WAL, but the safekeepers in `silent` have not responded. */
+  /**
+   * The rebuild must wait. A majority may have lost the WAL, but that is unknown until the safekeepers in `silent`
+   * respond.
+   */
   | { readonly kind: 'wait'; readonly silent: readonly number[] }
   | {
       readonly kind: 'rebuild';
@@ -54,8 +57,8 @@ export type RebuildPlan =
     };
 
 /**
- * The range of the most advanced surviving safekeeper's WAL that is recoverable, from its own disk or from other
- * copies.
+ * The result of verifying the WAL of the surviving safekeeper that is furthest ahead. It gives the range that can be
+ * recovered, from that safekeeper's disk or from other copies.
  */
 export interface SurvivorCheck {
   /** The record boundary at which the rebuilt WAL may start. Earlier WAL is no longer needed from the safekeepers. */
@@ -123,11 +126,13 @@ export function planRebuild(
   const bestLsn = isSurvivorBest ? (check?.soundLsn ?? best.flushLsn) : offloadedLsn;
   const isCut = isSurvivorBest && bestLsn < best.flushLsn;
   const present = survivors.map(({ index }) => index);
-  // A safekeeper whose WAL was recreated or is corrupt reports in `votesFrom` what it had acknowledged.
+  // Find the highest LSN that a surviving safekeeper has acknowledged. A safekeeper whose WAL was recreated or is
+  // corrupt may no longer have that WAL, but reports its former flush LSN in `votesFrom`.
   const acknowledged = survivors.flatMap(({ votesFrom, commitLsn }) => [votesFrom?.flushLsn ?? 0, commitLsn]);
   const wasLsn = Math.max(...acknowledged, isCut ? best.flushLsn : 0);
-  // If `isEnded`, all safekeepers start a new term at the end of the rebuilt WAL, and those that still had WAL move
-  // their old files aside.
+  // True if the rebuilt WAL must end with a new term: either safekeepers that cannot vote count as lost, or
+  // acknowledged WAL is being abandoned. All safekeepers then receive the rebuilt WAL, and those that still had WAL
+  // move their old files aside.
   const isEnded = isVoteless || wasLsn > bestLsn;
   const planned = (plan: PlannedLog): RebuildPlan => ({
     kind: 'rebuild',
@@ -161,8 +166,8 @@ export function planRebuild(
         term,
         generation,
         configuration,
-        // WAL that the pageserver has ingested is committed, and this surviving safekeeper's WAL has been verified to
-        // match it.
+        // If the surviving safekeeper's WAL was verified, raise its commit LSN to the pageserver's ingested LSN.
+        // Ingested WAL is committed, and the verification showed that the safekeeper's WAL matches it.
         commitLsn: check === undefined ? best.commitLsn : Math.min(Math.max(best.commitLsn, ingestedLsn), bestLsn),
         history: isEnded ? [...cutHistory, { term, startLsn: bestLsn }] : best.history,
       },

@@ -24,8 +24,8 @@ function endOf(records: number, wal: SyntheticWal = WAL): Lsn {
 }
 
 /**
- * Creates a WAL source with corruption after each record count in `damaged`. With `isUnreadable`, reads fail there
- * instead.
+ * Creates a fake source of WAL. For each number n in `damaged`, the record that follows the first n records is corrupt.
+ * With `isUnreadable`, reads fail with an I/O error at the first such record.
  */
 function origin(name: string, endLsn: Lsn, damaged: readonly number[], wal = WAL, isUnreadable = false): WalOrigin {
   const bytes = Buffer.from(wal.bytes);

@@ -37,7 +37,7 @@ export interface SurvivorCheckOptions {
    * `flushLsn`.
    */
   readonly ingested: { readonly endLsn: Lsn; readonly startLsn: Lsn };
-  /** End of the offloaded WAL that continues from the ingested LSN without a gap. */
+  /** The LSN up to which the object store has contiguous WAL, starting from the pageserver's ingested LSN. */
   readonly offloadedLsn: Lsn | undefined;
   readonly onRead?: (sizeBytes: number) => void;
 }

@@ -27,7 +27,7 @@ export interface WalRepairerOptions {
   readonly pageserver: Pick<PageserverClient, 'timelineIdentity' | 'listTimelines'>;
   readonly token: Token;
   readonly log: Logger;
-  /** Rebuilds WAL that a majority has lost. If absent, such WAL stays lost. */
+  /** Rebuilds WAL that a majority of the safekeepers has lost. If undefined, the repairer does not attempt rebuilds. */
   readonly rebuild?: LogRebuild;
   readonly onRebuilt?: (rebuilt: RebuiltLog) => void;
   /** Called once for each timeline whose rebuild needs an operator to accept data loss. */
@@ -50,7 +50,10 @@ const VERIFY_BUDGET_MS = 1_000;
 
 interface Unequal {
   readonly timelineId: string;
-  /** The safekeepers' commit LSNs. They change between two passes if the timeline's compute is writing. */
+  /**
+   * The safekeepers' commit LSNs, joined into one string. If it is unchanged at the next repair pass, no safekeeper is
+   * catching up and no compute is writing.
+   */
   readonly positions: string;
 }
 
@@ -79,8 +82,8 @@ export class WalRepairer {
   }
 
   /**
-   * Runs one WAL repair pass. It repairs the timelines whose safekeepers disagree on their LSNs exactly as they did at
-   * the previous pass, and so are not catching up by themselves. Never rejects.
+   * Runs one WAL repair pass. A timeline is repaired if its safekeepers have different commit LSNs, and these have not
+   * changed since the previous pass. The lagging safekeepers are then not catching up by themselves. Never rejects.
    */
   repair(): Promise<void> {
     this.#repairing ??= this.#repair().finally(() => (this.#repairing = undefined));
@@ -88,12 +91,14 @@ export class WalRepairer {
   }
 
   /**
-   * Runs the two passes that a WAL repair needs now, instead of waiting two intervals, during which one more disk loss
-   * would leave a single copy. Never rejects.
+   * Runs two repair passes in quick succession, because a timeline is repaired only after two passes have seen it
+   * lagging. Waiting for the periodic passes would risk another disk loss, which could leave a single copy of the WAL.
+   * Never rejects.
    */
   async repairSoon(): Promise<void> {
     const { signal } = this.#closing;
-    // Wait for a running repair pass instead of relying on it, because it may have seen an outdated state.
+    // A repair pass that is already running may have seen an outdated state. Let it finish, and then run two new
+    // passes.
     await this.#repairing;
     if (!signal.aborted) await this.repair();
     if (await sleep(SECOND_PASS_MS, true, { signal }).catch(() => false)) await this.repair();
@@ -116,7 +121,7 @@ export class WalRepairer {
     await this.#corruptionRepairs;
   }
 
-  /** Resolves when the WAL verification that a pass started has finished. */
+  /** Resolves when the background verification and repair of the safekeepers' WAL files has finished. */
   async verified(): Promise<void> {
     await this.#corruptionRepairs;
   }
@@ -144,7 +149,7 @@ export class WalRepairer {
     for (const { timelineId } of stuck) {
       if (this.#closing.signal.aborted) return;
       await this.#repairOne(timelineId).catch((error: unknown) => {
-        // A conflict means that another proposer leads the timeline, and repairs it.
+        // A conflict is not a failure: another proposer leads the timeline, and will repair it.
         if (toStrataError(error).code === 'conflict') return;
         this.#options.log.warn({ timelineId, err: error }, 'could not synchronize the safekeepers');
       });
@@ -175,7 +180,8 @@ export class WalRepairer {
           const [key, nowMs] = [`${timelineId}/${nodeId}`, performance.now()];
           if (nowMs - (this.#repairedAtMs.get(key) ?? -Infinity) < VERIFY_INTERVAL_MS) continue;
           if (this.#closing.signal.aborted || nowMs - startedAtMs > VERIFY_BUDGET_MS) return;
-          // An unresponsive safekeeper is not a failed repair. The next pass tries it again.
+          // If the safekeeper does not respond, stop without marking the timeline as verified, so that the next repair
+          // pass tries again.
           const failure = await client.status(tenantId, timelineId).then(() => undefined, toStrataError);
           if (failure?.code === 'unavailable' || failure?.code === 'timeout') break;
           this.#repairedAtMs.set(key, nowMs);
@@ -268,8 +274,8 @@ function unequalTimelines(lists: readonly (readonly TimelineProgress[])[]): Uneq
   }
   const unequal: Unequal[] = [];
   for (const [timelineId, all] of byTimeline) {
-    // Compare commit LSNs, which a clean shutdown leaves equal. The flush LSN of an unopened timeline is only a lower
-    // bound.
+    // Compare the safekeepers' commit LSNs, which are equal after a clean shutdown. Flush LSNs cannot be compared,
+    // because a safekeeper knows only a lower bound until it opens the timeline.
     const isEqual = all.length === lists.length && all.every(({ commitLsn }) => commitLsn === all[0]!.commitLsn);
     if (!isEqual) unequal.push({ timelineId, positions: all.map(({ commitLsn }) => commitLsn).join() });
   }

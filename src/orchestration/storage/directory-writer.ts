@@ -90,7 +90,8 @@ export async function writeRelationFile(
   const file = files.create(path);
   const request = (at: number): Promise<Buffer> => {
     const pages = readPages(job, relation, firstBlk + at, Math.min(PAGES_PER_REQUEST, blocks - at));
-    // Avoid an unhandled rejection. Requests are awaited in order, and this one never is if an earlier one fails.
+    // Avoid an unhandled rejection: page requests are awaited in order, so this request is never awaited if an earlier
+    // one fails.
     pages.catch(() => {});
     return pages;
   };

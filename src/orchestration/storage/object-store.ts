@@ -90,8 +90,9 @@ export async function chooseObjectStore(
   let found: string;
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
-    // A data directory with branches but no recorded object store was restored from a backup. Its branches must be in
-    // the backup's own object store, or in a copy of that.
+    // Check that the branches' data exists. This is also needed if no object store is recorded, because the data
+    // directory may be a restored backup. Its branches must then be in the backup's own object store, or in a copy of
+    // it.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
     if (foundId === undefined) await writeIdentity(store, id!);
     found = await withDetectedFeatures(url, { retry: START_RETRY });

@@ -1,4 +1,4 @@
-/** Tests ending a timeline's writes, with real safekeepers. */
+/** Tests `endWrites`, which waits until the pageserver has ingested a timeline's last commit, with real safekeepers. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { mkdtemp, rm } from 'node:fs/promises';

@@ -44,11 +44,17 @@ export interface StorageAdminOptions {
   /** Finds or creates the template for a Postgres version. */
   readonly provideTemplate: (pgVersion: number) => Promise<BranchPoint>;
   readonly upgrades?: TimelineUpgrades;
-  /** Returns the timelines whose WAL was rebuilt. Their WAL may begin after the last checkpoint. */
+  /**
+   * Returns the timelines whose WAL was rebuilt after a loss. Rebuilt WAL may begin after the last checkpoint, and a
+   * standby then cannot start from that checkpoint.
+   */
   readonly rebuiltLogs: () => readonly RebuiltLog[];
   /** The commit LSN of a timeline whose primary is running. */
   readonly commitLsnOf: (timelineId: string) => Promise<Lsn | undefined>;
-  /** In a cluster, a primary that counts as stopped may still run on a host that is unreachable. */
+  /**
+   * True if a primary that the control plane considers stopped may still be running on an unreachable host, as in a
+   * cluster.
+   */
   readonly mayLosePrimaries?: boolean;
   readonly log: Logger;
 }
@@ -146,8 +152,9 @@ export class StorageAdmin implements Storage {
 
   async endWrites(timelineId: string): Promise<void> {
     const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
-    // A running primary has already fenced all earlier primaries, so a proposer election is needed only if none is
-    // running.
+    // Find the timeline's final commit LSN. If a primary is running, its election has already stopped all earlier
+    // primaries from committing, so use its commit LSN. Otherwise ask the safekeepers, with a new election if an
+    // unreachable primary may still run.
     const lsn = (await commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId, mayLosePrimaries));
     await pageserver.waitLsn(timelineId, lsn, WAIT_LSN_TIMEOUT_MS);
   }
@@ -237,12 +244,13 @@ export class StorageAdmin implements Storage {
     const signal = electionLimit(ELECTION_TIMEOUT_MS);
     let bound: Lsn | undefined;
     for (;;) {
-      // A majority of the current members has all WAL that was acknowledged under the current configuration or the
-      // previous one.
+      // It is enough to query the current configuration's safekeepers. A majority of them has all WAL that was
+      // acknowledged under this configuration or the previous one.
       const { members } = safekeepers.current.configuration;
       const { known, unknownCount } = await this.#positions(identity.tenantId, timelineId);
       const quorum = Math.floor(members.length / 2) + 1;
-      // A timeline that has never had a compute ends at its start LSN.
+      // If a majority of the safekeepers does not know the timeline and it has never had WAL, no compute has run on it.
+      // Its history then ends at its start LSN.
       if (known.length === 0 && unknownCount >= quorum && !identity.hasWal) return identity.startLsn;
       bound ??= acknowledgedBound(
         known.filter((status) => status.isVoter),

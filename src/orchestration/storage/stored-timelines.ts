@@ -13,7 +13,10 @@ import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 
 const ANSWER_TIMEOUT_MS = 5_000;
 
-/** `safekeepers` is keyed by node ID. Only the members of a timeline's group must have its WAL. */
+/**
+ * Asks the pageserver and the safekeepers which timelines they store. `safekeepers` is keyed by node ID. `membersOf`
+ * returns the node IDs of the safekeepers that are expected to have a timeline's WAL.
+ */
 export async function storedTimelines(
   pageserver: Pick<PageserverClient, 'listTimelines'>,
   safekeepers: ReadonlyMap<number, Pick<SafekeeperClient, 'walStatus'>>,

@@ -29,8 +29,8 @@ export interface TemplateOptions {
   readonly runDir: string;
   readonly adminPassword: string;
   /**
-   * Extra environment variables for Postgres. If they load the shim, shared memory goes to `sharedMemoryDir` (see
-   * `makeSharedMemoryDir`).
+   * Extra environment variables for Postgres. If these variables load the shim, it creates Postgres' shared memory in
+   * `sharedMemoryDir` (see `makeSharedMemoryDir`).
    */
   readonly env?: Readonly<Record<string, string>>;
   readonly sharedMemoryDir?: string;
@@ -56,7 +56,10 @@ export function templateTimelineId(pgVersion: number): string {
   return `${TEMPLATE_REVISION}${pgVersion}`.padStart(32, '0');
 }
 
-/** Finds the template of a single-machine platform, or calls `create`, which must run `importTemplate`. */
+/**
+ * Returns the branch point of the template for a Postgres version, on a single-machine platform. If the pageserver
+ * lacks the template, first calls `create`, which must run `importTemplate`.
+ */
 export async function provideTemplate(
   pageserver: Pick<PageserverClient, 'timelineStatus'>,
   pgVersion: number,
@@ -111,9 +114,10 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
       '--encoding=UTF8',
       '--no-sync',
     ],
-    // Text sorts by bytes, which is code point order, so no index depends on a library. Character classes and case
-    // folding come from the C library up to Postgres 16, and from the builtin provider from 17 on, except in trigrams
-    // and text search. The two agree, and Unicode never changes these properties for assigned characters.
+    // Choose a locale that is independent of library versions. The C collation sorts by bytes, which is code point
+    // order. Character classes and case folding come from the C library up to Postgres 16. From 17 on, they come from
+    // the builtin provider, except in trigrams and text search. The C library and the builtin provider agree, and
+    // Unicode never changes these properties for assigned characters.
     ...['--locale=C', `--lc-ctype=${CTYPE}`],
     ...(installation.pgVersion >= 17 ? ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : []),
     ...(installation.pgVersion >= 18 ? ['--no-data-checksums'] : []),

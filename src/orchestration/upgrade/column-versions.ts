@@ -1,8 +1,8 @@
 /**
- * Since 15.20, 16.16, 17.12 and 18.7, each column has a version, and a stored composite value can be read only with the
- * versions that it was written with. The pg_dump of those releases passes them to the new cluster. For an older
- * pg_dump, the shim does that (compute/shim/privileges/upgrade.c). It reads one file per database from the work
- * directory:
+ * Preserves Postgres' column versions across a major upgrade. Since Postgres 15.20, 16.16, 17.12 and 18.7, each column
+ * has a version, and a stored composite value can be read only with the versions that it was written with. The pg_dump
+ * of those releases passes the versions to the new cluster. With an older pg_dump, the shim passes them instead
+ * (compute/shim/privileges/upgrade.c). The shim reads one file per database from the work directory:
  *
  *   column-versions-<database OID>   a line per row type: the relation's OID, a tab, and a pg_lsn[] literal
  */

@@ -1,6 +1,8 @@
 /**
- * Since 15.20, 16.16, 17.12 and 18.7, B-tree indexes on bpchar do not use deduplication, and amcheck rejects those that
- * were built earlier. An upgrade inherits all index pages and must not take time for rebuilding them, so it names them.
+ * Lists the indexes that the user should rebuild after a major upgrade. Since Postgres 15.20, 16.16, 17.12 and 18.7,
+ * B-tree indexes on bpchar do not use deduplication, and amcheck rejects those that were built earlier. An upgrade
+ * reuses all index pages, and rebuilding indexes would slow it down, so it only names them in a note.
+ *
  * The old server writes one file per database to the work directory:
  *
  *   outdated-indexes-<database OID>   a line per index: its database, schema and name

@@ -2,11 +2,12 @@
  * Runs Postgres' own pg_upgrade in a work directory:
  *
  *   old/, new/          the data directories
- *   old-bin/, new-bin/  links to the client programs, and a pg_ctl that starts the server of the computes
+ *   old-bin/, new-bin/  links to the client programs, and a pg_ctl that starts the Postgres build that computes use
  *   output              what pg_upgrade printed
  *
- * The computes' builds may lack pg_upgrade, so its programs can come from another build. The servers never do: the
- * extensions and collations of the new catalogs must be those that computes have.
+ * The Postgres builds that computes use may lack pg_upgrade, so it and its client programs can come from another build.
+ * The servers are always the computes' builds, because the new catalogs must have the extensions and collations that
+ * computes have.
  */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -89,7 +90,8 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
     ...['--link', '--no-sync', `--username=${ADMIN_ROLE}`, `--socketdir=${workDir}`],
     `--jobs=${Math.min(availableParallelism(), JOBS_MAX)}`,
   ];
-  // With a file for its output and a process group of its own, pg_upgrade stops its servers even if the platform dies.
+  // Give pg_upgrade an output file instead of a pipe, and its own process group. It then outlives a crash of the
+  // platform, and can still stop the Postgres servers that it started.
   const output = openSync(join(workDir, 'output'), 'w', 0o600);
   const child = spawn(join(options.new.toolsDir, 'pg_upgrade'), args, {
     cwd: workDir,

@@ -60,8 +60,8 @@ export async function writeSparseDirectory(job: DirectoryJob, basebackup: Baseba
 }
 
 /**
- * Returns the file numbers of a database's catalogs and sequences. Dead `pg_class` rows can only add harmless extra
- * numbers.
+ * Returns the file numbers of a database's catalogs and sequences. It reads all `pg_class` row versions without
+ * checking visibility. Dead rows may add extra numbers, which is harmless.
  */
 async function neededFiles(
   job: DirectoryJob,

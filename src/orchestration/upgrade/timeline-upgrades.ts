@@ -135,7 +135,7 @@ export class LocalUpgrades implements TimelineUpgrades {
       log.info({ timelineId: source.timelineId, pgVersion: request.pgVersion, stepsMs }, 'pg_upgrade finished');
       return { notes: await notesOf(run) };
     });
-    // Clients may be waiting for the major upgrade, so its work directory is cleaned up in the background.
+    // Clean up the work directory in the background, so that clients waiting for the major upgrade are not delayed.
     this.#inBackground(Promise.allSettled([report]).then(() => cleanup.run((message) => log.warn(message))));
     return report;
   }
@@ -208,9 +208,11 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
     timezone: 'UTC',
     jit: 'off',
     max_prepared_transactions: String(parameters.maxPreparedTransactions),
-    // pg_dump locks all tables of a database. The lock table has this many entries for each of 100 connections.
+    // pg_dump locks all tables of a database at once. The lock table holds this setting times 100 connections, so this
+    // gives it about two entries per relation.
     max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
-    // Each subscription needs a replication origin, even one that has made no progress.
+    // Allow 100 more replication origins than have recorded progress, because a subscription needs one even if it has
+    // made none.
     ...replicationLimits(pgVersion, { origins: origins + 100, slots: 0 }),
   };
 }
