@@ -84,13 +84,13 @@ test('all shards of a branch are backed up at one consistent point', async (cont
   assert.deepEqual(await backUp(context, () => {}), { a: 1, b: 1 });
 });
 
-test('a backup retries all shards if one has uploaded WAL past their common backup point', async (context) => {
+test('a backup captures all shards again if one uploads a newer index during the capture', async (context) => {
   assert.deepEqual(await backUp(context, (branch, lsn) => lsn === 1 && branch.upload('b', 2)), { a: 2, b: 2 });
   const always = backUp(context, (branch, lsn) => branch.upload('b', lsn + 1));
   await assert.rejects(always, /written too fast/);
 });
 
-test('a backup retries all shards if a shard split, or its undo, changes the layout', async (context) => {
+test("a backup captures all shards again if the branch's shard layout changes meanwhile", async (context) => {
   const change = (layout: Partial<Branch>) =>
     backUp(context, (branch) => Object.assign(branch, layout, { version: 2 }));
   assert.deepEqual(await change({ shards: ['a', 'c', 'b'] }), { a: 2, b: 2, c: 2 });

@@ -126,7 +126,7 @@ test('an outdated copy of the metadata is not mistaken for the current one', asy
   assert.equal(visit(undefined, 'f'), 'e');
 });
 
-test('a metadata database that lost commits is rejected until its commit count file is removed', async () => {
+test('a metadata database that lost commits is rejected until state-commits is removed', async () => {
   visit(url, 'a');
   await inDatabase(url, 'UPDATE state_holder SET commits = commits - 1');
   for (const place of [url, undefined, 'file']) {
@@ -147,7 +147,7 @@ test('a metadata move interrupted by a crash can be repeated', () => {
   assert.equal(visit(url, 'c'), 'b');
 });
 
-test("opening another platform's metadata database fails, and leaves that platform its owner", async () => {
+test("opening another platform's metadata database fails without taking it over", async () => {
   visit(url, 'a');
   const holder = 'SELECT * FROM state_holder';
   const found = await inDatabase(url, holder);

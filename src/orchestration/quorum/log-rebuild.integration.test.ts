@@ -196,7 +196,7 @@ test("a WAL rebuild repairs the surviving safekeeper's corrupt WAL from the obje
   assert((await world.statuses()).every(({ isVoter, lastLogTerm }) => isVoter && lastLogTerm === 1));
 });
 
-test('a WAL rebuild starts after unrepairable WAL that the pageserver has already ingested', async (context) => {
+test('a WAL rebuild skips unrepairable WAL that the pageserver has already ingested', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 30, damaged: 20 });
   const rebuilt = await world.made();
   assert.deepEqual([rebuilt?.keptLsn, rebuilt?.safekeepers, rebuilt?.lostLsn], [WAL.endLsn, [1, 2, 3], undefined]);
@@ -210,7 +210,7 @@ test('a WAL rebuild starts after unrepairable WAL that the pageserver has alread
 
 for (const committed of [50, 5]) {
   const where = committed > 20 ? 'below' : 'above';
-  test(`a rebuild drops unrepairable WAL ${where} the commit LSN only once confirmed`, async (context) => {
+  test(`a rebuild abandons unrepairable WAL ${where} the commit LSN only if an operator agrees`, async (context) => {
     const world = await survivor(context, { committed, ingested: 10, offloaded: 15, damaged: 20 });
     const END = formatLsn(endOf(20));
     const before = await world.statuses().catch(({ code }: StrataError) => code);
@@ -242,7 +242,7 @@ for (const committed of [50, 5]) {
   });
 }
 
-test('if corruption begins where ingest ended, a confirmed WAL rebuild restarts at that LSN', async (context) => {
+test('if WAL is corrupt right after the ingested LSN, an approved rebuild restarts there', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 20, damaged: 20 });
   await assert.rejects(world.made(), { code: 'conflict' });
   const rebuilt = await world.made((await world.preview())!.keptLsn);

@@ -90,7 +90,7 @@ test('a WAL rebuild copies all WAL of a surviving safekeeper that is ahead of th
   assert(withoutStore.kind === 'rebuild' && withoutStore.copied === 1);
 });
 
-test('a rebuild prefers offloaded WAL of unknown term unless a safekeeper has committed it too', () => {
+test('a rebuild uses offloaded WAL of unknown term if no safekeeper has committed as far', () => {
   const pruned: OffloadedEnd = { ...OFFLOADED, history: history() };
   const found = plan([ABSENT, present(9_000, 2, { commitLsn: 4_000 }), ABSENT], 4_500, pruned);
   assert(found.kind === 'rebuild');
@@ -131,7 +131,7 @@ test('a WAL rebuild writes to a corrupt surviving safekeeper first, then to the 
   assert.deepEqual(repaired.state.history, history([3, START]));
 });
 
-test('rebuilt WAL cut at corruption ends in a new term, and goes to surviving safekeepers first', () => {
+test('a WAL rebuild that stops at corruption starts a new term, and updates survivors first', () => {
   const views = [ABSENT, present(6_000, 3), ABSENT, present(5_900, 3), ABSENT];
   const check = { startLsn: 2_000, soundLsn: 5_800, damage: [{ ...DAMAGE, remedy: 'none' as const }], lastCommitMs: 1 };
   const cut = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);

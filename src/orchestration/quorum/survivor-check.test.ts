@@ -66,7 +66,7 @@ function remedies({ damage }: SurvivorCheck): [string, Lsn, string][] {
   return damage.map(({ origin: where, lsn, remedy }) => [where, lsn, remedy]);
 }
 
-test("a safekeeper's WAL is read from another copy only for the ranges that are corrupt", async () => {
+test("a WAL rebuild reads only a safekeeper's corrupt ranges from other copies", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [5, 20, 30]);
   const other = origin('safekeeper 2', endOf(35), [5]);
   const store = origin('the object store', endOf(10) + 7, []); // Offloaded objects usually end inside a record.
@@ -79,7 +79,7 @@ test("a safekeeper's WAL is read from another copy only for the ranges that are 
   ]);
 });
 
-test('verifying WAL treats a read error as corruption, but fails on an unreachable safekeeper', async () => {
+test('a WAL check treats a disk error as corruption, but a lost connection as a failure', async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [20], WAL, true);
   const found = await check([survivor], 10);
   assert(found.soundLsn <= endOf(20) && found.soundLsn >= endOf(18));
@@ -104,7 +104,7 @@ test("if a safekeeper's oldest WAL is corrupt, a rebuild starts at the pageserve
   assert.deepEqual(remedies(found), [['safekeeper 1', MID_SEGMENT_LSN, 'ingested']]);
 });
 
-test('a corrupt length in the last record ends the WAL instead of waiting for more bytes', async () => {
+test("a WAL check stops before the last record if that record's length is corrupt", async () => {
   const bytes = Buffer.from(WAL.bytes);
   bytes.writeUInt32LE(60_000, endOf(39) - MID_SEGMENT_LSN + (endOf(39) % 8192 === 0 ? 24 : 0));
   const survivor = origin('safekeeper 1', WAL.endLsn, [], { ...WAL, bytes });
@@ -112,7 +112,7 @@ test('a corrupt length in the last record ends the WAL instead of waiting for mo
   assert.deepEqual([found.soundLsn, remedies(found)], [endOf(39), [['safekeeper 1', endOf(39), 'none']]]);
 });
 
-test("a rebuild cuts a deposed leader's WAL at the pageserver's LSN if their records differ", async () => {
+test('a WAL rebuild ends at the ingested LSN if the safekeeper has a different record there', async () => {
   const lost = makeWal(MID_SEGMENT_LSN, [...SIZES.slice(0, 10), 77, ...SIZES.slice(11)], 1);
   const survivor = origin('safekeeper 1', lost.endLsn, [], lost);
   const found = await check([survivor], 15);

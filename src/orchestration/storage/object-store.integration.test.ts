@@ -44,7 +44,7 @@ test('git ignores an object store outside the data directory', { skip: noGit }, 
   assert.deepEqual(stagedByGit(await chooseObjectStore(join(directory, 'store'), directory, settings)), []);
 });
 
-test('the object store defaults to the data directory at first, later to the last one used', async () => {
+test('with no location given, the object store in the data directory is chosen at each start', async () => {
   const own = join(directory, 'object-store');
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
@@ -52,7 +52,7 @@ test('the object store defaults to the data directory at first, later to the las
   assert.equal(await chooseObjectStore(undefined, directory, settings), own);
 });
 
-test('an external object store is remembered, and another is accepted only if it is a copy', async () => {
+test('the object store can be moved to a new location only if its contents were copied', async () => {
   const [first, second] = [join(directory, 'first'), join(directory, 'second')];
   assert.equal(await chooseObjectStore(`file://${first}`, directory, settings), `file://${first}`);
   assert.equal(await chooseObjectStore(undefined, directory, settings), `file://${first}`);
@@ -73,7 +73,7 @@ test('an object store whose contents have disappeared is rejected', async () => 
   await assert.rejects(chooseObjectStore(undefined, directory, settings), { code: 'conflict', message: /not mounted/ });
 });
 
-test("an emptied object store is refilled from the pageserver's disk, and only on request", async () => {
+test('an emptied object store is accepted only with --refill-object-store and local timelines', async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   rmSync(own, { recursive: true });
   const next = /restore its contents, and start again; if the contents are permanently lost, --refill-object-store/;
