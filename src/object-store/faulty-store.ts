@@ -40,8 +40,8 @@ export type StoreFault =
   /** An injected fault: the object store call takes effect, then fails as `transient`. */
   | { readonly kind: 'lost-reply' }
   /**
-   * A put fails as `transient` but takes effect after the delay, whatever the caller does meanwhile. Other calls fail
-   * without any effect.
+   * An injected fault: a put fails as `transient`, but still takes effect after the delay, whatever the caller does
+   * meanwhile. Calls other than puts fail without any effect.
    */
   | { readonly kind: 'late'; readonly delayMs: number }
   /** An injected fault: a simulated process crash, before or after the object store call takes effect. */
@@ -177,7 +177,7 @@ export class FaultyStore implements ObjectStore {
     }
     if (fault?.kind === 'slow') await this.#wait(call, fault.delayMs, options);
     const result = await run();
-    // If a concurrent call crashed the store meanwhile, this call's response is lost.
+    // If a concurrent call has simulated a crash meanwhile, this call fails too, although it took effect.
     if (this.#isCrashed) throw new StoreCrash(`${operation} ${name}: the store has crashed`);
     if (fault?.kind === 'crash') throw this.#crash(call);
     if (fault?.kind === 'lost-reply') {

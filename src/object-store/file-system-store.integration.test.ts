@@ -80,7 +80,8 @@ describe('the object store backed by a directory', () => {
   test('a failed put leaves no temporary file or object behind', async () => {
     const store = await FileSystemStore.open(directory);
     await store.put('a', Buffer.from('x'));
-    await rejectsWith(store.put('a/b', Buffer.from('x')), 'rejected'); // `a` is an object, so it cannot be a directory
+    // `a` is an object, so it cannot also be the directory of `a/b`.
+    await rejectsWith(store.put('a/b', Buffer.from('x')), 'rejected');
     await store.put('folder/b', Buffer.from('x'));
     await rejectsWith(store.put('folder', Buffer.from('x')), 'rejected');
     const controller = new AbortController();

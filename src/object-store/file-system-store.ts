@@ -183,8 +183,8 @@ export class FileSystemStore implements ObjectStore {
     return withDeadline(what, options, this.#timeoutMs, async (signal) => {
       const objects: ListedObject[] = [];
       try {
-        // Start the listing at the directory that the name prefix points into, because its parents may have many other
-        // entries.
+        // Start at the deepest directory named in the prefix, rather than at the store's root, which may have many
+        // unrelated entries.
         const directory = prefix.slice(0, prefix.lastIndexOf('/') + 1);
         for await (const name of this.#walk(directory, prefix, options.after ?? '')) {
           signal.throwIfAborted();

@@ -19,8 +19,8 @@ import type { S3StoreOptions } from './s3-store.ts';
 
 export interface OpenOptions {
   /**
-   * Creates the directory if it is missing. Without this option, an unmounted directory is detected
-   * (file-system-store.ts).
+   * Creates the store's directory if it is missing. Without this option, a missing directory is treated as an unmounted
+   * store, and calls fail (file-system-store.ts).
    */
   readonly mayCreate?: boolean;
   readonly retry?: RetryPolicy;

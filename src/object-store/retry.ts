@@ -66,7 +66,8 @@ export const DEFAULT_RETRY: RetryPolicy = {
 };
 
 /**
- * Retries for about ten seconds. For callers that retry on their own, and for reads, where a prompt error is better.
+ * A retry policy for object store calls that gives up after about ten seconds. It suits callers that have their own
+ * retry loop, and reads, for which a prompt error is better than a long wait.
  */
 export const BRIEF_RETRY: RetryPolicy = {
   attempts: 8,
@@ -103,8 +104,8 @@ export async function retry<T>(
       const leftMs = totalMs - (environment.now() - startMs);
       if (leftMs <= 0) throw outOfTime(what, totalMs, last);
       try {
-        // An object store call may have no deadline. Its caller then monitors the progress, and aborts the call through
-        // its signal.
+        // If the call has no deadline, its attempts have no timeout either. The caller then monitors the progress, and
+        // aborts the call through its signal.
         const timeoutMs = options.timeoutMs === Infinity ? Infinity : Math.min(policy.attemptTimeoutMs, leftMs);
         const attempted = { signal, timeoutMs };
         return await measured(
@@ -125,7 +126,8 @@ export async function retry<T>(
       }
     }
   };
-  // `withDeadline` uses the real clock, as a safety net for attempts that never return.
+  // Enforce the total timeout with the real clock too (`withDeadline`), in case an attempt never returns. The retry
+  // loop checks its injected clock only between attempts.
   try {
     return await withDeadline(what, options, totalMs, run);
   } catch (error) {

@@ -20,7 +20,10 @@ export interface S3ConnectorOptions {
   readonly region?: string;
   /** Uses `endpoint/bucket/name` instead of `bucket.endpoint/name`. Defaults to true if `endpoint` is set. */
   readonly pathStyle?: boolean;
-  /** Defaults to the standard AWS sources: the environment, the profile, or the role of the container or machine. */
+  /**
+   * The S3 credentials. Defaults to the standard AWS sources: the environment, the profile, or the role of the
+   * container or machine.
+   */
   readonly credentials?: S3Credentials;
   /** The profile in ~/.aws. Defaults to AWS_PROFILE or `default`. */
   readonly profile?: string;
@@ -122,7 +125,7 @@ function connect(config: S3ClientConfig): S3Client {
 }
 
 function regionOf(client: S3Client): Promise<string | undefined> {
-  return client.config.region().catch(() => undefined); // The SDK rejects if no region is configured.
+  return client.config.region().catch(() => undefined); // The SDK's promise rejects if no region is configured.
 }
 
 /** Reloads the S3 client's credentials and returns whether they changed. */

@@ -22,7 +22,7 @@ function optionsOf(more: Partial<S3StoreOptions> = {}): S3StoreOptions {
   return { bucket, endpoint, region: 'us-east-1', credentials: MEMORY_S3_CREDENTIALS, retry: RETRY, ...more };
 }
 
-/** Rejects requests that use optional features: checksum headers and conditional puts. */
+/** Makes the fake S3 server reject requests that use optional features: checksum headers and conditional puts. */
 function refuse(request: S3Request): S3Answer | undefined {
   if (Object.keys(request.headers).some((name) => /^x-amz-(sdk-)?checksum/.test(name))) {
     return s3Error(400, 'InvalidArgument');

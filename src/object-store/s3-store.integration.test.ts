@@ -117,7 +117,8 @@ function testFaults(server: S3Server): void {
         await store.delete('lost/object');
         proxy.failOnce(/^POST .*delete/, fault);
         await store.deleteMany(['lost/object', 'lost/other']);
-        // A HEAD response has no body to carry the error code.
+        // Inject HTTP 503 for HEAD. Its response has no body with an S3 error code, so only the status can mark the
+        // error as retryable.
         const headFault = fault.kind === 'answer' ? ({ ...fault, status: 503 } as const) : fault;
         proxy.failOnce(/^HEAD /, headFault);
         await rejectsWith(store.head('lost/object'), 'not-found');

@@ -281,7 +281,8 @@ export class S3Store implements ObjectStore {
       const contents = (output.Contents ?? []).map((object) => ({ ...object, Key: decode(object.Key ?? '') }));
       const prefixSent = this.#prefix + prefix;
       const { Name: bucket = this.#bucket, Prefix: prefixTold = '', KeyCount: count = 0 } = output;
-      // With an access point alias, the response may name the underlying bucket.
+      // Do not compare the bucket name if it is an S3 access point alias, because the response may name the underlying
+      // bucket.
       const isOurs =
         (bucket === this.#bucket || this.#bucket.endsWith('-s3alias')) && decode(prefixTold) === prefixSent;
       if (isOurs && contents.every(({ Key: key }) => key.startsWith(prefixSent)) && count <= contents.length) {
@@ -426,7 +427,7 @@ async function readBody(
   for await (const chunk of body as AsyncIterable<Buffer>) {
     if (at + chunk.length > start) chunks.push(chunk.subarray(Math.max(0, start - at), end - at));
     at += chunk.length;
-    if (at >= end) break; // Leaving the loop destroys the body stream.
+    if (at >= end) break; // Breaking out of the loop closes the response stream, so the rest is not downloaded.
   }
   return Buffer.concat(chunks);
 }
