@@ -115,7 +115,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       await rejectsWith(store.getToFile('file/object', join(directory, 'no-such-folder', 'file')), 'rejected');
     });
 
-    test("a shared file and its object survive each other's replacement or deletion", async () => {
+    test('with `share`, deleting or replacing a file or its object leaves the other intact', async () => {
       const bytes = patternOf(100_000);
       const [from, to] = [join(directory, 'from'), join(directory, 'to')];
       rmSync(from, { force: true });

@@ -182,7 +182,7 @@ describe('the object store wrapper that retries failed calls', () => {
     }
   });
 
-  test('a conditional put that is retried after a lost response finds its own object', async () => {
+  test('retrying a conditional put whose response was lost fails with `exists`', async () => {
     const faulty = new FaultyStore(files, ({ index }) => (index === 0 ? { kind: 'lost-reply' } : undefined));
     const store = new RetryingStore(faulty, POLICY, new FakeEnvironment(7));
     await rejectsWith(store.put('first', Buffer.from('mine'), { ifAbsent: true }), 'exists');

@@ -44,7 +44,7 @@ describe('S3 feature detection', () => {
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
 
-  test('a server that rejects unknown headers is detected as lacking both features', async () => {
+  test('a server that rejects optional headers gets MD5 checksums and no conditional puts', async () => {
     server.answer = refuse;
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: false });
   });
@@ -60,7 +60,7 @@ describe('S3 feature detection', () => {
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
   });
 
-  test('explicit options are not overridden, and detection fails if puts are denied', async () => {
+  test('feature detection respects explicit options, and fails if puts are denied', async () => {
     server.answer = refuse;
     const said = { checksums: 'none', supportsIfAbsent: true } as const;
     assert.deepEqual(await detectFeatures(optionsOf(said)), said);

@@ -235,7 +235,7 @@ describe('validation and pagination of S3 object listings', () => {
   });
 });
 
-test("cleanup of unfinished uploads terminates, and stays within the store's prefix", async () => {
+test("aborting unfinished multipart uploads affects only those under the store's prefix", async () => {
   const upload = (key: string): string =>
     `<Upload><Key>${key}</Key><UploadId>1</UploadId><Initiated>2020-01-01T00:00:00Z</Initiated></Upload>`;
   const uploads = upload('p/a') + upload('q/a');
