@@ -1,6 +1,6 @@
 /**
- * Tests a merge's warnings. Each case has a schema of its own in the base, source and target, three databases of a
- * stock Postgres. All cases are merged together.
+ * Tests a merge's warnings. One stock Postgres has three databases: the merge base, the source and the target. Each
+ * test case has its own schema in all three, and a single merge covers all cases.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';

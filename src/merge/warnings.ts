@@ -32,7 +32,7 @@ interface Relation {
 
 interface Part {
   readonly kind: string;
-  /** A column's attribute number, or another part's OID. */
+  /** The attribute number if this part of a database object is a column, and otherwise its OID. */
   readonly id: number;
   readonly name: string;
   readonly hasData: boolean;
@@ -83,14 +83,17 @@ const OBJECTS = `SELECT concat(catalog, '/', object) AS id, type AS kind, identi
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = object AND deptype IN ('i', 'e'))
   ORDER BY identity`;
 
-/** Selects the routines and types with these names, because some changes drop and recreate them. */
+/**
+ * Selects the routines and types with the given names. It is used to recognise an object that the merge dropped and
+ * recreated, and that therefore has a new OID.
+ */
 const NAMESAKES = `SELECT identity FROM pg_proc p, pg_identify_object(p.tableoid, p.oid, 0) WHERE proname = ANY ($1)
   UNION ALL SELECT identity FROM pg_type t, pg_identify_object(t.tableoid, t.oid, 0) WHERE typname = ANY ($1)`;
 
 const OIDS = 'SELECT to_regclass(name)::oid AS oid FROM unnest($1::text[]) AS name';
 
 export interface WarningSources {
-  /** The session of the merge, with its transaction still open. */
+  /** The database session that runs the merge. Its transaction is still open. */
   readonly merging: Client;
   /** Another session of the same database, which still sees the schema before the merge. */
   readonly committed: Client;
@@ -176,7 +179,10 @@ function deletedRows(table: MergedTable): MergeWarning[] {
   return [warningOn(table, 'delete', `deletes ${deleted.toLocaleString('en')} rows from ${schema}.${name}`)];
 }
 
-/** Warns about refreshes that block readers. A view that the merge creates has no readers yet. */
+/**
+ * Warns about each materialized view that the merge refreshes, because reads of it wait until the merge commits. Views
+ * that the merge itself creates are skipped, because they have no readers yet.
+ */
 async function refreshedViews({ committed, refreshed }: WarningSources): Promise<MergeWarning[]> {
   const { rows } = await committed.query<{ oid: number }>(OIDS, [refreshed]);
   const views = await readRelations(
