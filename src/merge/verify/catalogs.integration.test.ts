@@ -164,7 +164,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`merging changes to system catalog columns on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`catalog merge: Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
     test('a change to a catalog column classified as merged reaches the target without a note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
