@@ -45,7 +45,10 @@ export class RelayedLogins {
     postgres.write(said);
   }
 
-  /** For a wrong password, the proxy logs in with random SCRAM keys, so that Postgres rejects and logs the attempt. */
+  /**
+   * Authenticates the client, and returns the SCRAM keys for logging in to Postgres. For a wrong password the keys are
+   * random, so that Postgres itself rejects and logs the attempt.
+   */
   async #keys({ client, compute, user, database }: RelayedClient): Promise<ScramKeys> {
     const { verifier } = await compute.roleLogin(user, database);
     try {

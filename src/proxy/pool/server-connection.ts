@@ -65,7 +65,10 @@ export interface Served {
   poolAnswered(): void;
   /** Called when the client has deallocated all its prepared statements. */
   statementsDropped(): void;
-  /** Called when a query waits for the list of the client's prepared statements, or for the deallocation of one. */
+  /**
+   * Called when a query in the backend is waiting for the pool to list the client's prepared statements, or to
+   * deallocate the statement `deallocatedName`.
+   */
   statementsAsked(deallocatedName?: Buffer): void;
   sessionChanged(state: SessionState): void;
   /** Called for any other report from the shim. */
@@ -90,15 +93,15 @@ export interface OwnAnswer {
 }
 
 /**
- * A batch: the messages sent to Postgres that one ReadyForQuery completes. For the pool's own messages, `ends` lists
- * the response types that complete them.
+ * A batch: the messages sent to Postgres that one ReadyForQuery completes. A batch that the pool sends for itself has
+ * `own`, whose `ends` lists the response types that complete the batch.
  */
 interface Batch {
   sent: number;
   done: number;
   readonly acknowledgements: { readonly index: number; readonly acknowledgement: Acknowledgement }[];
   readonly isQuery: boolean;
-  /** The count of sent messages at the pool's last Flush. */
+  /** The value of `sent` when the pool last sent a Flush in this batch. It prevents a redundant Flush. */
   flushed?: number;
   hasFailed?: boolean;
   readonly own?: {
@@ -187,8 +190,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * For a lost connection: whether Postgres has provably not read the messages that have no response. Either the
-   * backend has reported that it ended while it waited for them, or the socket has accepted nothing since `noteTaken`.
+   * True if this connection was lost before Postgres read any of the unanswered messages. One of two facts proves that:
+   * the backend reported that it was exiting while idle, or nothing has been written to the socket since `noteTaken`.
    */
   get hasEndedUnread(): boolean {
     const { sentBytes } = this.#socket;
@@ -230,8 +233,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if Postgres may already have restored the client's session state as the pool asked. The acknowledgement
-   * arrives only with the response to the client's next message.
+   * True if Postgres may already be executing the client's message, although it has not yet acknowledged the pool's
+   * request to restore the session state. That acknowledgement arrives only together with the response to the client's
+   * message.
    */
   get isPastPool(): boolean {
     const [first, second = this.#open] = this.#expected;
@@ -239,8 +243,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if a Sync follows the pool's pending messages. Postgres would then execute the next message even if they fail,
-   * because a Sync ends the skipping after an error.
+   * True if a Sync was sent after the pool's own messages that are still unanswered. If those messages fail, Postgres
+   * skips only up to that Sync, and would still execute the next message.
    */
   get hasSyncBehindPool(): boolean {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
@@ -265,7 +269,10 @@ export class ServerConnection implements Sender {
     return this.#copy !== undefined;
   }
 
-  /** True if only another client message can end the COPY or the batch in progress. */
+  /**
+   * True if the COPY or the batch of extended protocol messages in progress cannot end until the client sends another
+   * message.
+   */
   get awaitsClient(): boolean {
     return this.#copy?.awaitsClient ?? (this.#open !== undefined && this.areSyncsAnswered);
   }
@@ -283,8 +290,8 @@ export class ServerConnection implements Sender {
     // Wait for a pending cancel request, which would otherwise hit the new message.
     if (this.cancelling !== undefined && this.isQuiet) return false;
     const isQuery = type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall;
-    // Postgres ignores COPY messages unless a COPY begins first, and skips a Query if an earlier message since the last
-    // Sync fails.
+    // Whether Postgres responds to this message can depend on the outcome of earlier ones, so wait for them. Postgres
+    // ignores COPY messages unless a COPY has begun. It skips a Query if a message since the last Sync has failed.
     const dependsOnEarlier = isQuery ? this.#open !== undefined : COPY_MESSAGES.has(type);
     if (!dependsOnEarlier || this.hasAnsweredAll || this.#open?.hasFailed === true) return true;
     this.requestResponses();
@@ -292,8 +299,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Handles an accepted message that has no response of its own: a part of a COPY, or a message that Postgres would
-   * ignore. Returns false for all others. `isInsideMessage`: the bytes end within a CopyData message.
+   * Handles a client message that gets no response of its own: a part of a COPY, or a message that Postgres would
+   * ignore. Returns false for any other message. Call only if `accepts` has returned true. `isInsideMessage` is true if
+   * `bytes` end in the middle of a CopyData message.
    */
   absorbs(type: number, bytes: Buffer, isInsideMessage: boolean): boolean {
     if (this.#copy === undefined) {
@@ -313,8 +321,8 @@ export class ServerConnection implements Sender {
 
   /** Sends a Query or function call, which gets its own ReadyForQuery. */
   sendQuery(bytes: Buffer): void {
-    // `accepts` ensured that all messages since the last Sync have their responses. This query's ReadyForQuery
-    // completes them too.
+    // Drop the open batch of extended protocol messages. `accepts` ensured that they all have their responses, and this
+    // query's ReadyForQuery ends that batch too.
     this.#open = undefined;
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true });
     this.syncCount++;
@@ -355,8 +363,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Replaces the session state before a client's first message. The acknowledgement arrives with the response to that
-   * message, or after a Flush. Unless `isWhole`, only the settings are replaced.
+   * Asks the backend to replace its session state with `state`. Call before sending a client's first message. The
+   * backend's acknowledgement arrives with the response to that message, or after a Flush. If `isWhole` is false, only
+   * the settings are replaced.
    */
   restore(state: SessionState, isWhole = true): void {
     this.prepare(encodeRestore(state, isWhole), ENDS.restore);
@@ -365,8 +374,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Sends a pool message that must succeed before any client is served. If it fails, Postgres executes none of the
-   * following messages, and they are retried on another connection.
+   * Sends one of the pool's own messages, which must succeed before a client can use this connection. If it fails,
+   * Postgres executes none of the client's following messages, and they are retried on another connection.
    */
   prepare(query: Buffer, ends: readonly number[] = ENDS.queryOrError): void {
     this.ask(
@@ -486,7 +495,8 @@ export class ServerConnection implements Sender {
   #take(message: MessageSplitter): void {
     const { type } = message;
     const batch = this.#expected[0] ?? this.#open;
-    // An idle backend's fatal error concerns no client.
+    // An error on an idle connection that no client holds is fatal, and there is no client to tell. Just close the
+    // connection.
     if (batch === undefined && type === FROM_SERVER.error && this.#isUnheld) return this.close();
     if (type === FROM_SERVER.rowDescription || type === FROM_SERVER.parameterDescription) this.oids?.incoming(message);
     if (type === FROM_SERVER.parameterStatus) this.#noteParameter(message.bytes);
@@ -620,13 +630,13 @@ export class ServerConnection implements Sender {
     for (const message of cut(bytes)) this.served?.receive(message);
   }
 
-  /** The Syncs that were sent after the COPY command are no longer expected to have a response. */
+  /** Enters COPY FROM STDIN mode. Stops expecting responses to the Syncs that were sent after the COPY command. */
   #beginCopyIn(): void {
     const [current, ...later] = this.#open === undefined ? this.#expected : [...this.#expected, this.#open];
     if (current === undefined) return this.close();
     if (current.sent > current.done + 1 || later.some(({ isQuery, sent }) => isQuery || sent > 0)) {
-      // Postgres ends the session when it reads a non-COPY message during COPY. If the COPY fails first, it responds to
-      // every message.
+      // The responses are now unpredictable, so never reuse this connection. Postgres ends the session when it reads a
+      // non-COPY message during COPY. But if the COPY fails first, Postgres responds to every message.
       this.spoiledBy = 'a message that was sent during COPY';
       return;
     }

@@ -20,7 +20,10 @@ const AVERAGED = 64;
  */
 const LONGEST_COUNTED_MS = 50;
 
-/** Shares the connection limit of one endpoint among its groups (endpoint-servers.ts). */
+/**
+ * The owner of an endpoint's groups of server connections. It divides the endpoint's connection limit among them
+ * (endpoint-servers.ts).
+ */
 export interface GroupOwner extends Pick<ServerSource, 'dropIdle' | 'sendWal' | 'describe' | 'answer'> {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined;
   release(group: ServerGroup, server: ServerConnection): void;

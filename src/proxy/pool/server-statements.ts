@@ -19,7 +19,10 @@ export interface Acknowledgement {
   readonly instead?: Buffer;
   /** Returns the messages that the client gets instead of an error. */
   readonly mapError?: ((error: Buffer) => Buffer) | undefined;
-  /** Called if Postgres did not execute the message: it `failed`, or was skipped after an error. */
+  /**
+   * Called if Postgres did not execute the message. `failed` is true if the message itself failed, and false if
+   * Postgres skipped it after an earlier error.
+   */
   readonly undo?: (failed: boolean) => void;
   readonly done?: () => void;
   readonly described?: (description: Description) => void;
@@ -30,7 +33,10 @@ export interface Sender {
   readonly syncCount: number;
   /** True if all Syncs have their responses. */
   readonly areSyncsAnswered: boolean;
-  /** Identifies the session settings that were in effect when Postgres sent the response now being processed. */
+  /**
+   * Identifies the session settings under which Postgres parsed the statement whose response is being processed.
+   * Undefined if that statement cannot be shared with other clients.
+   */
   readonly parsedUnder: string | undefined;
   send(bytes: Buffer, acknowledgement?: Acknowledgement): void;
 }
@@ -83,7 +89,10 @@ export class ServerStatements {
     this.#named.set(statement, parsed);
   }
 
-  /** Sends `message`, a Parse with the statement's name on server connections, and describes the statement. */
+  /**
+   * Sends the Parse `message`, and then a Describe of the statement. `message` must already use the pool's name for the
+   * statement, not the client's.
+   */
   parse(prepared: Prepared, message: Buffer, acknowledgement: Acknowledgement): void {
     const { statement, isNamed } = prepared;
     const parsed = parsedFor(prepared, this.#server.syncCount);

@@ -19,7 +19,10 @@ const SCANNED_BYTES = 16 * 1024;
 const KNOWN_TEXTS_MAX = 5_000;
 const KNOWN_TEXT_BYTES_MAX = 4_096;
 
-/** An unterminated quote matches to the end, as the group `open`. Failing instead would take quadratic time. */
+/**
+ * Matches SQL strings, dollar quotes and comments. An unterminated block comment or dollar quote matches up to the end
+ * of the text, as the group `open`. If it did not match, the scan would take quadratic time.
+ */
 const QUOTED = /'(?:[^']|'')*'|\/\*[\s\S]*?\*\/|--[^\n\r]*|\$(\w*)\$[\s\S]*?\$\1\$|(?<open>(?:\/\*|\$\w*\$)[\s\S]*)/g;
 const ENDS_TRANSACTION = /^(?:commit|end|rollback|abort|prepare\s+transaction)\b/i;
 const CONCERNS_POOL = /^\s*(?:show\s+strata\.|select\s+pg_cancel_backend\b)/i;

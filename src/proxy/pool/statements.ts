@@ -9,7 +9,10 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 
 /** The process IDs that the pool gives its clients start here, above any real PID. */
 export const FIRST_PROCESS_ID = 0x40000000;
-/** Replaces a prepared `SELECT pg_cancel_backend($1)`; the pool cancels its own clients (pool-commands.ts). */
+/**
+ * The pool's replacement for a prepared `SELECT pg_cancel_backend($1)`. It calls Postgres' function only for real
+ * process IDs, because the pool itself cancels the IDs that it gave its clients (pool-commands.ts).
+ */
 export const CANCEL_BOUND =
   `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} ` +
   `THEN pg_catalog.pg_cancel_backend($1) ELSE true END AS pg_cancel_backend`;
@@ -25,8 +28,8 @@ const SHARED_BYTES_MAX = 16 * 1024 * 1024;
 /** A prepared statement whose text and settings together exceed this size is not shared between clients. */
 const KEY_BYTES_MAX = 256 * 1024;
 /**
- * Matches FETCH and EXECUTE. Their result columns are those of a cursor or another statement, and Postgres lets them
- * change.
+ * Matches FETCH and EXECUTE, whose result columns are not fixed when they are prepared. The columns come from a cursor
+ * or another statement, and Postgres lets them change.
  */
 const BORROWS_RESULT = /^(?:\s|--[^\n]*\n|\/\*(?:[^*]|\*(?!\/))*\*\/)*(?:fetch|execute)\b/i;
 const KEYWORD_WITHIN_BYTES = 1024;
@@ -43,7 +46,7 @@ export class Statement {
   readonly name = `${NAME_PREFIX}${++count}`;
   /** The part of a Parse message after the name: the text, a zero byte, and the parameter types. */
   readonly definition: Buffer;
-  /** True for the rewritten pg_cancel_backend statement, which pool-commands.ts handles in part. */
+  /** True if this is the pool's replacement for a prepared `SELECT pg_cancel_backend($1)` (pool-commands.ts). */
   readonly cancelsClient: boolean;
   readonly traits: StatementTraits;
 
@@ -89,8 +92,8 @@ export class Prepared {
   }
 
   /**
-   * Records a prepared statement's parameter types and result columns. Unless `isShareable`, this client uses no other
-   * client's copy of the statement until it is parsed again.
+   * Records a prepared statement's parameter types and result columns. If `isShareable` is false, this client must not
+   * reuse a copy of the statement that another client has prepared, until the statement is parsed again.
    */
   noteDescription(description: Description, isShareable: boolean): void {
     this.isDescribing = false;
@@ -115,8 +118,8 @@ export class SharedStatements {
   #keyBytes = 0;
 
   /**
-   * Returns the shared statement with this definition and these `settings`, which distinguish contexts in which the
-   * text may mean something else.
+   * Returns the shared prepared statement for this definition and these session settings, and creates it if necessary.
+   * The settings are part of the key, because they can change the meaning of the text.
    */
   find(definition: Buffer, settings: string): Statement {
     if (settings.length + definition.length > KEY_BYTES_MAX) return new Statement(Buffer.from(definition), settings);

@@ -15,7 +15,10 @@ import type { ComputeHandle } from '../session/compute-access.ts';
 
 const CALL_TIMEOUT_MS = 30_000;
 const ALONE: PoolSignals = { claimedDatabases: [], proxyCount: 1 };
-/** How long an endpoint's pool signals stay cached without being read. Also the delay after a failed call. */
+/**
+ * How long a compute's signals to the connection pool (`PoolSignals`) stay cached if the pool does not read them. Also
+ * the delay before a failed poll for them is retried.
+ */
 const SIGNALS_RETAINED_MS = 1000;
 
 interface Watched {

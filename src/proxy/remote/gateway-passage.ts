@@ -1,6 +1,6 @@
 /**
- * One ticket for an agent's gateway, and the tunnel or spliced connection that it opens
- * (api/gateway/gateway-protocol.ts).
+ * One connection from the proxy through an agent's gateway to a compute. It holds the gateway's ticket, and uses it to
+ * open a tunnel or a spliced connection (api/gateway/gateway-protocol.ts).
  */
 import { connect, type Socket } from 'node:net';
 import {
@@ -89,7 +89,7 @@ export class GatewayPassage implements Passage {
   settled(): void {
     if (this.#isSettled) return;
     this.#isSettled = true;
-    // Losing the RPC connection to the gateway also releases the ticket.
+    // Ignore a failure, because the gateway also releases the ticket when the RPC connection is lost.
     this.#parts.door.call('leave', { ticketId: this.#ticketId }).catch(() => {});
   }
 
@@ -103,7 +103,8 @@ export class GatewayPassage implements Passage {
   }
 
   /**
-   * The connection to the gateway is registered at once, so that the proxy can close it even while it is being opened.
+   * Connects to the agent's gateway. The connection is added to `sessions` before it is established, so that the proxy
+   * can also close it while it is still connecting.
    */
   async #dial(opening: Buffer): Promise<Socket> {
     const { door: gateway, sessions } = this.#parts;

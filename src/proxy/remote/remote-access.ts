@@ -15,7 +15,10 @@ import { GatewaySessions } from './sessions.ts';
 /** How long a client waits while the control plane or the compute's agent is unreachable. */
 const UNREACHABLE_FOR_MS = 30_000;
 const RETRY_DELAY_MAX_MS = 250;
-/** Longer than any wake may take. The control plane itself ends wakes that take too long. */
+/**
+ * The timeout of a wake request. It is deliberately longer than any wake, because the control plane enforces its own
+ * time limit.
+ */
 const WAKE_TIMEOUT_MS = 600_000;
 const ROUTE_CHECK_MS = 100;
 const GATEWAY_IDLE_MS = 60_000;

@@ -22,8 +22,8 @@ export class RouteTable {
 
   /**
    * Finds the compute for a request. Returns undefined if only the control plane can decide. `canWake` means that the
-   * control plane is reachable. Otherwise, the awake computes of a load-balanced endpoint also take the turns of the
-   * suspended ones.
+   * control plane is reachable. If it is not, a load-balanced endpoint sends all its clients to the computes that are
+   * already awake.
    */
   find(request: EndpointRequest, canWake: boolean): Destination | undefined {
     if (request.at !== undefined || isEndpointAddress(request.serverAddress)) return undefined;

@@ -15,7 +15,10 @@ export interface Request {
 /** The thread's reply to a job. Replies arrive in the order of the requests. */
 export type Reply = { readonly result: unknown } | { readonly code: RejectionCode; readonly message: string };
 
-/** Inputs up to this size are processed on the main thread, which takes about as long as a round trip to a shard. */
+/**
+ * Inputs up to this size are processed on the main thread. Processing this much takes about as long as a round trip to
+ * a shard.
+ */
 export const FOREGROUND_BYTES_MAX = 16 * 1024;
 const IDLE_MS = 60_000;
 const HEAP_MB_MAX = 2048;

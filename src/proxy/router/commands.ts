@@ -1,6 +1,6 @@
 /**
- * Finds the route and the shard key of a client's statement. It queries the client's session only for what the routing
- * verdict depends on.
+ * Finds the route and the shard key of a client's statement. It queries Postgres for session state, such as the search
+ * path, only if the routing decision depends on that state.
  */
 import { isAscii } from 'node:buffer';
 import { isDeepStrictEqual } from 'node:util';
@@ -26,7 +26,10 @@ export type Route = Exclude<Verdict, { route: 'ambiguous' | 'rejected' }>;
 /** One statement to execute: a simple Query or a portal. */
 export interface Command {
   readonly text: Buffer;
-  /** For a portal: its statement, as in a Parse message after the name, and its Bind message. */
+  /**
+   * Set only for a portal. `definition` is the part of the Parse message after the statement's name, and `bind` is the
+   * Bind message.
+   */
   readonly bound:
     | { readonly definition: Buffer; readonly bind: Buffer; readonly statement: Statement | undefined }
     | undefined;
@@ -48,7 +51,10 @@ export interface Settings {
   readonly searchPath: readonly string[];
   readonly scatter: boolean;
   readonly multiShard: boolean;
-  /** True if values keep their meaning when they are written as text and read again. */
+  /**
+   * True if the session's DateStyle, extra_float_digits and encoding let values be printed as text and parsed back
+   * without loss.
+   */
   readonly hasExactText: boolean;
 }
 
@@ -152,8 +158,9 @@ export class Commands {
   }
 
   /**
-   * In a failed transaction, Postgres executes only statements that end it, so other statements need no routing. But
-   * SQL that could end the transaction without the router noticing must not be sent.
+   * Routes a statement in an aborted transaction. Postgres then executes only statements that end the transaction, so
+   * the others need no routing. SQL that the router cannot analyze is rejected, because it could end the transaction
+   * without the router noticing.
    */
   async decideInFailure(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
@@ -262,8 +269,8 @@ export class Commands {
   }
 
   /**
-   * Plans the command without the row security policies that Postgres would not apply. This serves dumps and reports,
-   * which read without a shard key.
+   * Retries routing a rejected statement, this time ignoring the row security policies from which the session's role is
+   * exempt. Dumps and reports need this, because they read without a shard key.
    */
   async #withoutPolicies(command: Command, error: unknown): Promise<Route> {
     const mayHelp =
@@ -293,7 +300,10 @@ export class Commands {
     return verdict as Route;
   }
 
-  /** Only Postgres knows the type of a parameter that the client has not declared. */
+  /**
+   * Returns the parameter types of the statement. If the type of a shard key parameter is neither declared by the
+   * client nor cached, asks Postgres to describe the statement.
+   */
   async #types(
     { bound, schema }: Command,
     key: Extract<Verdict, { route: 'shard' }>['key'],

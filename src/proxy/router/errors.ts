@@ -22,7 +22,10 @@ export class ShardError extends Error {
  */
 export class LinkLost extends SessionError {
   isUntouched = false;
-  /** True if the session has lost state that another connection would not have. */
+  /**
+   * True if the client's session cannot continue on another server connection, because its state was lost with this
+   * one.
+   */
   readonly isFinal: boolean;
 
   constructor(shard: string, isFinal: boolean, response: Buffer | undefined) {
@@ -31,7 +34,10 @@ export class LinkLost extends SessionError {
   }
 }
 
-/** Rethrows an error from a shard, for a request that is safe to retry on another connection. */
+/**
+ * Rethrows `error`. A lost connection that is not final is first marked as having executed nothing, so that the request
+ * can be retried on another connection.
+ */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;
   throw error;
@@ -70,7 +76,8 @@ function encodeRejection(
 ): Buffer {
   countRejection(code);
   const mayBeNewSyntax = serverMajor > GRAMMAR_MAJOR && message.startsWith('syntax error');
-  // Errors that Postgres would report too get Postgres' SQLSTATEs, because applications test for them.
+  // For a syntax error or an unknown relation, use the SQLSTATE that Postgres would use, because applications test for
+  // it.
   const response =
     code === 'ST-S013'
       ? encodeErrorResponse({

@@ -1,6 +1,7 @@
 /**
- * Runs the steps of one client (steps.ts), one at a time. A statement outside a transaction goes to its shard
- * unchanged, in one round trip. Everything else runs in a transaction block on each shard that it needs.
+ * Executes one client's requests in order, one group of protocol messages (steps.ts) at a time. A statement outside a
+ * transaction goes to its shard unchanged, in one round trip. Everything else runs in a transaction block on each shard
+ * that it needs.
  */
 import { encodeMessage } from '../../postgres/wire.ts';
 import { CopySplitter } from '../../sharding/copy/splitter.ts';
@@ -69,8 +70,9 @@ export class Execution implements Session {
   }
 
   /**
-   * The message that tells the shard which data the current request may use. COMMIT, SET CONSTRAINTS and FETCH need one
-   * too, because they run the deferred triggers and the functions of earlier statements.
+   * The message that tells the shard which data the current request's functions and triggers may use. It is also sent
+   * for COMMIT, SET CONSTRAINTS and FETCH, because these run the deferred triggers and the functions of earlier
+   * statements.
    */
   get access(): Buffer | undefined {
     const { command } = this;
@@ -164,7 +166,8 @@ export class Execution implements Session {
       const isRead = verdict.isRead && verdict.declares === undefined;
       return this.#runAlone(step, (layout) => shards.placeOfKey(layout, key), isRead);
     }
-    // Postgres rejects a statement that needs a transaction block outside one, so any one shard can report the error.
+    // This statement needs a transaction block, and none is open. Send it to just one shard, whose Postgres reports the
+    // error.
     if (verdict.route === 'all' && verdict.needsBlock === true) return this.#runWithoutKey(step);
     if (verdict.route === 'all' && verdict.isSeparate) return this.#runSeparately(step, command, verdict);
     if (verdict.route === 'session' && verdict.action === 'discard')
@@ -178,7 +181,8 @@ export class Execution implements Session {
       return false;
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
-    // As the first statement of a batch, VACUUM, DISCARD and similar statements commit without waiting for the Sync.
+    // VACUUM, DISCARD and similar statements can run alone even though no Sync follows yet. As the first statement of a
+    // batch, they commit immediately.
     return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
   }
 
@@ -199,8 +203,9 @@ export class Execution implements Session {
       await shards.acquire(link);
       const entry = { first, end, isRead, schemaId: (command?.schema ?? this.schema).id };
       try {
-        // A shard that is being removed may stop before it has rejected a statement, which could then not be retried
-        // safely. For such a shard, wait until it has accepted the transaction before sending the statement.
+        // Normally the statement is sent without waiting for the shard to admit the transaction. Just after buckets
+        // have moved, wait for the admission first. A shard that is being removed could otherwise stop before it has
+        // rejected the statement, which could then not be retried safely.
         const isAhead = shards.database.isSettled;
         if (!isAhead && (await link.enter(entry, 0n).catch(asUntouched)) === undefined) return undefined;
         if (!(await link.forward(step.messages, this.#out, isAhead ? entry : undefined))) return undefined;
@@ -301,8 +306,9 @@ export class Execution implements Session {
   }
 
   /**
-   * Requires permission for a multi-shard transaction. The outcome must not depend on whether two keys happen to be on
-   * one shard.
+   * Turns the transaction into a multi-shard transaction, or throws a Rejection if the session has not enabled those.
+   * The rule applies even to two shard keys that happen to be on one shard, so that the outcome does not depend on the
+   * layout.
    */
   async #allowSeveral(transaction: Transaction, reason: string): Promise<void> {
     if (this.#global !== undefined) return;
@@ -330,7 +336,8 @@ export class Execution implements Session {
     } else {
       await link.forward(step.messages, this.#out);
     }
-    // The shim verifies the router's schema version only in Postgres' executor, which COPY does not use.
+    // Run an empty SELECT after COPY, so that the shim checks that the router planned with the current schema version.
+    // The shim does that check only in Postgres' executor, which COPY does not use.
     if ('copiesTable' in verdict && transaction.schema === undefined) await run(link, CHECK_SCHEMA);
     if (verdict.route === 'reference') await this.#global!.copyReferences();
     if (verdict.route === 'all') {

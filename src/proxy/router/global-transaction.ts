@@ -1,4 +1,4 @@
-/** The part of a transaction that runs on all shards, and its two-phase commit (docs/internals/sharding.md). */
+/** Extends a router transaction to all shards, and commits it with two-phase commit (docs/internals/sharding.md). */
 import { randomUUID } from 'node:crypto';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal } from '../../postgres/sql-text.ts';
@@ -24,7 +24,9 @@ import type { Transaction } from './transaction.ts';
 
 const CHECK_CONSTRAINTS = ownStatement('SET CONSTRAINTS ALL IMMEDIATE');
 const TAKE = Buffer.from('{"action":"take"}');
-/** The client may have turned synchronous_commit off, but a crash must not lose a prepared transaction. */
+/**
+ * Forces synchronous commit even if the client has turned it off, because a crash must not lose a prepared transaction.
+ */
 const WAIT_FOR_WAL = ownStatement('SET LOCAL synchronous_commit = on');
 
 export class GlobalTransaction {
@@ -74,8 +76,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Deletes the rows that each shard still has of other shards' buckets. Until `publish`, DDL may then enable or
-   * disable the triggers that check shard keys on the table `exposed`.
+   * Deletes from each shard the leftover rows that belong to other shards' buckets. If the table name `exposed` is
+   * given, DDL may also enable or disable that table's shard key triggers, until `publish` is called.
    */
   async clean(exposed?: string): Promise<void> {
     const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));
@@ -132,8 +134,9 @@ export class GlobalTransaction {
   }
 
   /**
-   * If the router stops at any point, the control plane finishes the prepared transactions as the home shard has
-   * decided.
+   * Prepares the transaction on the other shards, commits it on the home shard, and then commits the prepared
+   * transactions. If the router dies at any point, the control plane commits or rolls them back according to the
+   * outcome on the home shard.
    */
   async #commitInTwoPhases(name: string, commitHome: () => Promise<unknown>): Promise<void> {
     const { home } = this.#shards;
@@ -163,7 +166,8 @@ export class GlobalTransaction {
     try {
       await commitHome();
     } catch (error) {
-      // Roll back only after an explicit error. Without a response, only the home shard knows the outcome.
+      // Roll back the prepared transactions only if the home shard's COMMIT returned an error. If no response arrived,
+      // that COMMIT may have succeeded.
       if (error instanceof ShardError) await finish('ROLLBACK', 0n);
       throw error;
     }
@@ -196,8 +200,8 @@ export class GlobalTransaction {
 }
 
 /**
- * Waits until the shard's clock is past `time`, and returns the clock. Commit timestamps then follow the order of the
- * phases on all hosts.
+ * Waits until the shard's clock is past `time`, and returns the shard's current time. Two-phase commit uses this so
+ * that the timestamps of its phases are in order, even if the hosts' clocks differ.
  */
 async function clockAfter(link: Link, time: bigint): Promise<bigint> {
   const payload = Buffer.alloc(8);

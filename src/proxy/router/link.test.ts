@@ -1,4 +1,7 @@
-/** Tests an order of messages that a real shard produces only by chance. */
+/**
+ * Tests the router's connection to a shard with a scripted sequence of messages, which a real shard produces only in a
+ * rare race.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';

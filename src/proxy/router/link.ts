@@ -1,6 +1,7 @@
 /**
- * One client's use of one shard: it borrows a server connection from the pool for each transaction, and keeps it while
- * the session is pinned there. A link has one *exchange* at a time: it sends messages, and waits for all responses.
+ * A link is one client's connection to one shard. It borrows a server connection from the pool for each transaction,
+ * and keeps it while the session is pinned to it. A link runs one *exchange* at a time: it sends messages, and then
+ * waits for all their responses.
  */
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { WireError } from '../../postgres/wire.ts';
@@ -166,8 +167,8 @@ export class Link implements Borrower, Served {
     server.sendData(message);
     server.flush();
     try {
-      // If the shard is stopping, a FATAL error can arrive along with the shim's reply. LinkLost is then thrown when
-      // the connection ends.
+      // If the shard is stopping, a FATAL error can arrive along with the shim's reply. In that case keep waiting until
+      // the connection ends, which throws LinkLost.
       while (this.#reply === undefined || this.#isTerminated) await this.#change();
     } finally {
       this.#sink = undefined;
@@ -177,8 +178,8 @@ export class Link implements Borrower, Served {
   }
 
   /**
-   * Runs a group of client messages on the shard. With `ahead`, the shard first checks those buckets and that schema
-   * version, and the result is false if it rejects them. Throws ShardError if Postgres reports an error.
+   * Runs a group of client messages on the shard. If `ahead` is given, the shard first checks the buckets and the
+   * schema version in it. Returns false if the shard rejects them. Throws ShardError if Postgres reports an error.
    */
   async forward(messages: readonly Buffer[], sink: Sink, ahead?: Entry): Promise<boolean> {
     const { statements } = this.#owner;
@@ -225,7 +226,7 @@ export class Link implements Borrower, Served {
     server.flush();
     try {
       while (!server.isQuiet) await this.#change();
-      // A cancel request must not hit the next statement.
+      // Wait for a pending cancel request, so that it cannot hit the next statement.
       while (server.cancelling !== undefined) await server.cancelling;
     } finally {
       this.#sink = undefined;
@@ -316,11 +317,12 @@ export class Link implements Borrower, Served {
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }
-    // If the shim replies while client messages are in flight, the router takes them as rejected and resends them. The
-    // shim's other reports must therefore not be mistaken for a reply.
+    // Ignore all reports except the shim's replies to the router's requests. A reply that arrives while client messages
+    // are in flight means that they were rejected, and makes the router resend them.
     if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
-    // When the shim rejects a transaction, it discards the messages that the router sent without waiting for its reply.
+    // If the shim has rejected the transaction, it is discarding the client messages that were sent ahead of its reply.
+    // Stop expecting responses to them.
     if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));
   }
 

@@ -1,6 +1,6 @@
 /**
- * A type or table that was created after a split has another OID on each shard. Clients read the catalogs of the home
- * shard, so its OIDs are the ones in the protocol.
+ * Translates OIDs between a shard and the home shard. A type or table that was created after a split has a different
+ * OID on each shard. Clients read the home shard's catalogs, so protocol messages must use the home shard's OIDs.
  */
 import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { FROM_SERVER } from '../pool/messages.ts';

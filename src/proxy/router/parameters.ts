@@ -44,7 +44,7 @@ export function parametersOf(bind: Buffer): Parameters {
   return { encoded: bind.subarray(formatsAt, end), resultFormats: bind.subarray(end) };
 }
 
-/** The texts of the parameters that `sources` name, for `resolveKey`. */
+/** Returns the text values of the Bind parameters that supply the shard key (`sources`), as input for `resolveKey`. */
 export function keyValues(
   bind: Buffer,
   type: KeyType,
@@ -70,8 +70,8 @@ export function keyValues(
 
 function textOf(type: KeyType, oid: number, bytes: Buffer, isBinary: boolean, number: number): string {
   if (isBinary && TYPE_OIDS[type].includes(oid)) return binaryKey(type, bytes);
-  // A parameter of type text can match a shard key of another type only through a cast, which parses it as `resolveKey`
-  // does.
+  // Accept a text parameter for a shard key of any type. The statement must cast such a parameter to the key's type,
+  // and `resolveKey` parses the text as that cast does.
   const isText =
     TEXT_TYPES.includes(oid) ||
     (!isBinary && (TYPE_OIDS[type].includes(oid) || (type === 'integer' && oid === NUMERIC)));

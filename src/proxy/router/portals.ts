@@ -25,8 +25,8 @@ export class Portals {
   }
 
   /**
-   * Finds an earlier cursor or portal with the name that the client is now binding or declaring. That cursor may
-   * already be closed.
+   * Finds an existing cursor or portal with the name that the client is now binding or declaring, and returns its
+   * shard. The router's record may be stale, so the cursor may already be closed.
    */
   namesake({ bind, portal }: Step, verdict: Route): { readonly name: string; readonly link: Link } | undefined {
     for (const name of [bind && portal, 'declares' in verdict ? verdict.declares : undefined]) {
@@ -56,7 +56,10 @@ export class Portals {
     this.#portals.delete(name);
   }
 
-  /** After a transaction, only cursors WITH HOLD remain, and they pin their connection. */
+  /**
+   * Forgets the portals and cursors that end with the transaction. Only cursors WITH HOLD survive. They pin their
+   * server connection, so the cursors on pinned connections are retained.
+   */
   endTransaction(): void {
     this.#portals.clear();
     for (const [name, link] of this.#cursors) if (!link.left.isPinned) this.#cursors.delete(name);

@@ -13,7 +13,10 @@ const READY_STATES = { idle: READY, open: encodeMessage('Z', 'T'), failed: encod
 export class Responses implements Sink {
   /** The parameter values last reported to the client. */
   parameters: ReadonlyMap<string, string>;
-  /** The CommandComplete of the running statement. The router may still fail the statement on another shard. */
+  /**
+   * The running statement's CommandComplete message. It is held back, because the statement may still fail on another
+   * shard.
+   */
   completion: Buffer | undefined;
   readonly #stream: Connection;
   readonly #out = new Outgoing();

@@ -112,7 +112,7 @@ export class RoutedClient implements LinkOwner {
         await this.#input.arrival();
         continue;
       }
-      // The responses to a client that does not read must not pile up.
+      // Backpressure: wait until the client has read earlier responses before running its next request.
       if (this.#out.drained !== undefined) await this.#out.drained;
       this.isIdle = this.#shards.isCanceled = false;
       this.#out.beginBatch();
@@ -164,7 +164,7 @@ export class RoutedClient implements LinkOwner {
   #runCommand(step: Step, command: Command | undefined): Promise<void> {
     if (step.bind !== undefined) doBound(command?.bound?.statement, step.bind, this.#session.home);
     if (command?.verdict.route !== 'several') return this.#execution.run(step, command);
-    // Postgres rejects a prepared statement with several commands.
+    // Forward a prepared statement with several commands unrouted, so that Postgres itself rejects it.
     if (step.query === undefined) return this.#execution.run(step, undefined);
     return this.#runSeveral(command, command.verdict.ranges);
   }
@@ -187,7 +187,10 @@ export class RoutedClient implements LinkOwner {
     }
   }
 
-  /** Replaces the text of statements that only the pool or the router can answer. */
+  /**
+   * Rewrites the statements that Postgres cannot answer, such as `SHOW strata.route`, using the answer of the pool or
+   * the router.
+   */
   #translate(step: Step): void {
     for (const [index, message] of step.messages.entries()) {
       const type = message[0]!;

@@ -13,7 +13,10 @@ const CACHED_MAX = 5_000;
 const CACHED_BYTES_MAX = 8 * 1024 * 1024;
 const TEXT_BYTES_MAX = 64 * 1024;
 
-/** The routing facts that hold for every execution of an extended protocol statement. */
+/**
+ * The cached routing decision and parameter types of a prepared statement, and the schema version for which they are
+ * valid.
+ */
 export interface Judged {
   readonly schema: RoutingSchema;
   readonly verdict: Verdict;

@@ -19,8 +19,9 @@ const COPY_DONE = encodeMessage('c');
 const UNDEFINED_FUNCTION = '\0C42883\0';
 
 /**
- * Runs a scatter read on the shards in `places`, of which the first is the home shard. For a portal, the client's own
- * Bind has already described the result. With `held`, the rows are buffered there instead of being sent to the client.
+ * Runs a scatter read on the shards in `places`, of which the first is the home shard. For a portal, no row description
+ * is sent, because the client's own messages have already produced it. If `held` is given, the rows are buffered in it
+ * instead of being sent to the client.
  */
 export async function runScatter(
   command: Command,
@@ -76,7 +77,8 @@ async function gather(
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
   const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!))).catch((error: unknown) => {
-    // The client's statement is valid, so an undefined function must be the `sum` into which the router split an `avg`.
+    // The router rewrites `avg` as `sum` and `count`. The client's own statement is valid, so an undefined-function
+    // error means that the type has no `sum`.
     const lacksSum = error instanceof ShardError && error.response.includes(UNDEFINED_FUNCTION);
     throw lacksSum ? notScatterable('avg of a type of an extension') : error;
   });

@@ -28,7 +28,10 @@ const RETRY_MS = 30;
 const UNSETTLED_MS = 1000;
 
 interface ShardSchema {
-  /** The ID of the schema version that the router was planning with when it queried this shard. */
+  /**
+   * The ID of the router's schema version when this entry was read from the shard. The entry is stale once the router
+   * uses another version.
+   */
   readonly askedFor: number;
   readonly schema: RoutingSchema;
   readonly oids: OidTranslation | undefined;
@@ -47,8 +50,8 @@ export class ShardedDatabase {
   readonly #shards = new Map<string, ShardSchema>();
 
   /**
-   * False for a short time after buckets have moved, or after a shard has rejected a transaction's buckets. A shard may
-   * then be about to stop.
+   * False for a short time after buckets have moved between shards, or after a shard has reported that it does not
+   * serve a transaction's buckets. During that time, a shard may be about to stop.
    */
   get isSettled(): boolean {
     if (this.#settledAtMs !== 0 && performance.now() > this.#settledAtMs) this.#settledAtMs = 0;

@@ -76,10 +76,14 @@ export class Shards {
     return { link: this.linkTo(shardOf(layout, bucket)), first: bucket, end: bucket + 1 };
   }
 
-  /** Gets a connection that has the session's settings, and that translates the shard's OIDs. */
+  /**
+   * Acquires a server connection for `link`, with the session's settings. Except on the home shard, the connection is
+   * also set up to translate the shard's OIDs to those that clients know.
+   */
   async acquire(link: Link): Promise<void> {
     this.throwIfCanceled();
-    // A shard that is removed by undoing a split can stop just as the pool provides a connection to it.
+    // Treat a connection that is lost here as retryable. Undoing a split removes a shard, which can stop just as the
+    // pool provides a connection to it.
     const server = await link.acquire(this.state).catch(asUntouched);
     if (link.isHome) return;
     const { compute } = server.login;
@@ -99,7 +103,10 @@ export class Shards {
     if (this.isCanceled && !this.ignoresCancel) throw CANCELED;
   }
 
-  /** Continues the client's session with the settings that its transaction has left on this shard. */
+  /**
+   * Copies the session settings from this shard, where a transaction has just ended, so that the client's later
+   * transactions use them on any shard.
+   */
   adopt(link: Link): void {
     this.state = link.left.state;
     this.parameters = link.parameters ?? this.parameters;

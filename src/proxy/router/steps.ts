@@ -1,6 +1,6 @@
 /**
- * Cuts a client's messages into *steps*. A step is a Query, or messages of the extended protocol that name at most one
- * portal and end at the latest with its Execute. All messages of a step can therefore go to one shard.
+ * Groups a client's messages into *steps*, each of which can go to a single shard. A step is either one Query, or a run
+ * of extended protocol messages that name at most one portal. That portal's Execute, if there is one, ends the step.
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import type { Connection } from '../native/connections.ts';
@@ -108,7 +108,10 @@ export class ClientInput {
     return undefined;
   }
 
-  /** During a COPY, returns the next message, or a piece of a run of CopyData messages. */
+  /**
+   * Returns the client's next message during a COPY. Consecutive CopyData messages are returned in chunks, which need
+   * not end at a message boundary.
+   */
   nextPiece(): { readonly type: number; readonly bytes: Buffer } | undefined {
     const bytes = this.#incoming.next();
     return bytes && { type: this.#incoming.type, bytes };

@@ -27,7 +27,7 @@ const STATEMENT_COST_BYTES = 100;
 export class Transaction {
   isExplicit = false;
   hasFailed = false;
-  /** The shard on which the transaction has failed, if any shard knows of the failure. */
+  /** A shard on which this transaction's block is in the aborted state, if there is one. */
   failedAt: Link | undefined;
   /** The single shard key that the transaction has used, and that key's shard. */
   key: { readonly value: string; readonly link: Link } | undefined;
@@ -44,8 +44,8 @@ export class Transaction {
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
   /**
-   * The shards in the transaction that hold state which it needs. Its other shards have only run statements that any
-   * shard can repeat.
+   * The member shards that the transaction cannot release, because they hold state that it needs. The other members
+   * have only run statements that can be repeated on any shard.
    */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
@@ -100,8 +100,8 @@ export class Transaction {
   async joinKey(key: string, schemaId: number): Promise<Link> {
     const link = await this.#shards.whenAdmitted(async (layout) => {
       const place = this.#shards.placeOfKey(layout, key);
-      // First release the shards that the transaction does not need. Holding one connection while waiting for another
-      // could exhaust both pools.
+      // First release the shards that the transaction does not need. Holding a connection to one shard while waiting
+      // for a connection to another could exhaust the pools of both.
       for (const other of this.#repeated === undefined ? [] : this.#members)
         if (other !== place.link && !this.#needed.has(other)) await this.#leave(other, ROLLBACK);
       return (await this.#enter(place, schemaId)) ? place.link : undefined;
@@ -130,15 +130,18 @@ export class Transaction {
   }
 
   /**
-   * Marks the transaction as failed. If it has not started on any shard, this acquires no connection, because the lack
-   * of one may be the failure.
+   * Marks the transaction as failed. If the transaction has not started on any shard, no server connection is acquired,
+   * because failing to get one may have been the cause.
    */
   async fail(): Promise<void> {
     this.hasFailed = true;
     if (this.#members.size > 0) await this.failedMember();
   }
 
-  /** Returns a shard whose transaction block has failed, so that Postgres itself rejects the client's statements. */
+  /**
+   * Returns a shard on which the transaction block is aborted, and aborts it on one shard if necessary. The client's
+   * further statements go to that shard, so that Postgres itself rejects them.
+   */
   async failedMember(): Promise<Link> {
     this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
     if (this.failedAt !== undefined) return this.failedAt;
@@ -165,7 +168,7 @@ export class Transaction {
     if (lead !== undefined) this.#shards.adopt(lead);
   }
 
-  /** Commits on one shard, which stays part of the router's transaction until `end` is called. */
+  /** Sends COMMIT to one shard. That shard remains a member of this transaction until `end` is called. */
   async commitAt(link: Link): Promise<void> {
     link.begin().sendQuery(COMMIT);
     await link.finish();
@@ -221,7 +224,8 @@ export class Transaction {
     this.#members.delete(link);
     this.#needed.delete(link);
     try {
-      // Outside a transaction block, the shard's acceptance of the buckets lasts only until the next ReadyForQuery.
+      // End the transaction on the shard. If no transaction block was opened, a Sync is enough, because the shard then
+      // admits the transaction only until the next ReadyForQuery.
       if (link.server?.isInTransaction === true) link.begin().sendQuery(query);
       else if (link.server !== undefined && this.#begin === undefined) link.begin().sendSync();
       else return;

@@ -20,8 +20,9 @@ const VERSION_AND_RANDOM_BYTES = 34;
 const SERVER_NAME_EXTENSION = 0;
 
 /**
- * Returns undefined if the client disconnects first. The server name is undefined if it is in a later record, or if the
- * data is not a ClientHello. Those cases are left to the TLS library.
+ * Reads the first TLS record of the client's ClientHello. Returns undefined if the client disconnects first. The server
+ * name is undefined if it is in a later TLS record, or if the data is not a ClientHello. The TLS library handles those
+ * cases.
  */
 export async function readClientHello(client: Duplex): Promise<ClientHello | undefined> {
   const header = await readBytes(client, RECORD_HEADER_BYTES);

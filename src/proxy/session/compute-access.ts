@@ -22,7 +22,7 @@ export interface ComputeAccess {
   cancel(request: Buffer): Promise<void>;
 }
 
-/** A compute that was running when a client was admitted to it. */
+/** A handle to the compute that a client was admitted to. The compute may have stopped since. */
 export interface ComputeHandle {
   readonly endpointId: string;
   /** Looks up a role's login to a database. Throws `unavailable` if the compute has stopped. */
@@ -35,7 +35,10 @@ export interface ComputeHandle {
   cancel(request: Buffer): Promise<void>;
   /** The current catalog version (api/files/catalog-signals.ts). Undefined if it cannot be read without waiting. */
   catalogVersion(): bigint | undefined;
-  /** The pool polls these signals for as long as it has connections to the compute. */
+  /**
+   * Returns the compute's latest signals to the connection pool. The pool polls them for as long as it has connections
+   * to the compute.
+   */
   poolSignals(): PoolSignals;
 }
 
@@ -51,8 +54,8 @@ export interface Passage {
   /** Opens a connection to Postgres' Unix socket, without sending anything. */
   connect(): Promise<Socket>;
   /**
-   * Hands the client's socket off to Postgres, and calls `settled` later. Resolves to undefined if no Postgres accepts
-   * it. The client must be paused, and stays paused.
+   * Hands the client's socket off to Postgres, and later calls this object's `settled` method. Resolves to undefined if
+   * no Postgres accepts the socket. The client's socket must be paused, and stays paused.
    */
   handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
   /**

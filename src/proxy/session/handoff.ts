@@ -2,8 +2,9 @@
  * Socket handoff: passes a client's socket to its Postgres, which then talks to the client directly.
  * compute/shim/sessions/handoff.c describes the protocol.
  *
- * Postgres returns a TLS client whose first packet is a cancel request or names a point in time. The handoff connection
- * then carries that client's decrypted bytes (compute/shim/sessions/handback.c).
+ * Postgres passes a TLS client back to the proxy if the client's first packet is a cancel request or names a point in
+ * time. The connection that was used for the handoff then carries that client's decrypted bytes
+ * (compute/shim/sessions/handback.c).
  */
 import { X509Certificate } from 'node:crypto';
 import { Socket } from 'node:net';
@@ -57,7 +58,10 @@ export async function handOff(
   return true;
 }
 
-/** Returns the server certificate that a client saw, if its TLS session is not with the Postgres that will serve it. */
+/**
+ * Returns the server certificate that the client saw, if TLS was terminated by the proxy, or by a Postgres that then
+ * passed the client back.
+ */
 export function certificateShownTo(client: Duplex): X509Certificate | undefined {
   return returnedClients.get(client) ?? (client instanceof TLSSocket ? client.getX509Certificate() : undefined);
 }

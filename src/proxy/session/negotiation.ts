@@ -95,7 +95,9 @@ export async function negotiate(plain: Duplex, options: NegotiationOptions): Pro
       declined.add(code);
       socket.write('N');
     } else if (code === CANCEL_REQUEST_CODE) {
-      socket.allowHalfOpen = true; // A client that has half-closed its socket still waits for the server to close.
+      // Keep the socket open until the cancel request is delivered, because a client that has half-closed it still
+      // waits for the server to close.
+      socket.allowHalfOpen = true;
       if (message.length >= CANCEL_BYTES_MIN)
         await cancel(encodeCancelRequest(message.readUInt32BE(4), message.subarray(8)));
       socket.end();

@@ -1,7 +1,7 @@
 /**
- * Cleartext password authentication, for clients that send their password ahead, as `@neondatabase/serverless` does
- * through a WebSocket. The transport is encrypted or local to this machine. Postgres accepts only SCRAM, so the proxy
- * runs that exchange and never sends it the password.
+ * Cleartext password authentication, for clients that send their password before being asked, as
+ * `@neondatabase/serverless` does through a WebSocket. The transport is encrypted or local to this machine. Postgres
+ * accepts only SCRAM, so the proxy runs the SCRAM exchange itself, and Postgres never sees the cleartext password.
  */
 import type { Duplex } from 'node:stream';
 import { StrataError } from '../../base/errors.ts';
@@ -45,7 +45,7 @@ export async function provePassword(
   for (;;) {
     const header = await readBytes(postgres, MESSAGE_HEADER_BYTES);
     const body = header && (await readBytes(postgres, header.readUInt32BE(1) - 4));
-    // If Postgres has closed the connection, its next reader will notice.
+    // If Postgres has closed the connection, just return. The code that reads from it next will notice.
     if (header === undefined || body === undefined) return;
     const kind = header[0] === AUTHENTICATION_REQUEST ? body.readUInt32BE(0) : undefined;
     const text = body.toString('utf8', 4);

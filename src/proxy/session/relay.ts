@@ -37,8 +37,8 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    // Let the compute agent close a TLS tunnel to its gateway. Closing it in the proxy could reset it before the last
-    // bytes arrive.
+    // If `upstream` is a TLS tunnel to a compute agent's gateway, leave it to the agent to close it. Destroying it here
+    // could reset the connection before the client's last bytes arrive.
     upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
   };
   upstream.pipe(client);

@@ -18,7 +18,10 @@ export interface Target {
 }
 
 const ENDPOINT_ID = /^[a-z0-9-]{1,60}$/;
-/** For a point in time, neonctl replaces the endpoint id in a host name with the branch id. */
+/**
+ * Matches a host name that starts with a branch ID. neonctl puts the branch ID in place of the endpoint ID when it
+ * connects to a point in time.
+ */
 const BRANCH_HOST = /^(br-[a-z]+-[a-z]+-[a-z0-9]+)\./;
 
 /** `serverName` is the TLS server name, if any. Throws `bad-request` if endpoint names conflict or are malformed. */

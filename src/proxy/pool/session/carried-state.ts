@@ -12,8 +12,8 @@ export interface Pin {
 
 const FAILED_RESTORES_MAX = 3;
 /**
- * The SQLSTATE class of a terminated backend. Such an error does not mean that the client's session state cannot be
- * restored.
+ * The SQLSTATE class of the error from a terminated backend. Restoring a client's session state is always retried after
+ * such an error, because the state was not the cause.
  */
 const OPERATOR_INTERVENTION = '57';
 

@@ -20,7 +20,10 @@ export const REPORT = {
   parsedLocally: 0x54, // message kind 'T'
   /** DEALLOCATE ALL or DISCARD ALL has run, possibly inside a function. */
   statementsDropped: 0x44, // message kind 'D'
-  /** A query reads pg_prepared_statements, and waits for the client's statements. */
+  /**
+   * A query is reading pg_prepared_statements, and the backend waits for the pool to list the client's prepared
+   * statements.
+   */
   listStatements: 0x4c, // message kind 'L'
   /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
   deallocate: 0x58, // message kind 'X'

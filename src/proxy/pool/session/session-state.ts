@@ -12,8 +12,8 @@ export interface SessionState {
   /** The session's settings, as the shim has serialized them. Empty until the client changes a setting. */
   readonly settings: string;
   /**
-   * The session's settings, without custom ones that no extension defines. Clients share prepared statements if this
-   * value is equal.
+   * The session's settings, except for placeholder settings that no loaded extension defines. Clients with the same
+   * value share prepared statements.
    */
   readonly settingsKey: string;
   readonly sequences: string;
@@ -54,8 +54,8 @@ export function withPins(state: SessionState, payload: Buffer): SessionState {
 }
 
 /**
- * Whether the shim's report of why a session is pinned says that the backend has state that cannot be reset, and so can
- * serve no other client.
+ * Returns true if the backend has state that cannot be reset, and so can serve no other client. `payload` is the shim's
+ * report of why the session is pinned.
  */
 export function retiresBackend(payload: Buffer): boolean {
   return payload[0] === 1;
