@@ -14,7 +14,7 @@ import { NEW_SESSION } from '../pool/session/session-state.ts';
 import { LinkLost } from './errors.ts';
 import { Link, type LinkOwner } from './link.ts';
 
-test('a shard that stops right after rejecting a transaction counts as a lost connection', async () => {
+test('the router treats a shard that stops right after rejecting a transaction as lost', async () => {
   const ignore = (): void => {};
   const server = { isInTransaction: true, restore: ignore, sendData: ignore, flush: ignore, abandon: ignore };
   const source = { acquire: () => server, dropIdle: ignore, leave: ignore } as unknown as ServerSource;

@@ -122,7 +122,7 @@ test("the total size of a client's prepared statements is limited", () => {
   assert.notEqual(find(0), oldest);
 });
 
-test('SQL scanning copes with an unterminated quote, and long text is never a pool command', () => {
+test("the pool's SQL scan handles an unclosed comment, and takes no long text for a command", () => {
   assert.equal(traitsOf(Buffer.from('SELECT 1 AS "/*"; COMMIT')).endsTransaction, true);
   assert.equal(traitsOf(Buffer.from(`SHOW strata.pool${' '.repeat(MIB)}b`)).concernsPool, false);
 });
