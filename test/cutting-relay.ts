@@ -13,13 +13,17 @@ export interface Relay {
   readonly folder: string;
   /** Directory of the Postgres server's socket. */
   readonly target: string;
-  /** Shared memory whose first element is one of `MOMENTS`. The relay resets it to `none` when it cuts the session. */
+  /**
+   * Shared memory whose first element, one of `MOMENTS`, selects when the relay disconnects a session. The relay resets
+   * it to `none` when it does so.
+   */
   readonly moment: Int32Array;
 }
 
 export const MOMENTS = { none: 0, beforeMarkedStatement: 1, beforeCommit: 2, afterCommit: 3 } as const;
 /**
- * The relay cuts the session before a SQL statement that contains this text, if `beforeMarkedStatement` is selected.
+ * If `beforeMarkedStatement` is selected, the relay disconnects the session just before a SQL statement that contains
+ * this text.
  */
 export const MARK = 'cut here';
 

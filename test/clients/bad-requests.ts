@@ -90,7 +90,10 @@ function badTexts(name: string): readonly string[] {
   return /timestamp$|_at$|^from$|^to$/.test(name) ? [...TEXTS, ...TIMES] : TEXTS;
 }
 
-/** Returns JSON texts that each have one extreme value for `schema`. */
+/**
+ * Returns JSON values of the shape that `schema` describes. Each contains one extreme value, such as a malformed
+ * string.
+ */
 function badJson(schema: Schema, name: string, known: KnownValues): readonly string[] {
   const choices = schema.anyOf ?? schema.oneOf;
   if (choices !== undefined) return choices.flatMap((choice) => badJson(choice, name, known));

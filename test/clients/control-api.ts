@@ -32,7 +32,7 @@ export class Api implements AsyncDisposable {
   readonly world = new World();
   ready = true;
   readonly consumption = this.countConsumption();
-  /** The metrics that the next sample of the monitoring history records. */
+  /** The metrics that `history` records in its next sample. */
   metrics: readonly Metric[] = [];
   readonly history = new MetricHistory({
     path: join(this.world.dataDirectory, 'metrics.db'),
@@ -42,7 +42,7 @@ export class Api implements AsyncDisposable {
   });
   readonly server: FastifyInstance;
   readonly key = readFileSync(join(this.world.dataDirectory, 'api-key'), 'utf8').trim();
-  /** The server's routes, such as `GET /projects/:project`, without those whose path makes them specific to Strata. */
+  /** The server's routes under the Neon-compatible API prefix, such as `GET /projects/:project`. */
   readonly servedRoutes = new Set<string>();
   /** The routes for which a request has succeeded. */
   readonly answeredRoutes = new Set<string>();

@@ -18,7 +18,10 @@ export const DEBIAN_BIN_DIR = '/usr/lib/postgresql/15/bin';
 export const noDebianPostgres =
   !existsSync(`${DEBIAN_BIN_DIR}/postgres`) && `there is no ${DEBIAN_BIN_DIR}/postgres: apt install postgresql-15`;
 
-/** Skip reasons for the extensions of Debian's Postgres. */
+/**
+ * Reasons to skip a test because an extension is not installed for Debian's Postgres. Each is false if the extension is
+ * installed.
+ */
 export const noDebianPostgis =
   !existsSync('/usr/share/postgresql/15/extension/postgis.control') &&
   'there is no PostGIS: apt install postgresql-15-postgis-3';

@@ -59,7 +59,7 @@ test('a branch reads unvacuumed tables without dirtying pages, and hides uncommi
   assert.equal((await scan(branch, 'prepared'))[0], 2000);
   for (const table of ['still_open', 'prepared']) assert.equal((await scan(parent, table))[0], 1500);
 
-  // The branch's own delete makes the next scan prune the page.
+  // Delete a row on the branch itself, so that the next scan prunes the page and writes WAL.
   await branch.query('DELETE FROM updated WHERE n = 1');
   const walBytes = async (): Promise<number> => {
     type Explained = { 'QUERY PLAN': [{ Plan: { 'WAL Bytes': number } }] };

@@ -123,7 +123,8 @@ describe('a point-in-time endpoint', () => {
     assert.match(operations, /temporary copy of main \(point-in-time read, diff or merge\)/);
     const running = () => platform.postmasters().length;
     await waitUntil(() => running() === 0, 'all computes are idle');
-    if (!testsAll) return; // Temporary branches are deleted only after a minute.
+    // Allow a long wait, because the hidden branches of point-in-time connections are deleted only after a minute.
+    if (!testsAll) return;
     const held = async () => (await platform.cli(['storage'])).stdout;
     await waitUntil(
       async () => !/br-\S+ |temporary copy/.test(await held()),

@@ -117,7 +117,7 @@ describe('restore in place', () => {
         try {
           for (; !isOver; acknowledged.push(count)) await client.query('INSERT INTO written VALUES ($1)', [++count]);
         } catch {
-          // The restore has closed the connection.
+          // The restore has closed the connection, so reconnect.
         } finally {
           await client.end().catch(() => {});
         }

@@ -118,7 +118,7 @@ describe('history retention', () => {
     const before = of(await collect(), 'main').history_size;
 
     disk.setClockAhead(8 * DAY_SECONDS);
-    // A running pageserver ignores the clock jump.
+    // No history expires yet, because a running pageserver ignores a jump of the clock.
     assert.equal(of(await collect(), 'main').oldest_timestamp, undefined);
     const beforeKill = platform.killService('pageserver');
     await waitUntil(
@@ -151,7 +151,7 @@ describe('history retention', () => {
     await platform.cli(['endpoints', 'suspend', 'old']);
     await platform.cli(['branches', 'delete', 'old', '--now']);
     const cached = platform.postmasters()[0]!.dataDir;
-    // The branch's timeline is removed in the background.
+    // Poll, because the deleted branch's timeline is removed in the background.
     await waitUntil(
       async () => of(await collect(), 'main').history_size < main.history_size,
       `less than ${main.history_size} bytes are kept without the branch`,

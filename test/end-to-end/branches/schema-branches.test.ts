@@ -6,7 +6,7 @@ import { after, before, test } from 'node:test';
 import { testsAll } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-/** A marker that every source row contains. */
+/** A marker in every row of the source branch. It must not appear in a schema-only branch's files. */
 const SECRET = 'tr0ub4dor';
 
 let platform: TestPlatform;
@@ -78,7 +78,8 @@ test('a schema-only branch has all roles, databases and objects, but starts with
 });
 
 /**
- * Returns true if any file of the timeline contains `SECRET`. Layers are compressed, so it would show up in the WAL.
+ * Returns true if any file of the timeline contains `SECRET`. Layers are compressed, so in practice this finds it only
+ * in WAL files.
  */
 function hasSecret(timelineId: string): boolean {
   return readdirSync(platform.dataDir, { recursive: true, withFileTypes: true })
@@ -86,7 +87,10 @@ function hasSecret(timelineId: string): boolean {
     .some((entry) => readIfPresent(join(entry.parentPath, entry.name))?.includes(SECRET));
 }
 
-/** Tolerates a missing file, because the pageserver removes an index after writing the next one. */
+/**
+ * Reads a file, or returns undefined if it is gone. The pageserver may delete a timeline's index file at any time,
+ * after writing a newer one.
+ */
 function readIfPresent(path: string): Buffer | undefined {
   try {
     return readFileSync(path);

@@ -140,7 +140,7 @@ describe('schema dumps and diffs', () => {
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])
         .then((answer) => [answer].flat()[0]!.connection_uri);
-    // The two new tables get the same OID, one on each branch.
+    // The two new tables get the same OID, one on each branch. The diff must not mistake that for a rename.
     await platform.psql('CREATE TABLE ours (n int)');
     await platform.psql('CREATE TABLE theirs (n int); ALTER TABLE orders RENAME note TO remark', await uri('dev'));
     interface Difference {

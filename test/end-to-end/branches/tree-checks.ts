@@ -68,7 +68,8 @@ export async function checkPages(client: Client, { name }: Table): Promise<void>
 }
 
 /**
- * Returns a digest of what the model does not cover: each row's position and inserting transaction, and the catalog.
+ * Returns a digest of the `ctid` and `xmin` of every row in `tables` and in three system catalogs. The test's in-memory
+ * model of the tables does not predict these values.
  */
 export async function physicalDigest(client: Client, tables: readonly Table[]): Promise<string> {
   const digests = [...tables.map(({ name }) => name), 'pg_attribute', 'pg_depend', 'pg_index'].map(

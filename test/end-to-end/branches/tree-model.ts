@@ -1,10 +1,13 @@
-/** Random changes of tables, each as SQL and as a change of a model in memory. The model is the oracle for the rows. */
+/**
+ * Generates random changes to tables. Each change is returned as SQL, and is also applied to an in-memory model, which
+ * predicts the tables' rows.
+ */
 
 export type Random = (below: number) => number;
 
 export interface Table {
   readonly name: string;
-  /** `plain` has only a primary key, so its updates can be HOT. */
+  /** A `plain` table has no index besides its primary key, so its updates can be HOT. */
   readonly kind: 'plain' | 'indexed' | 'unlogged';
   /** Maps each row's `id` to its `v`. */
   rows: Map<number, number>;
@@ -20,9 +23,12 @@ export interface Pending {
 /** The model of a branch's contents. A new branch's model is a `structuredClone` of its parent's. */
 export interface Contents {
   readonly tables: Table[];
-  /** Prepared transactions, at most one per table. Each uses the table's name as its global identifier. */
+  /**
+   * The two-phase transactions that are prepared but not yet ended, at most one per table. Each uses its table's name
+   * as its global identifier.
+   */
   prepared: Pending[];
-  /** The model's tables in the database `copy`, if the test has created that database. */
+  /** The expected tables of the database named `copy`, or undefined if the test has not created that database. */
   copy: Table[] | undefined;
   lastSequenceValue: number;
 }
@@ -39,8 +45,8 @@ const INDEXES = [
   'brin (v) WITH (pages_per_range = 4)',
 ];
 /**
- * Conditions that are equivalent to `v = $`, and use different index types. For the first, the planner chooses among
- * btree, hash and BRIN.
+ * SQL conditions that all mean `v = $`, where `$` stands for a value. Each uses a different index type. For the first
+ * one, Postgres' planner chooses among btree, hash and BRIN.
  */
 export const INDEX_CONDITIONS = ['v = $', 'ARRAY[v] @> ARRAY[$]', 'int4range(v, v + 1) @> $', `v::text = '$'`];
 
@@ -98,8 +104,8 @@ export function truncate(random: Random, table: Table): string {
 }
 
 /**
- * Returns SQL that begins a transaction with subtransactions and leaves it open. Locking and then changing a row
- * creates a multixact.
+ * Returns SQL that begins a transaction with subtransactions and leaves it open. It sometimes locks rows before a
+ * subtransaction changes them, in order to create multixacts.
  */
 export function beginTransaction(random: Random, original: Table): { sql: string; pending: Pending } {
   const table = structuredClone(original);

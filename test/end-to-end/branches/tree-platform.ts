@@ -174,7 +174,10 @@ export class TreePlatform {
     return work().finally(() => rmSync(file));
   }
 
-  /** The number of the tables' pages that the compute's own files do not hold. After a scan, they are in a base. */
+  /**
+   * Returns how many pages of `tables` are not in the compute's own files. After a full scan, those are the pages that
+   * were read from a base (shared page cache).
+   */
   async sharedPages(endpoint: Endpoint, client: Client, tables: readonly Table[]): Promise<number> {
     const paths = tables.map(({ name }) => `pg_relation_filepath('${name}')`);
     const { dataDir } = this.#postmaster(endpoint)!;

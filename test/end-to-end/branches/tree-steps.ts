@@ -34,9 +34,12 @@ interface Point {
 type Step = (branch: Branch) => Promise<void>;
 
 const BRANCHES_MAX = 6;
-/** Every copy of the database gets this OID, so its relations reuse the file names of the previous copy. */
+/**
+ * The fixed OID of the database copy that the test creates repeatedly. Each new copy therefore reuses the relation file
+ * names of the previous one.
+ */
 const COPY_OID = 77777;
-/** A size limit for bases (shared page caches) that is smaller than what one check of the tables reads. */
+/** A size limit for bases (shared page caches). One check of the test's tables reads more pages than this. */
 const BASE_LIMIT_PAGES = 256;
 
 export class RandomTree {
@@ -70,7 +73,8 @@ export class RandomTree {
       for (const table of tables) await client.query(changeRows(this.#random, table));
       await client.query('VACUUM plain0');
     });
-    // Drop the compute's cache, because the base (shared page cache) that it first used predates these tables.
+    // Drop the compute's cache and all bases (shared page caches), so that the next compute gets a base that includes
+    // the new tables.
     await this.#suspend(root, 'drop cache');
     this.#world.deleteBases();
     await this.#check(root);
@@ -138,7 +142,7 @@ export class RandomTree {
     return this.#world.session(branch.primary, async (client) => {
       const startedAt = await valueOf(client, 'SELECT pg_postmaster_start_time()::text');
       const unlogged = branch.contents.tables.find(({ kind }) => kind === 'unlogged')!;
-      // The platform may remove a kept cache at any time.
+      // After a restart, the unlogged table may be empty, because the platform can delete a kept cache at any time.
       const isLost = async (): Promise<boolean> =>
         !(await valueOf<boolean>(client, `SELECT EXISTS (TABLE ${unlogged.name})`));
       if (branch.isCold || (startedAt !== branch.startedAt && (await isLost()))) unlogged.rows = new Map();
@@ -181,7 +185,8 @@ export class RandomTree {
       }
       await this.#advanceSequence(branch, client);
       await this.#mark(branch, client);
-      // Often leave the pages unread, so that a later branch inherits them without hint bits.
+      // Skip the check half of the time. Reading would set hint bits, and later branches should also inherit pages
+      // without them.
       if (this.#random(2) === 0) await checkRows(client, table);
     });
   }
@@ -249,8 +254,8 @@ export class RandomTree {
   }
 
   /**
-   * Creates a branch while one transaction is prepared and another is open. The parent then ends the open one and reads
-   * its rows.
+   * Creates a branch while the parent has one prepared and one open transaction. The parent then ends the open
+   * transaction, and reads the rows that it changed.
    */
   async #branchAtHead(parent: Branch): Promise<void> {
     const { contents } = parent;
@@ -275,8 +280,8 @@ export class RandomTree {
   }
 
   /**
-   * Chooses a past point of the branch, after creating a newer base (shared page cache) that a compute at that point
-   * must not use.
+   * Returns a random past point of some branch. Usually it first creates a newer base (shared page cache) for that
+   * branch, which a compute at the past point must not use.
    */
   async #pointBeforeNewBase(): Promise<Point> {
     if (this.#points.length === 0) await this.#transaction(pick(this.#random, this.#branches));
@@ -351,7 +356,10 @@ export class RandomTree {
     );
   }
 
-  /** Deletes the bases before the running compute has read their pages. */
+  /**
+   * Deletes all bases (shared page caches), sometimes under a running compute that has not yet read from them, and then
+   * checks the branch.
+   */
   async #deleteBases(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'keep cache');
     if (this.#random(2) === 0) await this.#session(branch, async () => {});
@@ -366,7 +374,8 @@ export class RandomTree {
     this.#world.deleteBases();
     for (const reader of readers) await this.#session(reader, async () => {});
     const bases = this.#world.baseDirectories().filter((directory) => existsSync(join(directory, DESCRIPTION_FILE)));
-    // Keep reapplying the cache size limit, because the host's disk budget resets it every second.
+    // Keep reapplying the small size limit to the bases (shared page caches), because the platform's disk budget
+    // overwrites it every second.
     const limit = (): void => bases.forEach((directory) => limitBase(directory, BASE_LIMIT_PAGES));
     const limiting = setInterval(limit, 20);
     limit();
@@ -400,8 +409,8 @@ export class RandomTree {
   }
 
   /**
-   * Collects garbage before the running compute has read its pages. Other branches may have bases at LSNs that are no
-   * longer retained.
+   * Starts a compute with an empty cache, runs the pageserver's garbage collection, and only then reads the branch's
+   * pages. Other branches may be left with bases (shared page caches) at LSNs that are no longer retained.
    */
   async #collectGarbage(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');

@@ -1,4 +1,7 @@
-/** The upgrade test of the quick suite. It uses a dump, which avoids downloading pg_upgrade from conda-forge. */
+/**
+ * The major upgrade test that runs in the quick test suite. It upgrades by dump and restore, which avoids downloading
+ * pg_upgrade from conda-forge.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';

@@ -1,4 +1,7 @@
-/** The database that the upgrade oracles compare. Every statement gives the same rows on any server. */
+/**
+ * The test database for major upgrades, which is compared before and after them. Its statements are deterministic, and
+ * produce the same rows on any server.
+ */
 
 /**
  * The statements that fill the database, run by its owner. Each element is sent separately, because VACUUM cannot run
@@ -30,7 +33,8 @@ export const CONTENTS: readonly string[] = [
      FROM generate_series(1, 20) AS i;
    ALTER TYPE address DROP ATTRIBUTE gone, ADD ATTRIBUTE zip int`,
 
-  // Existing rows lack the added columns, whose values are only in the catalog.
+  // A table with columns that were added later. Its older rows do not store those columns, whose default values are
+  // only in the catalog.
   `CREATE TABLE widened (id int PRIMARY KEY, dropped text); INSERT INTO widened SELECT generate_series(1, 500), 'x';
    ALTER TABLE widened DROP dropped, ADD label text NOT NULL DEFAULT 'first', ADD state mood DEFAULT 'middle';
    ALTER TABLE widened ALTER label SET DEFAULT 'second'; INSERT INTO widened VALUES (501);
@@ -65,7 +69,10 @@ export const CATALOG_REWRITES: readonly string[] = [
   'REINDEX TABLE pg_proc',
 ];
 
-/** A transaction that is still open at the upgrade. It does not scan `locked`, which would prune the multixacts. */
+/**
+ * A transaction that is still open during the upgrade. It avoids a full scan of the table `locked`, which would prune
+ * the multixacts that the test needs.
+ */
 export const UNCOMMITTED = `BEGIN; DELETE FROM events WHERE day = 3; SELECT FROM locked WHERE id IN (1, 2, 3) FOR SHARE;
   SAVEPOINT inner_update; UPDATE locked SET n = -1 WHERE id IN (1, 2, 3)`;
 
@@ -86,7 +93,8 @@ export const FURTHER_WRITES: readonly string[] = [
 ];
 
 /**
- * Queries for what a dump does not read: indexes and materialized views. Each key is the index that its query must use.
+ * Queries that read indexes and materialized views, whose contents a dump does not cover. Each is keyed by the name of
+ * the index that it must use.
  */
 export const INDEX_QUERIES: Readonly<Record<string, string>> = {
   indexed_btree: 'SELECT count(*) FROM indexed WHERE n > 5',
@@ -104,7 +112,10 @@ function insertIndexed(count: number): string {
       AS i`;
 }
 
-/** After a crash or a branch point, a sequence can be ahead of its last value. `setval` logs the exact one. */
+/**
+ * Returns SQL that sets the sequence to the highest ID in use. After a crash or on a new branch, a sequence can skip
+ * ahead. `setval` prevents that, because it writes the exact value to the WAL.
+ */
 function fixSequence(): string {
   return `SELECT setval('indexed_id_seq', max(id)) FROM indexed`;
 }

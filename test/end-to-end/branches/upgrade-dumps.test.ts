@@ -138,7 +138,7 @@ for (const [from, targets] of TARGETS) {
           assertSameLines(await stateOf(admin, to), expected);
           await assertIntact(admin);
         };
-        // Upgrades to Postgres 19 use dump and restore, which does not preserve multixacts.
+        // Skip this check for upgrades to Postgres 19. They use dump and restore, which does not preserve multixacts.
         if (to < 19) {
           const count = Number((await runAll(admin, [MULTIXACT_TUPLES]))[0]![0]);
           assert(count >= 2500, `only ${count} tuples have a multixact`);

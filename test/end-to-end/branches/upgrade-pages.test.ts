@@ -1,6 +1,7 @@
 /**
- * After an upgrade, the pageserver builds a page from WAL records of two majors, each in its own format. The oracle is
- * the image that wal_consistency_checking adds to each record. Redo ignores those images.
+ * Tests that after a major upgrade, the pageserver can build a page from WAL records of both Postgres versions, each in
+ * its own format. Each page is compared with the image that wal_consistency_checking adds to the record. The
+ * pageserver's redo does not use those images.
  */
 import assert from 'node:assert/strict';
 import { readFileSync, rmSync } from 'node:fs';
@@ -37,7 +38,10 @@ const SCHEMA = `
 const FILES = `SELECT relfilenode FROM pg_class WHERE relname LIKE 'words%'`;
 const ROWS = `SELECT md5(string_agg(concat(ctid, words), '' ORDER BY id)) FROM words`;
 
-/** A workload that prunes, freezes and deletes index entries, whose WAL record formats changed in 16 and 17. */
+/**
+ * A workload that prunes, freezes and deletes index entries. The WAL records for these operations changed format in
+ * Postgres 16 and 17.
+ */
 function workload(round: number): string[] {
   return [
     `INSERT INTO words SELECT i, i % 40, md5(i::text), ARRAY[i % 7, i], point(i % 97, i % 89), 0
@@ -129,7 +133,8 @@ function describePages(from: PgVersion, to: PgVersion): void {
     async function assertRight(): Promise<void> {
       const differences: string[] = [];
       await withPageserver(async (pageserver) => {
-        // Read the latest LSN first, so that no read can start from a cached earlier version.
+        // Read the page versions from newest to oldest, so that the pageserver cannot build one from a cached earlier
+        // version.
         for (const { fork, blk, lsn, rmid, page } of expected.toSorted((a, b) => b.lsn - a.lsn)) {
           const found = await pageserver.getPages(timelineId, fork, blk, 1, lsn);
           const difference = differenceOf(found, page, rmid, fork.fork, blk, to);
@@ -177,8 +182,8 @@ function describePages(from: PgVersion, to: PgVersion): void {
     test('pages spanning a major upgrade are correct after compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
-      // The compaction must include the first records of the new major version, so that its images build on those of
-      // the old one.
+      // Keep writing until a compaction has included the first WAL records of the new major version. Its page images
+      // are then built on top of pages from the old version.
       for (let round = 2; !isMerged(); round++) {
         assert(round < 4 * RUNS_TO_MERGE, 'the first layers of the new major were not merged');
         expectFirstAndLast(await write(round));

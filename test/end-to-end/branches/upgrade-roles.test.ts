@@ -27,8 +27,8 @@ const STATEMENTS = [
 ];
 
 /**
- * Lists the roles whose privileges each role has. From 16 on, owners are members of more roles, but do not inherit from
- * them.
+ * Lists, for each role, the roles whose privileges it has. Plain membership is not compared, because from Postgres 16
+ * on, project owners are members of more roles without inheriting from them.
  */
 const STATE = `SELECT member.rolname, role.rolname FROM pg_roles AS member, pg_roles AS role
   WHERE member.oid >= 16384 AND role.rolname NOT IN ('pg_maintain', 'pg_create_subscription')

@@ -87,7 +87,10 @@ async function createProject(pgVersion: number, settings = {}) {
   };
 }
 
-/** Commits until `work` ends, and reconnects when its session ends. A failed connection is an error. */
+/**
+ * Runs `work` while a background client keeps committing rows. That client reconnects when its session ends, and the
+ * test fails if it cannot.
+ */
 async function whileWriting<T>({ uri, sql }: TestProject, work: () => Promise<T>) {
   const acknowledged: number[] = [];
   const done = new AbortController();

@@ -41,7 +41,8 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
   let caFile: string;
 
   before(async () => {
-    // conda-forge's Postgres has a current OpenSSL, so the proxies splice connections instead of terminating TLS.
+    // Use conda-forge's Postgres, which has a current OpenSSL. The proxies then pass TLS connections through to
+    // Postgres instead of terminating them.
     process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR;
     cluster = await TestCluster.start({ agents: 2, proxies: 2, initArgs: ['--domain', DOMAIN] });
     created = await cluster.api<CreatedProject>('POST', '/projects', { project: { pg_version: 18 } });

@@ -162,8 +162,8 @@ void describe('a cluster', { skip: noMinio }, () => {
     await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
     assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
-    // Merge the target into the source first. A fast-forward needs a source that has the rows that the load wrote to
-    // the target.
+    // Merge `target` into `dev` first. The fast-forward below requires `dev` to contain the rows that the background
+    // writers have added to `target`.
     await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
     await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
@@ -218,15 +218,15 @@ void describe('a cluster', { skip: noMinio }, () => {
         await cluster.kill('safekeeper-1');
         await cluster.start('safekeeper-1');
         await cluster.kill('safekeeper-2');
-        await committing(); // This commit needs the safekeeper that restarted without the control plane.
+        await committing(); // The quorum now needs safekeeper-1, which restarted while the control plane was down.
         await cluster.start('safekeeper-2');
       }
       await cluster.start('control', REAL_HEARTBEATS);
     });
     await primaryAgent();
     const log = readFileSync(join(cluster.hosts.get('control').realDataDir, 'logs/platform.log'), 'utf8');
-    // On an overloaded machine, an agent may have missed its heartbeats, and the endpoint may have woken on the other
-    // agent.
+    // Check that Postgres was not restarted, unless an agent missed its heartbeats. That happens on an overloaded
+    // machine, and the endpoint may then have moved to the other agent.
     if (!/"node":"agent-\d","reason":"it has missed/.test(log)) {
       assert.equal(await despiteFailovers(() => cluster.sql(main, START_TIME)), startedAt);
     }

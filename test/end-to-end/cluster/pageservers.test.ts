@@ -44,8 +44,9 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
   }
 
   /**
-   * Injects a fault while clients write and one session reads uncached pages. `readsOn` resolves after more such reads.
-   * The session must see no error, and a new branch must have every acknowledged commit.
+   * Runs `fault` while clients write and one session reads uncached pages. `fault` can await `readsOn` to wait until
+   * that session has read more pages. The reading session must see no error, and a new branch must have every
+   * acknowledged commit.
    */
   async function underLoad(fault: (readsOn: () => Promise<void>) => Promise<unknown>): Promise<void> {
     const table = `cold_${++round}`;

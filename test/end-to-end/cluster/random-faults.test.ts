@@ -1,6 +1,6 @@
 /**
- * Injects random faults while a checker verifies every acknowledged commit. Two concurrent primaries would produce the
- * same version of the checker's register twice.
+ * Injects random faults while a checker verifies every acknowledged commit. The writers also increment the version of
+ * one shared row, so two concurrent primaries would show up as a duplicate version.
  *
  * STRATA_TEST_RUNS is the number of rounds. STRATA_TEST_SEED repeats the choice of faults, but not their timing.
  */

@@ -1,4 +1,4 @@
-/** A sharded branch on three agents, behind two proxies. */
+/** Tests a sharded branch on a cluster with three agents and two proxies. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { ShardList } from '../../../src/api/v2/shards.ts';

@@ -17,7 +17,8 @@ suite('the cache of a compute', () => {
       CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
       CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
-    // Grow the page map during an index build, when the index is not yet recognizable as unlogged.
+    // Make the shim extend the page map in the middle of an index build. At that moment, the shim cannot yet tell that
+    // the index is unlogged.
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);
     await superuser
@@ -46,7 +47,8 @@ suite('the cache of a compute', () => {
 
     // A suspend empties shared buffers, but keeps the compute's cache.
     await platform.cli(['endpoints', 'suspend', 'main']);
-    assert.equal(await content(), original); // Reading evicts every page that can be evicted.
+    // The preceding read of all tables has pushed every evictable page out of the cache.
+    assert.equal(await content(), original);
     const found = await platform.psql(`SET enable_seqscan = off; SELECT
       (SELECT count(*) FROM indexed WHERE tags && ARRAY(SELECT generate_series(0, 999))),
       (SELECT count(*) FROM indexed WHERE at <@ box '(0,0),(30000,30000)'),

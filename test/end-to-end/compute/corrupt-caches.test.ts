@@ -58,7 +58,10 @@ suite('a corrupt cache', () => {
     notes = await platform.psql(NOTES);
   }
 
-  /** Checks that storage still has all rows, after writes that would make any loss permanent. */
+  /**
+   * Checks that storage still has all rows. First runs a vacuum and an insert, which would write any corruption in the
+   * compute's cache through to storage.
+   */
   async function assertStorageIsIntact(): Promise<void> {
     await platform.psql('VACUUM note');
     await platform.psql('INSERT INTO note SELECT (SELECT min(n) FROM note) - 1 - n FROM generate_series(1, 500) AS n');
@@ -67,8 +70,8 @@ suite('a corrupt cache', () => {
   }
 
   test('a corrupt page cache that branches and replicas share is replaced', async () => {
-    // A new base (shared page cache) can be at an LSN up to 8 MB of WAL in the past, and the table must already exist
-    // at that LSN.
+    // Write 9 MB of WAL, so that a new base (shared page cache) includes the table. A new base can be at an LSN up to 8
+    // MB in the past.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
     await dropCaches();
@@ -96,7 +99,8 @@ suite('a corrupt cache', () => {
 
   test('a cache with corrupt pages is reused, and those pages are fetched again', async () => {
     await fillScratch();
-    await platform.psql('VACUUM FULL note'); // The files that VACUUM FULL creates have no entry in the page map.
+    // Rewrite the table, so that the test corrupts files that have no entry in the page map.
+    await platform.psql('VACUUM FULL note');
     const [table, index] = [await pathOf('note'), await pathOf('note_pkey')];
     const instance = await suspend();
     const earlier = readFileSync(join(instance, table));
@@ -179,7 +183,9 @@ suite('a corrupt cache', () => {
 
   test('a kept cache from an earlier Strata release is reused only for its unlogged tables', async () => {
     await platform.psql('TRUNCATE scratch');
-    await dropCaches(); // After a cold start, the unlogged table's indexes begin as copies of their init forks.
+    // The compute now starts without a cache, so this insert goes into indexes that were just copied from their init
+    // forks.
+    await dropCaches();
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
     await updateNotes();
     const table = await pathOf('note');

@@ -56,7 +56,8 @@ test('project-wide settings reach read replicas, and endpoint settings override 
   await set('--all', 'work_mem=9MB');
   await waitUntil(async () => (await platform.psql('SHOW work_mem', uri)) === '9MB', 'the replica has it');
 
-  // A hot standby with a lower `max_connections` than its primary would pause replay.
+  // Raise `max_connections` on the primary. The replica must raise it too, because a hot standby with a lower value
+  // pauses replay.
   await set('main', 'max_connections=200');
   await platform.psql('CREATE TABLE seen AS SELECT 1 AS n');
   await waitUntil(

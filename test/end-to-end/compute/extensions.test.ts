@@ -84,7 +84,7 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
   const isDone = (sql: string, connectionString?: string) => async () =>
     (await platform.psql(`SELECT ${sql}`, connectionString)) === 't';
 
-  /** Restarts the compute, which runs the jobs with the schedule `@reboot`. */
+  /** Restarts the compute, so that pg_cron runs its `@reboot` jobs. */
   async function startAnew(): Promise<void> {
     await platform.cli(['endpoints', 'suspend', 'main']);
     await platform.psql('SELECT 1');

@@ -120,7 +120,7 @@ suite('a host with little memory and disk space', () => {
 
   test("running computes' private and shared pages are evicted if they exceed the budget", async () => {
     const session = await platform.connect(a.uri);
-    // One row per page: 290 MB of pages, and little WAL.
+    // Store one row per page, which produces 290 MB of pages with little WAL.
     await session.query(`CREATE TABLE big (n int, filler text) WITH (fillfactor = 10);
       INSERT INTO big SELECT n, repeat('x', 420) FROM generate_series(1, 37000) n; CHECKPOINT`);
     const checkRows = async (uri: string): Promise<void> => {

@@ -1,4 +1,4 @@
-/** Platforms on Debian's and conda-forge's builds of Postgres, selected with --pg-bin-dir. */
+/** Tests Strata with Debian's and conda-forge's builds of Postgres, selected with --pg-bin-dir. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { existsSync, readlinkSync, realpathSync } from 'node:fs';

@@ -62,7 +62,10 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await platform.psql(METHODS.map((table) => `INSERT INTO ${table} ${rows}`).join(';'), uri);
   }
 
-  /** The search parameters are wide enough for both indexes to be exact, so a sequential scan is the oracle. */
+  /**
+   * Checks that searches through the HNSW and IVFFlat indexes match a sequential scan. The search parameters are high
+   * enough for both indexes to be exact.
+   */
   async function assertSearches(rowCount: number, uri?: string): Promise<void> {
     const indexed = 'SET enable_seqscan = off; SET hnsw.ef_search = 400; SET ivfflat.probes = 10';
     for (const table of METHODS) {
@@ -207,7 +210,7 @@ describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
     };
     assert.equal(await platform.psql(`SELECT ${Object.keys(expected).join()}`, uri), Object.values(expected).join('|'));
     await assert.rejects(platform.psql("SELECT ST_GeomFromGML('<broken')", uri), /invalid GML/);
-    // GEOS reports an invalid pattern with a C++ exception.
+    // Check that C++ exceptions work in the libraries: GEOS throws one for an invalid pattern.
     await assert.rejects(platform.psql("SELECT ST_RelateMatch('FF', 'T')", uri), /IllegalArgumentException/);
   });
 

@@ -140,7 +140,8 @@ describe('project isolation', () => {
     await client.query('BEGIN; LOCK TABLE pg_authid, pg_database IN ACCESS EXCLUSIVE MODE');
     await platform.psql('SELECT 1');
     assert.equal(platform.postmasters().length, 2);
-    // The idle project's endpoint is suspended, although catalog locks block the activity query of the other project.
+    // The idle project's endpoint must still suspend, although the locks block Strata's activity check on the other
+    // project.
     await waitUntil(() => platform.postmasters().length === 1, 'the idle endpoint is suspended', 60_000);
     await client.query('COMMIT');
     await client.end();

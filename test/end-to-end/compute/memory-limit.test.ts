@@ -1,6 +1,6 @@
 /**
- * A query that exceeds the memory of its compute fails, and the compute continues. Needs cgroups. One session keeps
- * most of the gigabyte throughout, so that the others reach the limit quickly.
+ * Tests that a query that exceeds its compute's memory limit fails, and that the compute keeps running. Needs cgroups.
+ * One session holds most of the 1 GB limit throughout, so that the other sessions reach it quickly.
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -17,7 +17,7 @@ const text = (kilobytes: number, zero = '0 * pg_backend_pid()'): string =>
   `repeat(repeat('x', 1000), ${kilobytes} + ${zero})`;
 const collect = (megabytes: number): string =>
   `SELECT cardinality(array_agg(${text(100, '0 * i')})) AS count FROM generate_series(1, ${megabytes * 10}) i`;
-/** Each row takes one temporary buffer, until the session ends. */
+/** Returns SQL that occupies this much memory until the session ends. Each inserted row fills one temporary buffer. */
 const keep = (megabytes: number): string =>
   `SET temp_buffers = '${megabytes}MB'; CREATE TEMPORARY TABLE kept (body text) WITH (fillfactor = 10);
    INSERT INTO kept SELECT repeat('x', 900) FROM generate_series(1, ${megabytes * 128})`;

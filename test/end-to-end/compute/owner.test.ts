@@ -112,7 +112,8 @@ test('statements run as superuser for an owner use its search path, and run no o
       CREATE DOMAIN watched AS int CHECK (watch(VALUE));
       CREATE TABLE t (id int PRIMARY KEY);
       CREATE PUBLICATION part FOR TABLES IN SCHEMA public;`);
-    // Postgres runs a domain's checks while it parses an array literal of that domain.
+    // This condition could run user code without being executed, because Postgres runs a domain's checks while it
+    // parses an array literal of that domain.
     const condition = `('{1}'::watched[] IS NOT NULL)`;
     for (const statement of [
       `CREATE PUBLICATION mixed FOR TABLES IN SCHEMA public, TABLE t WHERE ${condition}`,
@@ -133,7 +134,8 @@ test('statements run as superuser for an owner use its search path, and run no o
     await client.query('CREATE EXTENSION earthdistance SCHEMA b').catch(() => {});
     assert(!ran.includes('ran as strata_admin'));
 
-    // A schema named after the current user comes first in the default search path.
+    // Create a schema named after the owner. It comes first in the default search path, so unqualified names and
+    // CURRENT_SCHEMA must resolve to it.
     await client.query(`
       CREATE SCHEMA AUTHORIZATION CURRENT_USER;
       CREATE FUNCTION own() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';

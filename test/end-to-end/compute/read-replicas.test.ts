@@ -93,7 +93,8 @@ test('with fall_back_to_primary, clients reach the primary while no replica can 
   assert.equal(await platform.psql('SELECT pg_is_in_recovery()', uri), 't');
   await platform.cli(['endpoints', 'suspend', endpointId]);
 
-  // A hot standby cannot accept connections if it starts while a transaction has this many subtransactions.
+  // Keep the replica from starting: a hot standby accepts no connections if it starts while an open transaction has 70
+  // subtransactions.
   const obstacle = await platform.connect();
   await obstacle.query('CREATE TABLE marks (n int)');
   await obstacle.query(`BEGIN; ${'SAVEPOINT one; INSERT INTO marks VALUES (1); '.repeat(70)}`);

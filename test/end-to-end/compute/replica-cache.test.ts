@@ -9,7 +9,8 @@ const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await 
 
 suite('the cache of a compute', () => {
   test("a replica's cache stays within its limit, and its rows match its replay LSN", async () => {
-    // Without `pg_buffercache_evict`, most replayed pages stay in shared buffers.
+    // Most replayed pages stay in shared buffers unless the test evicts them with `pg_buffercache_evict`, which needs
+    // Postgres 17.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);

@@ -275,7 +275,8 @@ describe('read-only endpoints', () => {
     /** Kills the primary during a transaction that holds locks. Resolves to an LSN inside that transaction. */
     async function crashInTransaction(): Promise<string> {
       const open = await platform.connect(main);
-      // A standby cannot start from a checkpoint that has more than 64 subtransactions of one transaction.
+      // Take a checkpoint while the transaction has more than 64 subtransactions. A standby cannot start from such a
+      // checkpoint.
       await open.query(`BEGIN; ALTER TABLE altered ADD m int;
         ${'SAVEPOINT a; INSERT INTO nested VALUES (1); '.repeat(70)} LOCK nested`);
       await platform.psql('CHECKPOINT', main);
@@ -292,7 +293,8 @@ describe('read-only endpoints', () => {
     await crashInTransaction();
     assert.equal(await platform.psql('SELECT count(*) FROM altered, nested', uri), '0');
 
-    // A shutdown checkpoint alone releases no lock of a transaction that is newer than a prepared one.
+    // Crash in a transaction that is newer than a prepared one. Replaying a shutdown checkpoint alone would not release
+    // such a transaction's locks.
     await platform.psql(
       `BEGIN; SAVEPOINT a; ALTER TABLE held ADD m int; INSERT INTO held VALUES (1, 2); PREPARE TRANSACTION 'held'`,
     );

@@ -1,5 +1,5 @@
 /**
- * Tests that no shared memory is leaked. It outlives processes, so anything that a Postgres leaves would stay until a
+ * Tests that computes leak no shared memory. Shared memory outlives processes, so a leaked segment would stay until a
  * reboot.
  */
 import assert from 'node:assert/strict';

@@ -1,4 +1,7 @@
-/** A platform whose computes can cache less than half of their database, and checks of that cache. */
+/**
+ * Test fixture: a platform whose computes can cache less than half of their database, with functions that check the
+ * cache.
+ */
 import assert from 'node:assert/strict';
 import { after } from 'node:test';
 import { relationBytes } from '../../../src/compute/pgdata/page-map.ts';

@@ -102,7 +102,7 @@ describe('a logical replication subscription on a branch', () => {
         await source.query('INSERT INTO feed (body) SELECT md5(random()::text) FROM generate_series(1, $1::int)', [
           ROWS[i % ROWS.length],
         ]);
-        await sleep(10); // Throttle, so that a busy machine can keep up with applying.
+        await sleep(10); // Throttle the inserts, so that the subscriber can apply them in time even on a busy machine.
       }
     })();
     const count = async () => Number(await platform.psql('SELECT count(*) FROM feed'));
@@ -156,7 +156,7 @@ describe('a logical replication subscription on a branch', () => {
       },
     ]) {
       await delivered();
-      await sleep(2_500); // Wait for the next activity check of the endpoint.
+      await sleep(2_500); // Wait until the platform has next checked the endpoint's activity.
       await die();
       await source.query(`INSERT INTO feed (body) VALUES ('while nobody was there')`);
       await delivered();
@@ -252,7 +252,8 @@ describe('a logical replication subscription on a branch', () => {
     const admin = await platform.connectAdmin(id);
     await admin.query('ALTER SUBSCRIPTION news ENABLE');
     await admin.end();
-    // Queue a role change for the next start, which then checks the whole imported cluster again.
+    // Reset a password while the endpoint is suspended. The next start then checks the whole imported cluster again,
+    // and must leave the subscription enabled.
     await platform.cli(['endpoints', 'suspend', id, '--project', project]);
     const role = `/projects/${project}/branches/${branch}/roles/stratadb_owner`;
     assert.equal((await platform.api('POST', `${role}/reset_password`)).status, 200);

@@ -1,4 +1,4 @@
-/** Projects of every supported major on one platform. */
+/** Tests projects of every supported Postgres major version on one platform. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
@@ -67,8 +67,8 @@ describe('projects on non-default major versions', () => {
     assert.match(await sql(advised), /Seq Scan on t/);
     await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
 
-    // Even a superuser cannot create a logical slot here, because the slot would be lost with the compute. A role of an
-    // imported cluster can have the privilege to try.
+    // Without --enable-logical-replication, a logical slot would be lost with the compute, so even a superuser cannot
+    // create one. This matters because a role from an imported cluster may have the privilege to create slots.
     const admin = await platform.connectAdmin(place.endpointId);
     await assert.rejects(
       admin.query(`SELECT pg_create_logical_replication_slot('s', 'pgoutput')`),

@@ -17,8 +17,8 @@ import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const TWO_32 = 2 ** 32;
 /**
- * Transaction statuses per `pg_xact` page. A cluster that resumes at the first ID of a page needs no file for that
- * page.
+ * The number of transaction statuses per `pg_xact` page. The test starts at the first ID of a page, because Postgres
+ * then needs no existing file for that page.
  */
 const XIDS_PER_CLOG_PAGE = 32768;
 const FIRST_XID = TWO_32 - XIDS_PER_CLOG_PAGE;
@@ -53,7 +53,8 @@ async function makeOldCluster(server: VanillaPostgres): Promise<void> {
   }
   await server.stop();
   setCounters(server, { nextXid: FIRST_XID, oldestXid: FIRST_XID });
-  // In a real cluster of this age, VACUUM would have removed the first `pg_xact` file long ago.
+  // Remove the first `pg_xact` file, as VACUUM would have done in a real cluster that has used this many transaction
+  // IDs.
   rmSync(join(server.dataDir, 'pg_xact/0000'));
 }
 
@@ -85,7 +86,7 @@ async function nextXid(client: Client): Promise<number> {
 
 /** Consumes transaction IDs, through subtransactions of one transaction, until `xid` is the next ID. */
 async function useXidsUpTo(client: Client, xid: number): Promise<void> {
-  const count = xid - (await nextXid(client)) - 1; // The top-level transaction takes one ID too.
+  const count = xid - (await nextXid(client)) - 1; // Subtract one for the top-level transaction's own ID.
   await client.query(`DO $$ BEGIN FOR i IN 1 .. ${count} LOOP
     BEGIN INSERT INTO used VALUES (i); EXCEPTION WHEN unique_violation THEN END;
     END LOOP; END $$`);
@@ -115,7 +116,7 @@ describe('branches that have used many transaction IDs', () => {
     async () => {
       await using server = new VanillaPostgres(19);
       await server.initdb();
-      // Start the multixact offsets at the last page of the segment before the one that contains 2^32.
+      // Start the multixact offsets one page before the members segment that contains offset 2^32.
       setCounters(server, { nextMultiOffset: TWO_32 - (TWO_32 % (32 * MEMBERS_PER_PAGE)) - MEMBERS_PER_PAGE });
       const args = ['import', '--pgdata', server.dataDir, '--name', 'members'];
       const imported = await platform.cliJson<{ connection_uri: string }>(args);
@@ -192,7 +193,8 @@ describe('branches that have used many transaction IDs', () => {
       const imported = await platform.cliJson<{ connection_uri: string }>(args);
       const sessions = [await restartFromNothing(imported.connection_uri)];
       while (sessions.length < 5) sessions.push(await platform.connect(imported.connection_uri));
-      // The pageserver sets hint bits, so a scan alone reads no status.
+      // Call `pg_xact_status` to force reads of pg_xact. A plain scan would not read it, because the pageserver sets
+      // hint bits.
       const query = `SELECT count(*)::int, min(n) FROM kept WHERE pg_xact_status(xmin::text::xid8) = 'committed'`;
       const counts = await Promise.all(sessions.map((client) => client.query(query)));
       for (const { rows } of counts) assert.deepEqual(rows, [{ count: 100, min: 1 }]);

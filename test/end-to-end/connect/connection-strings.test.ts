@@ -1,6 +1,6 @@
 /**
- * The printed connection string as people paste it, into every common driver, shells and files, reaches its own branch.
- * A string without an endpoint reaches the default branch of the only project.
+ * Tests that a branch's printed connection string reaches that branch when it is pasted into a common driver, a shell
+ * or a file. A string without an endpoint must reach the default branch, if there is only one project.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
