@@ -48,7 +48,7 @@ describe('branch creation and deletion', () => {
     assert.equal(await platform.psql('SELECT count(*) FROM orders'), '0');
   });
 
-  test('a second read-only branch reuses shared cached pages, and survives their loss', async () => {
+  test('sibling branches share cached pages, and keep working when that cache is deleted', async () => {
     await platform.psql(`CREATE TABLE shared WITH (autovacuum_enabled = off) AS
       SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 30000) n`); // 2,000 pages without hint bits
     const sums = 'SELECT count(*), sum(n) FROM shared';

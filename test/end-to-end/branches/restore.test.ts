@@ -19,7 +19,7 @@ interface Restored {
   readonly backup: Branch;
 }
 
-describe('restore in place', () => {
+describe('restoring a branch in place', () => {
   let platform: TestPlatform;
 
   before(async () => {

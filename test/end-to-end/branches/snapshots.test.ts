@@ -11,7 +11,7 @@ after(async () => {
   await platform.destroy();
 });
 
-test('a snapshot survives a crash, and its restore can be inspected and then finalized', async () => {
+test('a snapshot taken before a crash can be restored, inspected and then finalized', async () => {
   const main = (await platform.cli(['connection-string'])).stdout.trim();
   await platform.psql('CREATE TABLE kept AS SELECT n FROM generate_series(1, 1000) n');
   await platform.cli(['snapshots', 'create', '--name', 'v1']);
@@ -35,7 +35,7 @@ test('a snapshot survives a crash, and its restore can be inspected and then fin
   assert.equal(await platform.psql('SELECT count(*) FROM kept', main), '1000');
 });
 
-test('a child branch merges into and resets from the branch that replaced its parent', async () => {
+test('after a snapshot restore, a child branch merges into and resets from the new parent', async () => {
   const ids = "SELECT string_agg(id::text, ',' ORDER BY id) FROM items";
   await platform.psql('CREATE TABLE items (id int PRIMARY KEY); INSERT INTO items VALUES (1), (2)');
   await platform.cli(['snapshots', 'create', '--name', 'good']);

@@ -129,7 +129,7 @@ for (const [from, targets] of TARGETS) {
     after(() => oldStock?.[Symbol.asyncDispose]());
 
     for (const to of targets) {
-      test(`an upgrade to ${to} matches a plain upgrade, also after a cold start and writes`, async () => {
+      test(`an upgrade to ${to} gives the same contents as upgrading a plain Postgres`, async () => {
         await using stock = await upgradeStock(oldStock, to);
         const branch = await upgrade(to);
         const { owner, admin } = sessionsOf(branch);

@@ -68,7 +68,7 @@ async function restartWithout(platform: TestPlatform, ...directories: readonly s
 }
 
 function describePages(from: PgVersion, to: PgVersion): void {
-  describe(`a page with WAL records of Postgres ${from} and ${to}`, { skip: unlessAll }, () => {
+  describe(`a page that has WAL records from both Postgres ${from} and ${to}`, { skip: unlessAll }, () => {
     let platform: TestPlatform;
     let token: string;
     let endpointId: string;
@@ -174,12 +174,12 @@ function describePages(from: PgVersion, to: PgVersion): void {
     });
     after(() => platform?.destroy());
 
-    test('pages spanning a major upgrade are correct when read with cold caches', async () => {
+    test('pages written before and after a major upgrade are correct with cold caches', async () => {
       await restartWithout(platform, 'computes');
       await assertRight();
     });
 
-    test('pages spanning a major upgrade are correct after compaction', async () => {
+    test('pages written before and after a major upgrade are correct after compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
       // Keep writing until a compaction has included the first WAL records of the new major version. Its page images
@@ -193,7 +193,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
       await assertRight();
     });
 
-    test('pages spanning a major upgrade are correct when read from the object store', async () => {
+    test('pages written before and after a major upgrade are correct from the object store', async () => {
       await withPageserver((pageserver) => pageserver.flush(timelineId, { isStored: true }));
       await restartWithout(platform, 'computes', 'pageserver');
       await assertRight();

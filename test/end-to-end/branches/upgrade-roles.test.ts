@@ -71,7 +71,7 @@ test('the upgrade preview names roles that become unmanageable or stop managing 
   assert.match(stderr, /its members \(deployer in stratadb_owner, deputy in second\)[^]*not project owners \(lead\)/);
 });
 
-test('an upgrade gives no ADMIN option to an owner group member without CREATEROLE', async () => {
+test('an upgrade gives no ADMIN option to a member of strata_owner that lacks CREATEROLE', async () => {
   await platform.psql('CREATE ROLE reader; GRANT strata_owner TO reader; GRANT reader TO CURRENT_USER');
   await platform.cli(['branches', 'create', 'readers', '--pg-version', '17', '--upgrade-method', 'dump']);
   const uri = await uriOf('readers');

@@ -188,7 +188,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.equal((await branch({ parent_timestamp: new Date().toISOString() })).pg_version, to);
     });
 
-    test('merges work after an upgrade, but merges and diffs across it are rejected', async () => {
+    test('a merge or diff is rejected only if a major upgrade separates the two branches', async () => {
       const { sql, call, main, branch } = project;
       const merge = (id: string, options = {}) =>
         call('POST', `${main}/merge`, { merge: { source_branch_id: id, ...options } });
@@ -232,7 +232,7 @@ describeUpgrade(15, 17, 'pg_upgrade', false);
 describeUpgrade(17, 18, 'pg_upgrade', unlessAll);
 describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
 
-test('an upgrade with incompatible objects is rejected by name, without a pause', async () => {
+test('an upgrade names incompatible objects and fails without interrupting the compute', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);
   const upgrade = (to: number) => call('POST', `${main}/upgrade`, { pg_version: to });
   const started = await sql(STARTED);
@@ -333,7 +333,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a crash at any step of ${method} leaves the branch fully old or new`, { skip: unlessAll }, async () => {
+  test(`a crash at any step of ${method} leaves the branch either upgraded or unchanged`, { skip: unlessAll }, async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -113,7 +113,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
 
   test('a cancel request works through the other proxy', assertCancelsThroughOtherProxy);
 
-  test('a client whose TLS the proxy passes through can connect to a point in time', async () => {
+  test('point-in-time connections work when Postgres, not the proxy, terminates TLS', async () => {
     await psql(proxies[0]!, 'CREATE TABLE items AS SELECT 1 AS id');
     const lsn = await psql(proxies[0]!, 'SELECT pg_current_wal_lsn()');
     await psql(proxies[0]!, 'INSERT INTO items VALUES (2)');

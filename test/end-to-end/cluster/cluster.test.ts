@@ -22,7 +22,7 @@ const PATIENCE_MS = 240_000;
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 
-void describe('a cluster', { skip: noMinio }, () => {
+void describe('a multi-host cluster', { skip: noMinio }, () => {
   let cluster: TestCluster;
   let main: string;
   let mainId: string;
@@ -150,7 +150,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await cluster.sql(await cluster.connectionString('dev'), 'SELECT max(id) FROM items'), '3');
   });
 
-  test('an agent stops cleanly, and a merge works across two agents', { skip: isShort }, async () => {
+  test('a merge works across two agents after one of them has been restarted cleanly', { skip: isShort }, async () => {
     const name = await primaryAgent();
     await underLoad(async () => assert.equal(await cluster.stop(name), 0));
     await cluster.start(name);
@@ -207,7 +207,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
   });
 
-  test('computes keep serving without the control plane, which takes them over on return', async () => {
+  test('computes keep serving while the control plane is down, and it resumes managing them', async () => {
     const startedAt = await cluster.sql(main, START_TIME);
     await underLoad(async (committing) => {
       await cluster.kill('control');
@@ -274,7 +274,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     ),
   );
 
-  test('a replica on another agent releases the locks of a lost primary', { skip: isShort }, async () => {
+  test("a replica releases the locks that it replayed when its primary's agent is killed", { skip: isShort }, async () => {
     // Suspend the replica, so that it wakes on a different agent than the primary.
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
@@ -324,7 +324,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     await cluster.start(host);
   }
 
-  test('a safekeeper with an empty disk gets a new id, and replaces its old one', async () => {
+  test('a safekeeper with an empty disk joins under a new ID, which replaces its old ID', async () => {
     const dev = await cluster.connectionString('dev');
     await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
     await cluster.cli(['endpoints', 'suspend', idOf(dev)]);
@@ -340,7 +340,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     assert.equal(await stateOf('safekeeper-3'), undefined);
   });
 
-  test("a replaced safekeeper that returns at its successor's address does not count as it", { skip: isShort }, () =>
+  test("a replaced safekeeper that restarts at its successor's address adds no quorum vote", { skip: isShort }, () =>
     underLoad(async () => {
       await startWithLostDisk('safekeeper-3');
       await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
@@ -356,7 +356,7 @@ void describe('a cluster', { skip: noMinio }, () => {
     }),
   );
 
-  test('two safekeepers with the wrong disks are not replaced, and work with their own', { skip: isShort }, () =>
+  test('two safekeepers that start with empty disks are not automatically replaced', { skip: isShort }, () =>
     underLoad(async () => {
       const hosts = ['safekeeper-1', 'safekeeper-2'];
       const { version } = await safekeepers();

@@ -154,7 +154,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     ],
   ];
   for (const [what, skip, lose, restore] of losses) {
-    test(`a project fails over when its pageserver ${what}, and is detached on its return`, { skip }, (context) =>
+    test(`a project moves when its pageserver ${what}, which drops its files on return`, { skip }, (context) =>
       underLoad(async (readsOn) => {
         await allUp();
         const name = await ownerOf();
@@ -169,7 +169,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     );
   }
 
-  test("pageserver generations continue above those in S3 if the metadata's are lower", { skip: isShort }, () =>
+  test('writes continue after the metadata database loses its pageserver generation numbers', { skip: isShort }, () =>
     underLoad(async () => {
       await cluster.kill('control');
       await cluster.sql(

@@ -68,7 +68,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     return output;
   }
 
-  test('a standby control plane leaves an idle leader alone, even if its DB sessions drop', async () => {
+  test('a standby control plane does not take over when only metadata connections drop', async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -108,7 +108,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby control plane replaces a leader cut off from hosts', { skip: noNamespaces }, async (context) => {
+  test('a standby control plane replaces a leader that cannot reach the other hosts', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -144,7 +144,7 @@ void describe('administration and data tools used against a multi-host cluster',
     assert.deepEqual(uploads(), []);
   });
 
-  test('import --from and the API import a database', async () => {
+  test('a database can be imported through both the CLI and the API', async () => {
     await cluster.cli(['import', '--from', main, '--name', 'by-cli']);
     assert.equal(await countIn('by-cli'), '5000');
     await cluster.api('POST', '/database_imports', { import: { name: 'by-api', connection_string: main } });
@@ -197,7 +197,7 @@ void describe('administration and data tools used against a multi-host cluster',
     await assert.rejects(cluster.cli(['stop', ...dataDir]), /role of a cluster: stop it with systemctl/);
   });
 
-  test('an import upload stays in its directory, and is removed when the control plane stops', async () => {
+  test('an import upload cannot write outside its directory, and is cleaned up', async () => {
     const { id, data_directory: empty } = await cluster.api<Upload>('POST', '/uploads');
     const entries = [{ path: '../outside', data: '' }];
     await assert.rejects(cluster.api('PATCH', `/uploads/${id}`, { entries }), /400 .*use a relative path/);

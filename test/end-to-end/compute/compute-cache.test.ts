@@ -8,7 +8,7 @@ import { startWithSmallCache } from './small-cache.ts';
 
 const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
-suite('the cache of a compute', () => {
+suite("a compute's page cache", () => {
   test('a full compute cache evicts new tables and indexes, but not unlogged ones', async () => {
     const rows =
       'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +

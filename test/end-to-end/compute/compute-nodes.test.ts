@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('neon_local_pg.compute_nodes', () => {
+describe('the neon_local_pg.compute_nodes view', () => {
   let platform: TestPlatform;
   let project: string;
 
@@ -60,7 +60,7 @@ describe('neon_local_pg.compute_nodes', () => {
     await waitUntil(async () => (await platform.psql(lsn, uri)) === 't', 'it is known how far it has replayed');
   });
 
-  test('compute_nodes works in new databases and for plain roles, and is not dumped', async () => {
+  test('an unprivileged role can query the compute_nodes view in a new database', async () => {
     await platform.psql('CREATE DATABASE notes');
     await platform.psql(`CREATE ROLE ann LOGIN PASSWORD 'secret'`);
     const ann = Object.assign(new URL(platform.connectionString), {

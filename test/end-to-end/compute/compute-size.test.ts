@@ -18,7 +18,7 @@ interface Sized {
 
 const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 2000000)';
 
-describe('compute sizes', () => {
+describe('CPU and memory limits of computes', () => {
   let platform: TestPlatform;
 
   before(async () => (platform = await TestPlatform.start()));

@@ -15,7 +15,7 @@ const NOTES = `SELECT count(*), sum(n), sum(version), (SELECT count(*) FROM gene
 const SCRATCH = `SET enable_seqscan = off; SELECT count(*) FROM scratch WHERE n > 0
   UNION ALL SELECT count(*) FROM scratch WHERE place <@ box '(0,0),(9999,9999)'`;
 
-suite('a corrupt cache', () => {
+suite('a corrupt compute cache', () => {
   let platform: TestPlatform;
   let project: string;
   let cacheDir: string;
@@ -118,7 +118,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('a kept cache with a changed, added or missing file is rebuilt with its unlogged tables', async () => {
+  test('a kept cache with a changed, added or missing file is rebuilt, keeping unlogged rows', async () => {
     await fillScratch();
     const table = await pathOf('note');
     const corruptions: ((instance: string) => void)[] = [
@@ -137,7 +137,7 @@ suite('a corrupt cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('a cache is rebuilt with empty unlogged tables if they cannot be trusted', async () => {
+  test('a kept cache is rebuilt with empty unlogged tables if their files cannot be verified', async () => {
     const corruptions: ((instance: string, scratch: string) => void)[] = [
       (instance, scratch) => truncateSync(join(instance, scratch), BLOCK_SIZE),
       (instance) => truncateSync(join(instance, 'manifest.json'), 100),

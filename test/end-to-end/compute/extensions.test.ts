@@ -143,7 +143,7 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
     await platform.psql(`SELECT cron.unschedule('worker')`, worker.href);
   });
 
-  test('pg_cron jobs are inherited by branches without running, and can be merged', async () => {
+  test('pg_cron jobs do not run on a child branch, and are merged into its parent', async () => {
     const dev = await branch(platform, 'dev');
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');

@@ -71,7 +71,7 @@ suite('a host with little memory and disk space', () => {
     await session.end();
   });
 
-  test('a wake without free memory waits for a session to end, or for its client to leave', async () => {
+  test('a wake waits until memory is free, and is cancelled if its client disconnects', async () => {
     const sessions = [await platform.connect(a.uri), await platform.connect(c.uri)];
     const impatient = new Client({ connectionString: withoutVerification(b.uri) });
     const refused = assert.rejects(impatient.connect());

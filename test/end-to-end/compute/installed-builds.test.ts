@@ -26,7 +26,7 @@ for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
       await platform.destroy();
     });
 
-    test('new projects use the installed build by default, and pass the version checks', async () => {
+    test('new projects use the system-installed Postgres by default, and work on it', async () => {
       const [project] = await platform.cliJson<{ id: string; pg_version: number }[]>(['projects', 'list']);
       assert.equal(project?.pg_version, pgVersion);
       const place = await placeOf(platform, project.id, platform.connectionString);
@@ -39,7 +39,7 @@ for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
       assert.equal(readlinkSync(`/proc/${postmaster!.pid}/exe`), realpathSync(join(binDir, 'postgres')));
     });
 
-    test('the installed build terminates TLS itself for remote clients', { skip: noPsql }, async (context) => {
+    test('a system-installed Postgres terminates TLS itself for remote clients', { skip: noPsql }, async (context) => {
       const machine = new NetworkNamespace(hostNumber, () => platform.pgPort);
       context.after(() => machine.close());
       await machine.start();

@@ -84,7 +84,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     }
   }
 
-  test('errors name the extension install command, after which open sessions can use it', async () => {
+  test("a missing extension's error names the install command, which works for open sessions", async () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });
@@ -111,7 +111,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(600);
   });
 
-  test('list, install and upgrade report an extension missing for a major version', async () => {
+  test('an extension with no build for a major version is reported, and blocks an upgrade', async () => {
     const missing = /there is no build of vector for Postgres 19 \(only for 15, /;
     assert.match(await strata('extensions', '--pg-version', '19'), missing);
     assert.match(packagesEnvironment(19)['STRATA_PACKAGES']!, missing);
@@ -195,7 +195,7 @@ describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
     await assertListMatchesPostgres();
   });
 
-  test("PostGIS's libraries work alongside those of Postgres", async () => {
+  test("PostGIS's shared libraries do not conflict with those that Postgres loads", async () => {
     const uri = await createBranch('libraries');
     await platform.psql('CREATE EXTENSION postgis_raster; CREATE EXTENSION address_standardizer', uri);
     const expected = {

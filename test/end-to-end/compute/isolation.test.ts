@@ -96,7 +96,7 @@ describe('project isolation', () => {
     await platform.destroy();
   });
 
-  test('an owner cannot reach files, programs, native code, durability or the platform’s role', async () => {
+  test('a project owner is denied statements that access the host or escalate privileges', async () => {
     const client = await platform.connect();
     for (const statement of FORBIDDEN) await assert.rejects(client.query(statement), REFUSALS, statement);
     await client.end();
@@ -116,7 +116,7 @@ describe('project isolation', () => {
     }
   });
 
-  test('the proxy admits no replication connection and no superuser-only setting', async () => {
+  test('a client cannot open a replication connection or pass a superuser-only setting', async () => {
     const url = platform.connectionString;
     await assert.rejects(platform.psql('IDENTIFY_SYSTEM', `${url}?replication=true`), /no pg_hba.conf entry/);
     await assert.rejects(

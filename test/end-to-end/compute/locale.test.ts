@@ -66,7 +66,7 @@ async function answers(client: Client): Promise<string[]> {
   return given;
 }
 
-describe('text in new projects', () => {
+describe('locale behaviour of text in new projects', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -135,7 +135,7 @@ interface Imported {
 
 const LOCALE_SOURCES = '/usr/share/i18n/locales/de_DE';
 
-describe('text that is imported from a server', { skip: noDebianPostgres }, () => {
+describe('locale and encoding of text imported from a Postgres server', { skip: noDebianPostgres }, () => {
   let platform: TestPlatform;
   let server: VanillaPostgres;
   /** Directory with an extra locale, which both the source server and the platform use. */
@@ -179,7 +179,7 @@ describe('text that is imported from a server', { skip: noDebianPostgres }, () =
     rmSync(localeDir, { recursive: true, force: true });
   });
 
-  test('imported text behaves the same in every locale, also on a later major version', async () => {
+  test('an import preserves the locale behaviour of text, also into a later major version', async () => {
     const admin = await server.connect();
     const locales: readonly (readonly [name: string, options: string])[] = [
       ['by_code', "LOCALE 'C.UTF-8'"],

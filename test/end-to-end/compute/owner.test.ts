@@ -44,7 +44,7 @@ function uriOf(database: string): string {
   return uri.href;
 }
 
-test('an owner can run project-local statements, and gets a hint for rejected ones', async () => {
+test('a project owner can run each allowed statement, and is told why others are rejected', async () => {
   const lines = readFileSync(join(import.meta.dirname, 'owner.sql'), 'utf8').split('\n');
   const wrong: string[] = [];
   await withClient(async (client) => {
@@ -101,7 +101,7 @@ test("an event trigger never runs as a superuser, in extension scripts or Strata
   await admin.end();
 });
 
-test('statements run as superuser for an owner use its search path, and run no owner code', async () => {
+test("no user code runs as superuser when Strata elevates a project owner's statement", async () => {
   await platform.psql('CREATE DATABASE traps');
   await withClient(async (client) => {
     const ran: (string | undefined)[] = [];

@@ -7,7 +7,7 @@ import { startWithSmallCache } from './small-cache.ts';
 
 const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await startWithSmallCache();
 
-suite('the cache of a compute', () => {
+suite('the page cache of a read replica', () => {
   test("a replica's cache stays within its limit, and its rows match its replay LSN", async () => {
     // Most replayed pages stay in shared buffers unless the test evicts them with `pg_buffercache_evict`, which needs
     // Postgres 17.

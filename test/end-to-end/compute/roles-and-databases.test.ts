@@ -134,7 +134,7 @@ describe('roles and databases', () => {
     assert.equal(await databases(), 'stratadb|stratadb_owner');
   });
 
-  test('roles can be created on suspended or endpoint-less branches, and log no password', async () => {
+  test('a role can be created on a branch that is suspended or has no endpoint', async () => {
     await platform.cli(['endpoints', 'suspend', endpointId]);
     const { role } = await call(201, 'POST', 'roles', { role: { name: 'dave' } });
     assert.equal(await platform.psql('SELECT current_user', await uriOf('dave', 'stratadb')), 'dave');

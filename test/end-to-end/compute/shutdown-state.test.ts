@@ -9,7 +9,7 @@ import { after, before, describe, test } from 'node:test';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
-describe('state that is not in the WAL', () => {
+describe('compute state that is not in the WAL', () => {
   let platform: TestPlatform;
   let endpointId: string;
 

@@ -163,7 +163,7 @@ describe('a logical replication subscription on a branch', () => {
     }
   });
 
-  test('a subscription loses no rows if a start fails before its proposer is elected', async () => {
+  test('a subscription loses no rows if a compute start fails before the safekeeper election', async () => {
     const other = await TestPlatform.start();
     try {
       await other.psql('CREATE TABLE feed (id int, body text)');
@@ -190,7 +190,7 @@ describe('a logical replication subscription on a branch', () => {
     }
   });
 
-  test('subscriptions are disabled in branches and exports, and later user changes persist', async () => {
+  test('branching and exporting disable subscriptions, and do not undo later user changes', async () => {
     const created = await platform.cli(['branches', 'create', '--name', 'copy']);
     assert.match(created.stdout, /^subscriptions +disabled here, because main still uses them: news$/m);
     const copy = (await platform.cli(['connection-string', 'copy'])).stdout.trim();

@@ -17,7 +17,7 @@ describe('projects on non-default major versions', () => {
 
   for (const version of [15, 16, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
-    test(`Postgres ${version} gives the same results cold, from the kept cache and on a branch`, async () => {
+    test(`Postgres ${version} gives the same results after a cold start, a suspend and branching`, async () => {
       const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
       const created = await platform.cliJson<{
         project: { id: string; pg_version: number };
