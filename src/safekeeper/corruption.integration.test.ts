@@ -245,7 +245,8 @@ test('a rebuilt log ends at the requested LSN, despite leftovers of a failed att
   const copy = { endLsn, sources: [{ nodeId: 1, address: led.endpoint.address, endLsn: wal.endLsn }] };
   const state = blankState(MID_SEGMENT_LSN);
   const request = { timeline: led.timeline, logStartLsn: MID_SEGMENT_LSN, state, copy, replace: false };
-  // A retry after a timeout must not run concurrently with the first rebuild.
+  // Send two rebuild requests at once, as a retry after a timeout would. The second must be rejected while the first is
+  // running.
   const asked = [request, { ...request, replace: true }].map((each) => timelines.rebuild(each, led.endpoint.token));
   const outcomes = await Promise.allSettled(asked);
   assert.deepEqual(

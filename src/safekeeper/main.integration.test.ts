@@ -289,7 +289,7 @@ test('1,000 idle timelines load quickly and hold no open files or timers', async
   const timers = process.getActiveResourcesInfo().filter((name) => name === 'Timeout');
   assert(timers.length < 100, `${timers.length} timers`);
   proposer.close();
-  // A status request opens a timeline that has WAL, and its files are closed again afterwards.
+  // Check that a timeline's files are closed again after a status request has opened them.
   await served.restart();
   const asked = new SafekeeperClient(served.endpoint);
   assert.equal((await asked.status(timeline.tenantId, timeline.timelineId)).flushLsn, MID_SEGMENT_LSN + bytes.length);
@@ -412,7 +412,7 @@ test('an impossible term history is rejected without crashing the safekeeper', a
   for (const history of histories) {
     const proposer = new RawProposer(served.endpoint, newTimeline());
     assert.equal(await proposer.next(), 'greeted');
-    // Send the vote request and `elected` together. The acceptor handles `elected` once the vote is durable.
+    // Send the `elected` message without waiting for the vote. The acceptor handles it once the vote is durable.
     proposer.send({ kind: 'vote', term: 8, generation: 0, configuration: NO_CONFIGURATION });
     proposer.send({ kind: 'elected', term: 8, startLsn: begin, history });
     const answer = await Promise.race([

@@ -97,7 +97,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
       socket.once('close', () => sockets.delete(socket));
       serveConnection(socket, { nodeId, identity, supervisor, timelines, readerTimeoutMs });
     };
-    // A TLS handshake may complete after `close`.
+    // Destroy a socket whose TLS handshake completes after the server has stopped listening.
     const server = createRoleServer(identity, (socket) => (server.listening ? accept(socket) : socket.destroy()));
     await listen(server, host, config.port);
     const local = config.socketPath === undefined ? undefined : createServer(accept);

@@ -55,7 +55,8 @@ const RETRY_MS = 10_000;
 interface Pending {
   commitLsn: Lsn;
   /**
-   * The time at which the commit LSN was last seen to advance. `dueAtMs` is when the upload up to `dueLsn` became due.
+   * `movedAtMs` is when the commit LSN was last seen to advance. `dueAtMs` is when the upload of the WAL up to `dueLsn`
+   * became due.
    */
   movedAtMs: number;
   dueLsn: Lsn;

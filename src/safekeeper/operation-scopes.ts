@@ -10,7 +10,7 @@ const WRITERS = ['control', 'timeline-write'] as const;
 export const STREAM_SCOPES = {
   propose: WRITERS,
   read: [...TIMELINE_READERS, 'pageserver', 'safekeeper'],
-  /** A leader reads the WAL of its term to copy it to another safekeeper. */
+  /** A leading proposer reads uncommitted WAL of its term in order to copy it to another safekeeper. */
   readUncommitted: WRITERS,
   readForRebuild: ['control', 'safekeeper'],
   watch: ['control', 'pageserver'],

@@ -81,7 +81,7 @@ test(
     receiver.stderr!.on('data', (chunk: Buffer) => (said += chunk.toString()));
     const closed = once(receiver, 'close');
     await sleep(200);
-    // The remaining WAL arrives during streaming, and is only partly committed.
+    // Append the rest of the WAL while pg_receivewal is streaming, and commit only part of it.
     append(wal.bytes, half, wal.endLsn, last);
     const [code] = (await closed) as [number];
     assert.equal(code, 0, said);

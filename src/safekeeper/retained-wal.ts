@@ -64,8 +64,8 @@ export class RetainedWal {
   #saving: Promise<void> = Promise.resolve();
   #removing: Promise<unknown> = Promise.resolve();
   /**
-   * True once all segments before `localStartLsn` are known to be unlinked. A crash or a disk error may leave some
-   * behind.
+   * True once all WAL segment files before `localStartLsn` are known to be deleted. A crash or a disk error may leave
+   * some behind.
    */
   #isTidy = false;
   #isClosed = false;

@@ -25,8 +25,8 @@ interface Part {
 /** Verifies the consecutive segments of one timeline. */
 export class SegmentCheck {
   /**
-   * The verified record that crosses the end of the last checked range. A record that spans many segments is thus read
-   * only once.
+   * The end of the already verified WAL record that extends past the last checked range. The next check starts after
+   * that record, so a record that spans many segments is read only once.
    */
   #over: { readonly segmentEnd: Lsn; readonly endLsn: Lsn } | undefined;
 
@@ -46,7 +46,7 @@ export class SegmentCheck {
       }
       const before = over === undefined ? await rest(timeline, files, fromLsn) : undefined;
       const beginLsn = before?.lsn ?? over ?? firstBoundary(timeline, fromLsn, bytes);
-      // The whole range belongs to a record that begins before the WAL on this disk.
+      // Nothing can be verified if the whole range is part of one record that begins before the WAL on this disk.
       if (beginLsn === undefined) return;
       const reader = new WalReader(beginLsn, toPgVersion(identity.pgVersion));
       const read = ({ lsn, bytes: part }: Part): void => {
@@ -87,7 +87,7 @@ async function rest({ kept: retained }: Timeline, files: WalFileReader, lsn: Lsn
   return undefined;
 }
 
-/** Returns an early record boundary in `bytes`, or undefined if they contain none. */
+/** Returns a WAL record boundary near the start of `bytes`, or undefined if `bytes` contains none. */
 function firstBoundary({ kept: retained }: Timeline, fromLsn: Lsn, bytes: Buffer): Lsn | undefined {
   if (fromLsn === retained.logStartLsn) return fromLsn;
   const tracker = new WalBoundaryTracker(fromLsn);

@@ -23,8 +23,9 @@ export function checkIdentity(identity: TimelineIdentity): void {
 }
 
 /**
- * Validates the state with which a proposer creates a missing log. The log must be empty. It begins at the timeline's
- * start or, if that WAL has been deleted, at a later point of the leader's log.
+ * Validates the acceptor state with which a proposer creates a timeline that this safekeeper lacks. The state must
+ * describe a log with no WAL yet. That log begins at the timeline's start or, if the oldest WAL has been deleted, at a
+ * later LSN of the leader's log.
  */
 export function checkState(identity: TimelineIdentity, state: AcceptorState): void {
   const { term, history, commitLsn, generation, votesFrom } = state;

@@ -90,7 +90,7 @@ export class Timeline {
     readonly state: AcceptorState;
     readonly kept: RetainedWal;
     readonly offloadedWal: OffloadedWal | undefined;
-    /** True if the log was just created, so that no scan for the end of the WAL is needed. */
+    /** True if this copy of the timeline's WAL was just created, so that no scan for its end is needed. */
     readonly isNew: boolean;
     readonly log: Logger;
     readonly onProgress: (timeline: Timeline) => void;
@@ -160,7 +160,7 @@ export class Timeline {
     return this.#isDamaged;
   }
 
-  /** The term of the leader whose log this log matches (`Acceptor.leaderTerm`). */
+  /** The term of the leader with which this safekeeper's WAL is known to be consistent (`Acceptor.leaderTerm`). */
   get leaderTerm(): number | undefined {
     return this.#acceptor?.leaderTerm;
   }
@@ -306,7 +306,8 @@ export class Timeline {
   }
 
   async #releaseMark(): Promise<void> {
-    // A failed write only leaves the recorded end of the durable WAL (the flush mark) too low, which is safe.
+    // Ignore a failed write of the flush mark, which records the end of the durable WAL. The mark then stays too low,
+    // which is safe.
     await this.#mark.release().catch(() => {});
   }
 
@@ -319,7 +320,8 @@ export class Timeline {
       if (mark !== undefined && isLoss(flushLsn)) this.#noteLoss(flushLsn, mark);
       // Rewrite the control file. A rename just before a kill may not be durable yet, and later steps rely on it.
       await this.#writeControl();
-      // Close the WAL segment file, because a status request opens the timeline without writing to it.
+      // Close the WAL segment file. A timeline that is opened only for a status request is never written, and would
+      // otherwise keep the file open.
       await this.#store.release();
       this.#opened(flushLsn);
     } catch (error) {
@@ -329,8 +331,8 @@ export class Timeline {
   }
 
   /**
-   * Handles WAL that ends before the acknowledged position. The acceptor does not vote until the WAL has been refilled
-   * to that position.
+   * Called if the WAL on disk ends before the position that this safekeeper has acknowledged. Stops the acceptor from
+   * voting until the WAL has been refilled to that position.
    */
   #noteLoss(flushLsn: Lsn, mark: LogPosition): void {
     const state = this.#state;

@@ -162,7 +162,7 @@ export class Timelines {
       throw new StrataError('conflict', `this safekeeper has configuration ${version}, which is newer than ${told}`);
     }
     const key = keyOf(identity.tenantId, identity.timelineId);
-    const other = this.#creations.get(key); // A concurrent call may have started the creation.
+    const other = this.#creations.get(key); // If a concurrent call is already creating this timeline, share its result.
     if (other !== undefined) return other;
     const here = this.#timelines.get(key);
     if (here?.isDamaged === false) return here;
@@ -175,7 +175,8 @@ export class Timelines {
           'elected a leader without it',
       );
     }
-    // The replacement for a lost log starts at its commit LSN, because no earlier WAL is needed from this safekeeper.
+    // A new copy of a timeline's lost WAL starts at the commit LSN in `state`, because no earlier WAL is needed from
+    // this safekeeper.
     const makeWal = async (directory: string): Promise<WalExtent> => {
       await new WalStore(directory, identity, state.commitLsn).create();
       return wholeExtent(state.commitLsn);
@@ -193,7 +194,7 @@ export class Timelines {
     if (!isId(tenantId) || !isId(timelineId))
       throw new StrataError('bad-request', 'IDs must be 32 lower-case hex digits');
     const key = keyOf(tenantId, timelineId);
-    // The in-memory record of the timeline's deletion blocks any further creation of this timeline.
+    // Record the deletion in memory first, so that no concurrent request can create the timeline again.
     this.#tombstones.add(key);
     const timeline = this.#timelines.get(key) ?? (await this.#creations.get(key)?.catch(() => undefined));
     this.#timelines.delete(key);
@@ -346,8 +347,8 @@ export class Timelines {
   }
 
   /**
-   * Throws if a proposer wants to create a never-used log although the object store has WAL for it. A proposer can
-   * wrongly assume this when a majority has lost the log before the pageserver ingested it.
+   * Throws if a proposer wants to create the timeline as brand new although the object store has WAL for it. A proposer
+   * can mistake a timeline for new if a majority of safekeepers lost its WAL before the pageserver ingested it.
    */
   async assertUnused(identity: TimelineIdentity, { votesFrom }: AcceptorState): Promise<void> {
     if (votesFrom !== undefined || !((await this.#offloading?.wal.hasAny(identity)) ?? false)) return;
@@ -433,7 +434,10 @@ export class Timelines {
     await syncDirectory(join(this.#dataDir, tenantId));
   }
 
-  /** `isEnd` means that the WAL ends at the commit LSN. Otherwise, opening the timeline scans for the end. */
+  /**
+   * Creates a timeline's files, and returns the timeline. `isEnd` means that the WAL is known to end at the commit LSN.
+   * Otherwise, opening the timeline scans the WAL for its end.
+   */
   async #create(
     identity: TimelineIdentity,
     acceptor: AcceptorState,
@@ -455,7 +459,8 @@ export class Timelines {
     acceptor: AcceptorState,
     makeWal: (directory: string) => Promise<WalExtent>,
   ): Promise<WalExtent> {
-    // Remove leftovers of a failed attempt, which could otherwise be read as WAL beyond the end of this log.
+    // Remove the files of a failed earlier attempt. They could otherwise be mistaken for WAL that follows the end of
+    // the new copy.
     await rm(directory, { recursive: true, force: true });
     await makeDirectory(directory);
     const extent = await makeWal(directory);

@@ -24,8 +24,8 @@ const SOCKET_BUFFER_BYTES_MAX = 300_000;
 const VOTES_AT_ONCE = 300_000;
 const PIECE_BYTES = 16_000;
 /**
- * A byte count above what the kernel buffers for a Unix socket in both directions, and below the total that the test
- * sends (`ASKED_BYTES`).
+ * The most bytes that the socket may accept before backpressure stops the client. It is more than the kernel buffers
+ * for a Unix socket in both directions, and less than the total that the test sends (`ASKED_BYTES`).
  */
 const TAKEN_BYTES_MAX = 1_000_000;
 
@@ -48,7 +48,8 @@ test('a client that does not read its responses is paused until it does', { time
   for (const [name, { opening, question }] of Object.entries(await conversations(led))) {
     const client = new Asker(context, socketPath);
     client.socket.write(opening);
-    await once(client.socket, 'readable'); // The first response shows that the client is authenticated.
+    // Wait for the safekeeper's first response, which shows that it has authenticated the client.
+    await once(client.socket, 'readable');
     const asking = client.ask(question, ASKED_BYTES);
     await client.stalled();
     assert(client.takenBytes < TAKEN_BYTES_MAX, `${name}: ${client.takenBytes} bytes of questions were taken`);

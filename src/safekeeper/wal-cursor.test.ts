@@ -22,7 +22,7 @@ const IDENTITY = {
 };
 const LOCAL_START = segmentStart(MID_SEGMENT_LSN) + WAL_SEGMENT_SIZE;
 const WAL = makeWal(MID_SEGMENT_LSN, Array<number>(200).fill(100_000));
-/** The end of the record that crosses into the second segment. */
+/** The end LSN of the WAL record that spans the first and second segments. */
 const FIRST_END = WAL.ends.find((endLsn) => endLsn > LOCAL_START)!;
 
 /** Creates a log whose first segment has been deleted from disk. */

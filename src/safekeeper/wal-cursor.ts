@@ -75,8 +75,8 @@ export class WalCursor {
   }
 
   /**
-   * Waits until the timeline advances or `poke` is called, and `isEnough` (if given) returns true. Also resolves on
-   * abort or timeout.
+   * Waits until the timeline's WAL advances or `poke` is called. If `isEnough` is given, keeps waiting until it returns
+   * true at such an event. Also resolves on abort or timeout.
    */
   async arrival(timeoutMs?: number, isEnough?: () => boolean): Promise<void> {
     if (this.#signal.aborted) return;
@@ -151,7 +151,9 @@ async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promis
   );
 }
 
-/** The LSN from which a cursor finds all WAL, on this disk or in the object store. */
+/**
+ * Returns the oldest LSN from which the timeline's WAL is available without gaps, on this disk or in the object store.
+ */
 export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: Timeline): Promise<Lsn> {
   // Read the local start LSN before listing the object store, because WAL leaves the disk only after the store has it.
   let oldestLsn = retained.localStartLsn;
@@ -182,7 +184,7 @@ export async function resumePoint(
         const endLsn = tracker.push(bytes);
         if (endLsn > localStartLsn) reader = new WalReader(endLsn, toPgVersion(identity.pgVersion));
       }
-      reader?.push(lsn, bytes); // The WAL record reader ignores the bytes that are pushed from before its start LSN.
+      reader?.push(lsn, bytes); // The reader ignores any pushed bytes that precede its start LSN.
       if (reader?.next() !== undefined) return tracker.endLsn;
     }
   } finally {

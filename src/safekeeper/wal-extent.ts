@@ -21,7 +21,10 @@ import { readDecoded, replaceFile } from '../base/disk/durable-file.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 
 export interface WalExtent {
-  /** The log's first byte: the timeline's start, or later for a log that was rebuilt without its beginning. */
+  /**
+   * The LSN at which this safekeeper's copy of the WAL begins. It is the timeline's start, or later if the copy was
+   * rebuilt without the oldest WAL.
+   */
   readonly logStartLsn: Lsn;
   /** The first byte on this disk: `logStartLsn`, or a later segment boundary. */
   readonly localStartLsn: Lsn;

@@ -67,8 +67,8 @@ export async function repairWal(options: RepairOptions): Promise<number> {
     for (;;) {
       const sound = await intactPrefix(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
-      // Corruption that starts within the WAL range just repaired counts as the same corrupt location, which extends
-      // beyond that range.
+      // If the intact WAL ends within the range that was just repaired, the same corruption extends beyond that range.
+      // Do not count it as a new corrupt location.
       const isNew = sound.endLsn > repairedLsn;
       if (!isNew && sound.endLsn === lsn && repairBytes > commitLsn - lsn) {
         const { timelineId } = identity;

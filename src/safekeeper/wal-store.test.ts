@@ -106,7 +106,8 @@ test('WAL recovery ends at the last complete record and zeroes everything after 
   const tail = (await readFile(segmentPath(directory, endLsn))).subarray(segmentOffset(endLsn));
   assert(tail.every((byte) => byte === 0));
 
-  // A new leader's WAL ends exactly where an old record began. Recovery must not find that old record.
+  // Write different WAL, as a new leader would, that ends exactly where a record of the old WAL began. Recovery must
+  // not take that old record as its continuation.
   const other = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000], 77);
   const from = wal.ends[2]! - MID_SEGMENT_LSN;
   await store.write(endLsn, [other.bytes.subarray(from)]);

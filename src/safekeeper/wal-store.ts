@@ -88,8 +88,8 @@ export class WalStore {
   #isDiskSlow = false;
 
   /**
-   * `logStartLsn` is the log's first byte: the timeline's start, or a later LSN if the log was created without its
-   * beginning.
+   * `logStartLsn` is the LSN at which this safekeeper's copy of the WAL begins. It is the timeline's start, or later if
+   * the copy was created without the oldest WAL.
    */
   constructor(directory: string, identity: TimelineIdentity, logStartLsn = identity.startLsn) {
     this.#directory = directory;
@@ -103,7 +103,8 @@ export class WalStore {
    */
   async create(): Promise<void> {
     const startLsn = this.#logStartLsn;
-    if (segmentOffset(startLsn) === 0) return; // At a segment boundary, the WAL stream itself includes the page header.
+    // WAL that starts at a segment boundary includes its own page header, so nothing needs to be created.
+    if (segmentOffset(startLsn) === 0) return;
     const handle = await openHandle(segmentPath(this.#directory, startLsn), 'w', 0o600);
     try {
       // Leave the file sparse between the WAL page headers. Otherwise a branch that starts late in its segment would
