@@ -164,7 +164,7 @@ test('a timeline whose directory is deleted while in use is reported once as los
   assert.deepEqual(lost, [directory]);
 });
 
-test('a log that lost acknowledged WAL cannot vote until repaired; a torn tail is harmless', async (context) => {
+test('a safekeeper withholds its vote only while acknowledged WAL is missing', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();
   const proposer = new RawProposer(served.endpoint, timeline);

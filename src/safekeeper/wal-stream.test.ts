@@ -42,7 +42,7 @@ test('a reader gets new WAL in delayed batches, or at once up to an LSN that it 
   await chunks.return();
 });
 
-test('the LSN up to which a reader wants WAL at once only rises, and each rise notifies', () => {
+test('Hurry.raise ignores an LSN that is not higher, and notifies on each increase', () => {
   const hurry = new Hurry();
   let raised = 0;
   hurry.onRaised = () => void raised++;
