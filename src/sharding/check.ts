@@ -17,8 +17,8 @@ export interface ShardCheck {
   /** The checked statements, most frequent first. */
   readonly statements: readonly CheckedStatement[];
   /**
-   * The total number of calls of the checked statements. This and `routable_calls` exclude transaction control and
-   * settings.
+   * How often the checked statements were executed in total. Transaction control statements and changes of settings
+   * count neither here nor in `routable_calls`.
    */
   readonly calls: number;
   readonly routable_calls: number;
@@ -32,7 +32,10 @@ interface CountedStatement {
 export type CheckedStatement = CountedStatement & Verdict;
 
 interface Verdict {
-  /** `shard_if_equal`: the statement has several key values, and is accepted only when they are equal. */
+  /**
+   * Where the statement would run. `shard_if_equal` means that it has several shard key values, and is accepted only
+   * when they are equal.
+   */
   readonly route: Plan['route'] | 'shard_if_equal' | 'rejected';
   readonly rejection?: {
     readonly code: RejectionCode;
@@ -91,10 +94,11 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
 function parsable(query: string): string {
   return (
     query
-      // In Postgres 17 and later, pg_stat_statements also replaces the names of savepoints and prepared statements.
+      // Postgres 17 and later record the names of savepoints and prepared statements as `$1`. Turn that into an
+      // identifier.
       .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
-      // In Postgres 18 and later, pg_stat_statements also squashes lists of constants, and replaces the values of
-      // settings.
+      // Postgres 18 and later also abbreviate lists of constants, and record the values of settings as `$1`. Turn both
+      // back into valid SQL.
       .replaceAll('/*, ... */', ', NULL    ')
       .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
       // In Postgres 19 and later, pg_stat_statements also replaces the counts of FETCH and MOVE.
@@ -102,7 +106,10 @@ function parsable(query: string): string {
   );
 }
 
-/** Postgres checks a deferred foreign key with this query, which counts as a top-level statement at the commit. */
+/**
+ * Matches the internal query with which Postgres checks a deferred foreign key. pg_stat_statements records it as a
+ * top-level statement at the commit, although no client sent it.
+ */
 const FOREIGN_KEY_CHECK = /^SELECT \$\d+ FROM (?:ONLY )?".+" x WHERE .+ FOR KEY SHARE OF x$/;
 
 /** Reads pg_stat_statements, excluding Strata's own statements, which run as a superuser or have a marker comment. */

@@ -20,8 +20,9 @@ export const KEY_TYPES: ReadonlyMap<string, KeyType> = new Map([
 export type KeySource = { readonly parameter: number } | { readonly constant: string };
 
 /**
- * Returns the canonical text of the key value that all sources must share. `parameters` are in text format. Returns
- * undefined if no source has a value: NULL matches no row, so any shard gives the right result.
+ * Returns the statement's shard key as canonical text. Throws a Rejection if the constants and parameters in `sources`
+ * have different values. `parameters` are in text format. Returns undefined if all sources are NULL. NULL matches no
+ * row, so any shard then gives the right result.
  */
 export function resolveKey(
   type: KeyType,
@@ -40,7 +41,8 @@ export function resolveKey(
 }
 
 export function canonicalKey(type: KeyType, text: string): string {
-  // An insert into varchar(n) can drop trailing spaces, so they must not decide the shard.
+  // Ignore trailing spaces in a text key. An insert into varchar(n) can drop them, so they must not affect the choice
+  // of shard.
   if (type === 'text') return text.slice(0, lengthWithoutSpaces(text));
   if (type === 'integer' && /^[1-9]\d{0,18}$/.test(text)) return text;
   if (type === 'integer' && /^ {0,9}[+-]?\d{1,40} {0,9}$/.test(text)) return BigInt(text).toString();

@@ -1,9 +1,10 @@
 /**
  * Separates the literals of a statement from its shape without parsing it, so that statements of one shape can share a
- * plan. A literal is an unsigned decimal integer or a plain string. The shape is the text with U+0001 in the place of
- * each integer and U+0002 in the place of each string.
+ * plan. A literal is an unsigned decimal integer or a plain string. The shape is the text with U+0001 in place of each
+ * integer and U+0002 in place of each string.
  *
- * The parser folds a minus sign into the constant after it, so `-5` is planned as a negative marker.
+ * For planning, each literal is replaced by a unique constant, its *marker*. The parser folds a minus sign into the
+ * constant after it, so for `-5` the planner sees the negated marker.
  */
 import { isUtf8 } from 'node:buffer';
 import { randomBytes, randomInt } from 'node:crypto';
@@ -128,8 +129,8 @@ function integerText(bytes: Buffer, at: number, end: number): string {
 }
 
 /**
- * Returns the end offset of a string literal. Like the other scanning functions below, it returns -1 for a token that
- * is unsafe to scan.
+ * Returns the end offset of a string literal. Like the scanning functions below, it returns -1 for a token that this
+ * simple scanner might read differently from Postgres, such as a string with a backslash.
  */
 function stringEnd(bytes: Buffer, start: number, to: number): number {
   for (let at = start + 1; at < to; at++) {

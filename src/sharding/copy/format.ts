@@ -53,13 +53,14 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
   if (onError.toLowerCase() !== 'stop') throw unsupported('on_error', onError);
   const header = options.has('header') && options.get('header') === undefined ? 'true' : (text('header') ?? 'false');
   if (!/^(?:true|on|1|match|false|off|0)$/i.test(header)) throw unsupported('header', header);
-  // In COPY, if a column name in the header equals the DEFAULT marker, Postgres applies the default to the first row.
-  // Each shard has its own first row, so the result would differ from one server's.
+  // Reject HEADER MATCH together with DEFAULT. If a column name in the header equals the DEFAULT marker, Postgres
+  // applies the default to the first row. Each shard has its own first row, so the result would differ from that of an
+  // unsharded server.
   if (header.toLowerCase() === 'match' && options.has('default')) {
     throw new Rejection('ST-S011', 'COPY with both HEADER MATCH and DEFAULT is not supported');
   }
-  // A function in COPY's WHERE clause could read other rows or keep state between rows, and each shard sees only some
-  // of the rows.
+  // Reject function calls in COPY's WHERE clause. A function could read other rows or keep state between rows, and each
+  // shard sees only some of the rows.
   if (contains(copy.whereClause, 'FuncCall')) {
     throw new Rejection('ST-S011', 'a function call in the WHERE condition of COPY is not supported');
   }

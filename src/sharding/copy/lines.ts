@@ -1,12 +1,14 @@
 /**
- * The rows of the text and CSV formats.
+ * Finds the rows in COPY's text and CSV formats.
  *
- * Postgres takes the line terminator from the first line, and refuses others. Each shard sees another first line, so
- * that check is made here.
+ * Postgres takes the line terminator from the first line, and rejects lines that end differently. Each shard sees a
+ * different first line, so this module does that check itself.
  *
- * In the text format, `\.` alone on a line ends the data in all versions. After other data on its line, it does so only
- * before version 18, and is rejected. In CSV, such a line ends the data before version 18, and is a row from then on.
- * As the last line it is routed like a row, which is right for both. Data after it is rejected.
+ * The end-of-data marker `\.` is handled as follows:
+ * - Text format, alone on a line: it ends the data in all Postgres versions.
+ * - Text format, after other data: it ends the data only before version 18, so this module rejects it.
+ * - CSV, alone on a line: it ends the data before version 18, and is an ordinary row from 18 on. If it is the last
+ *   line, it is routed like a row, which is correct for all versions. Any data after it is rejected.
  */
 import { Rejection } from '../rejection.ts';
 import { ALL_SHARDS, type Batch, FIRST_SHARD, type RowReader } from './batch.ts';

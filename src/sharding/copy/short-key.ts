@@ -1,6 +1,7 @@
 /**
- * `bucketOf(canonicalKey(...))` without allocation, for the usual spellings of keys that fit in one block of MD5
- * (RFC 1321). The general functions take about a microsecond, which is as long as Postgres needs to load a row.
+ * A fast path that computes `bucketOf(canonicalKey(...))` without allocation. It handles shard keys in their usual text
+ * form that fit in one MD5 block (RFC 1321). The general functions take about a microsecond, which is as long as
+ * Postgres needs to load a row.
  */
 import type { KeyType } from '../keys.ts';
 

@@ -1,7 +1,7 @@
 /**
- * Cuts the data of `COPY ... FROM STDIN` by shard key while it streams. Every shard runs the client's own statement, so
- * rows are forwarded byte for byte, and headers and trailers go to all shards. Data that one Postgres refuses is
- * rejected here or by some shard. The encoding of the client and of the database must be UTF-8.
+ * Splits the data of `COPY ... FROM STDIN` by shard key while it streams. Every shard runs the client's own statement,
+ * so rows are forwarded byte for byte, and headers and trailers go to all shards. Data that an unsharded Postgres would
+ * reject is rejected either here or by a shard. The encoding of the client and of the database must be UTF-8.
  */
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { KeyType } from '../keys.ts';

@@ -46,8 +46,8 @@ export class TupleReader implements RowReader {
   }
 
   /**
-   * Reads the header of the binary format. Returns its end offset, or -1 if more data is needed. The method that reads
-   * a tuple returns the same.
+   * Reads the header of COPY's binary format. Like the method that reads a tuple, it returns the end offset, or -1 if
+   * more data is needed.
    */
   #readHeader(data: Buffer, batch: Batch): number {
     if (data.length < HEADER_BYTES) return -1;

@@ -1,4 +1,7 @@
-/** SQL functions that delete the rows which a split or an abandoned undo has left on a shard that does not own them. */
+/**
+ * SQL functions that delete a shard's leftover rows of buckets that it does not own. A shard split leaves such rows,
+ * and so does an abandoned attempt to undo one.
+ */
 import { SAFE_PATH } from './tables.ts';
 
 /** Heap pages per cleanup batch (4 MB). */

@@ -1,7 +1,9 @@
 /**
- * The triggers with which a shard rejects rows of other keys, and changes of keys, whatever code has written them.
- * The setting `strata.buckets` has the buckets that the statement may write. It is empty or unknown outside the
- * router's sessions (compute/shim/sessions/shard-guard.c). The triggers fire only to raise an error.
+ * Triggers that protect shard keys, even from writes by functions and foreign keys. They reject a change of a row's
+ * shard key, and a row whose key differs from the statement's. The triggers fire only to raise an error.
+ *
+ * The setting `strata.buckets` has the buckets that the statement may write. It is empty or undefined outside the
+ * router's sessions (compute/shim/sessions/shard-guard.c).
  */
 import { SAFE_PATH } from './tables.ts';
 

@@ -22,9 +22,10 @@ const OBJECTS = `
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
 /**
- * Postgres evaluates a scan's conditions by increasing cost, so the shard key comparison precedes every condition with
- * more than one function call. These built-in predicates can raise an error in a single call. A slightly higher cost
- * makes them follow the key comparison too, so they never see a leftover row that belongs to another shard.
+ * Sets the cost of the built-in regex, LIKE and jsonb predicates, which can raise an error. They must not be evaluated
+ * on leftover rows that belong to another shard, so they must run after the shard key comparison. Postgres evaluates a
+ * scan's conditions in order of increasing cost, and a slightly higher cost achieves that. Conditions with more than
+ * one function call already cost more than the comparison.
  */
 const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
@@ -38,7 +39,10 @@ const LEAVE_EXTENSION = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
     AND (SELECT coalesce(schema, identity) FROM pg_identify_object(classid, objid, 0)) = 'strata_shards'`;
 
-/** Drops the `strata_shards` schema. The final DO block fails if plpgsql was dropped with it. */
+/**
+ * Drops the `strata_shards` schema. The final, empty DO block is a safety check: it fails if the drop has cascaded to
+ * the plpgsql extension.
+ */
 const DROP = `
   ${LEAVE_EXTENSION};
   DROP SCHEMA IF EXISTS strata_shards CASCADE;
@@ -55,8 +59,8 @@ const RIGHTS = `
   END $$`;
 
 /**
- * A schema description that an earlier release of Strata stored lacks `isOfExtension`. Routers read only the home
- * shard's description.
+ * Adds `isOfExtension` to the routines in the stored schema description, because earlier releases of Strata did not
+ * store that field. Only the home shard's description matters, because routers read no other.
  */
 const MARK_EXTENSION_ROUTINES = `
   UPDATE strata_shards.schema SET content = jsonb_set(content::jsonb, '{catalog,routines}', (
@@ -65,8 +69,9 @@ const MARK_EXTENSION_ROUTINES = `
     FROM jsonb_array_elements(content::jsonb #> '{catalog,routines}') WITH ORDINALITY AS r (routine, place)))::json`;
 
 /**
- * Upgrades the schema in one transaction. The trigger function is replaced in place. Earlier releases let functions
- * look up rows without the shard key, so an upgraded database still does.
+ * Upgrades the `strata_shards` schema in one transaction. The trigger function `record_change` is replaced in place
+ * rather than dropped. `strata.require_key` is turned off, because earlier releases let user functions look up rows
+ * without the shard key.
  */
 const UPGRADE = `
   SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;

@@ -1,8 +1,10 @@
 /**
- * SQL functions that record row changes on one shard and apply them on another: for reference tables, and for an undo.
- * A batch is a JSON array with the `table`, and its `removed` and `added` rows as array literals. Changes that cancel
- * each other are left out, so the order within a batch does not matter. In an undo, one more item has the `sequences`
- * that the source has drawn from (sequences.ts).
+ * SQL functions that record row changes on one shard and apply them on another. They are used to copy writes to
+ * reference tables, and to undo a shard split.
+ *
+ * A batch of changes is a JSON array. Each item has a `table`, and that table's `removed` and `added` rows as array
+ * literals. Changes that cancel each other are left out, so the order within a batch does not matter. When a split is
+ * undone, one more item lists the `sequences` that the source shard has used (sequences.ts).
  */
 import { EXACT_TEXT, SAFE_PATH } from './tables.ts';
 

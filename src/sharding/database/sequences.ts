@@ -1,6 +1,7 @@
 /**
- * Each shard draws from its own block of each sequence, so IDs are unique. The IDs of one key never decrease: a new
- * shard gets a block above all others, and the target of an undo continues where its source has stopped.
+ * Each shard allocates from its own range (block) of each sequence, so IDs are unique. The IDs generated for one shard
+ * key never decrease, for two reasons. A new shard gets a block above all others. When a split is undone, the shard
+ * that takes the rows back continues from the removed shard's last values.
  */
 import type { Client } from 'pg';
 import { SEQUENCE_BLOCK } from '../buckets.ts';
@@ -28,8 +29,8 @@ export const SEQUENCES = `
     UPDATE strata_shards.shard SET sequences = NULL WHERE (sequences -> 'end')::int <= owned_end $$`;
 
 /**
- * Selects the sequences that this shard has used, as an item in a batch of changes for another shard (row-changes.ts).
- * Requires a safe search path.
+ * Selects the last value of each sequence that this shard has used. The result is one item in a batch of changes for
+ * another shard (row-changes.ts). The query must run with a safe search path.
  */
 export const DRAWN_SEQUENCES = `
   SELECT jsonb_build_object('sequences',
@@ -39,8 +40,8 @@ export const DRAWN_SEQUENCES = `
     AND last_value > (number - 1) * ${SEQUENCE_BLOCK} AND last_value < max_value`;
 
 /**
- * Finds the highest sequence value in use. A database restored from a sharded database's dump has IDs from the sequence
- * ranges of those shards.
+ * Finds the highest ID in use, in sequences and in the columns that they fill. This matters for a database restored
+ * from a dump of a sharded database, whose rows already have IDs from several shards' sequence ranges.
  */
 const HIGHEST_ID = `
   SELECT greatest(
@@ -53,7 +54,10 @@ const HIGHEST_ID = `
   LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
   WHERE class = 'sharded' AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')`;
 
-/** Returns the lowest shard number from which all blocks of sequence values are unused. May scan the sharded tables. */
+/**
+ * Returns the lowest shard number whose range of sequence values, and all later ranges, are unused. May scan the
+ * sharded tables.
+ */
 export async function firstFreeNumber(client: Client): Promise<number> {
   await client.query('SET search_path = pg_catalog, pg_temp');
   const { rows } = await client.query<{ id: number }>(HIGHEST_ID);

@@ -1,12 +1,13 @@
 /**
- * The tables of the `strata_shards` schema, and the functions through which its other functions access user tables.
+ * The tables of the `strata_shards` schema, and the helper functions that access user tables.
  *
- * The schema is a stored format. It belongs to the extension plpgsql, so dumps leave it out.
+ * Existing databases store this schema, so it is a persistent format. Its objects are made members of the plpgsql
+ * extension, so that dumps leave them out.
  */
 
 export const SAFE_PATH = 'SET search_path = pg_catalog, pg_temp';
 
-/** Rows move between shards as text, which these settings make exact. */
+/** Settings under which values convert to text and back without loss. Rows are copied between shards as text. */
 export const EXACT_TEXT = `${SAFE_PATH} SET DateStyle = 'ISO, YMD' SET IntervalStyle = postgres SET TimeZone = 'UTC'
   SET extra_float_digits = 3 SET bytea_output = hex SET lc_monetary = 'C' SET xmloption = content SET array_nulls = on`;
 
@@ -31,8 +32,8 @@ export const TABLES = `
   CREATE TABLE strata_shards.commits (name text PRIMARY KEY)`;
 
 /**
- * The presence of the table `revision_2` shows that a shard has the triggers that check shard keys, and the SQL
- * functions of this release.
+ * The tables and columns that revision 2 adds to the `strata_shards` schema. The empty table `revision_2` is a marker:
+ * a shard that has it also has this release's SQL functions and shard key triggers.
  */
 export const ADDED_TABLES = `
   CREATE TABLE strata_shards.revision_2 ();

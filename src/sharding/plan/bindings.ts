@@ -1,10 +1,14 @@
 /**
- * Works out which columns of a statement are *bound*: in every row that can affect the result, the column is equal to
- * a constant or parameter, or is NULL. The analysis adds rules of the form "if these are bound, that one is bound".
+ * Works out which columns of a statement are *bound*. A column is bound if it equals a constant or parameter, or is
+ * NULL, in every row that can affect the result. The analysis collects rules of the form "if columns A and B are bound,
+ * then column C is bound".
  */
 import type { KeySource, KeyType } from '../keys.ts';
 
-/** One occurrence of a column, or an expression, whose type can be a shard key. */
+/**
+ * Tracks whether one occurrence of a column, or an expression, is bound to a single value. Slots exist only for types
+ * that can be shard keys.
+ */
 export class Slot {
   /**
    * The shard key type of the expression. Undefined for a string constant or a parameter, which takes the type of its
@@ -41,8 +45,8 @@ export class Slot {
   }
 
   /**
-   * Marks this column or expression as fixed to a constant or parameter as soon as all `reasons` are. A reason that is
-   * missing or has another type has no effect.
+   * Adds a rule: this column or expression is fixed to a constant or parameter once all the columns or expressions in
+   * `reasons` are. Does nothing if one of them is undefined or has an incompatible type.
    */
   bindTo(reasons: readonly (Slot | undefined)[]): void {
     if (!reasons.every((reason) => reason !== undefined) || !reasons.every((reason) => this.#accepts(reason))) return;

@@ -6,8 +6,8 @@ import { Slot } from './bindings.ts';
 import { findColumn, type Scope } from './scope.ts';
 
 /**
- * `column IN (values)` fixes the column to one value if all values turn out to be equal, as they do in Prisma's
- * relation queries.
+ * A condition `column IN (values)`. It fixes the column to a single value if all the values are equal, as they are in
+ * Prisma's relation queries.
  */
 export interface InList {
   readonly slot: Slot;
@@ -39,8 +39,8 @@ export function applyEquality(left: Slot | undefined, right: Slot | undefined, f
 }
 
 /**
- * Returns the shard key analysis' node for a column, a constant or a parameter, or for a cast that preserves such a
- * value.
+ * Returns the `Slot` that tracks the expression in the shard key analysis. Only columns, constants, parameters and
+ * value-preserving casts of them have one.
  */
 export function slotOf(expression: Node | undefined, scope: Scope): Slot | undefined {
   if (expression === undefined) return undefined;

@@ -1,6 +1,7 @@
 /**
- * Plans DDL and maintenance, which run on all shards. The router checks the schema that results from them
- * (schema/stored-schema.ts), so this rejects only what that schema would not show.
+ * Plans DDL and maintenance statements, which run on all shards. The router checks the resulting database schema
+ * afterwards (schema/stored-schema.ts). This module therefore rejects only the problems that are not visible in that
+ * schema.
  */
 import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, DefElem, IndexStmt, Node } from 'libpg-query';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -26,9 +27,15 @@ export interface AllShardsPlan {
   /** Set if the statement is an error outside a transaction block. */
   readonly needsBlock?: true;
   readonly declared?: Declared;
-  /** Set if a user function computes a column of sharded rows. That function must not use unsharded tables. */
+  /**
+   * Set if the DDL statement calls a user function to compute a column of a sharded table. That function must not use
+   * unsharded tables.
+   */
   readonly access?: 'ownKeys';
-  /** Set if each shard computes a column of a reference table, so that the results may differ. */
+  /**
+   * Set if the DDL statement makes each shard compute a column of its own copy of a reference table. The copies may
+   * then differ.
+   */
   readonly computesReference?: true;
   /** The quoted name of the table on which the statement enables or disables all triggers. */
   readonly switchesTriggers?: string;
@@ -70,8 +77,8 @@ function isTemporary(tree: unknown): boolean {
 }
 
 /**
- * Detects a RESTART beyond the first shard's range of sequence values, for example at `max(id) + 1`. The parser returns
- * an integer of this size as a float.
+ * Returns true if a sequence RESTART, for example at `max(id) + 1`, lies beyond the first shard's range of sequence
+ * values. Only Float nodes are checked, because the parser returns such a large integer as a Float.
  */
 function restartsBeyondFirstBlock(tree: unknown): boolean {
   if (typeof tree !== 'object' || tree === null) return false;
@@ -98,7 +105,10 @@ function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {
   throw new Rejection('ST-S011', `strata_shards.declare takes ${usage}`);
 }
 
-/** Plans CREATE INDEX. With CONCURRENTLY, it cannot be rolled back if the resulting schema is rejected. */
+/**
+ * Plans CREATE INDEX. A unique index without the shard key is rejected here if it is built CONCURRENTLY, because that
+ * statement could not be rolled back after the later schema check.
+ */
 function planIndex(
   { relation, unique, concurrent, indexParams = [] }: IndexStmt,
   schema: ShardedSchema,
@@ -132,8 +142,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
     }
     if (column === undefined) continue;
-    // Reject a new column whose values would differ or collide between shards. Each shard fills the column for its
-    // existing rows before a new sequence has been set to that shard's own range of values.
+    // Reject a new column whose values would differ or collide between shards. A serial or identity column would
+    // collide, because each shard fills its existing rows before the new sequence is moved to that shard's own range.
     const usage = new Usage(schema);
     new Statements(usage).queries.expressions(column, { from: NO_FROM });
     const isNumbered = subtype === 'AT_AddColumn' && hasOwnSequence(column);
@@ -153,8 +163,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
 }
 
 /**
- * Returns true for a type change without USING, or with only the plain cast that ORMs write. The new type is checked
- * afterwards.
+ * Returns true if ALTER COLUMN TYPE has no USING clause, or only a plain cast of the column, as ORMs write. This
+ * function does not validate the new type, which is checked later.
  */
 function keepsValues(column: ColumnDef | undefined, name: string): boolean {
   const using = column?.raw_default;

@@ -1,8 +1,8 @@
 /**
- * Decides where a statement can run so that it gives the result of one Postgres, or rejects it.
+ * Decides on which shards a statement must run to give the same result as on an unsharded Postgres, or rejects it.
  *
- * The decision depends on the statement and the schema, never on the number of shards or on where rows are. A statement
- * for one shard reads and writes only rows with its key, so rows of other keys on that shard have no effect.
+ * The decision depends on the statement and the schema, never on the number of shards or on where rows are. A
+ * single-shard statement reads and writes only rows with its shard key, so other rows on that shard have no effect.
  */
 import type { CopyStmt, Node } from 'libpg-query';
 import { type CopyFormat, copyFormat } from '../copy/format.ts';
@@ -52,8 +52,9 @@ interface ReferencePlan {
   readonly route: 'reference';
   readonly deletes: boolean;
   /**
-   * What the triggers of a write may access on each shard: the rows of that shard's own keys, or no sharded table.
-   * Absent if they need both.
+   * Restricts the data that this write's triggers may access on each shard. `ownKeys` allows the sharded rows that the
+   * shard owns, but no unsharded tables. `noKey` allows no sharded tables. Absent if the triggers need both kinds of
+   * table.
    */
   readonly access?: 'ownKeys' | 'noKey';
 }
@@ -99,7 +100,8 @@ function routeOf(usage: Usage, statement: Node): Plan {
       throw new Rejection('ST-S009', `${confirmed.what} is called without a shard key`, confirmed.location);
     }
     if (writtenReference !== undefined) return planReferenceWrite(usage);
-    // Row locks go to the home shard, because they conflict only on the same copy of a reference table.
+    // A statement that locks rows runs on the home shard. Locks on different shards' copies of a reference table would
+    // not conflict.
     return home !== undefined || locksRows ? { route: 'home', writes: usage.writes } : { route: 'any' };
   }
   if (home !== undefined) {
@@ -117,7 +119,8 @@ function routeOf(usage: Usage, statement: Node): Plan {
 }
 
 /**
- * Plans a write to a reference table. A delete runs on each shard, and its foreign keys can change sharded rows there.
+ * Plans a write to a reference table. A DELETE runs on every shard, where cascading foreign keys can change rows of
+ * sharded tables.
  */
 function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage): ReferencePlan {
   const plan = { route: 'reference', deletes: deletedFrom.length > 0 } as const;
@@ -125,8 +128,8 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
   const reachesShards = (table: Relation) => schema.changedWith(table).some((each) => hasClass(each, 'sharded'));
   const changed = deletedFrom.filter(reachesShards).flatMap((table) => schema.changedWith(table));
   if (changed.length === 0) return { ...plan, access: 'noKey' };
-  // Reject a delete and an insert on the same reference table, because the other shards would see a row that is deleted
-  // and inserted again as an update.
+  // Reject a statement that both deletes from and inserts into this reference table. The other shards would see a
+  // deleted and reinserted row as an update, and so would not cascade the delete.
   const replaced = insertedInto
     .flatMap((table) => schema.withDescendants(table))
     .find((table) => changed.includes(table) && reachesShards(table));
@@ -140,7 +143,8 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
 }
 
 /**
- * Plans PREPARE, which pg_dump uses for catalog queries. The shard for such a query cannot change before its EXECUTE.
+ * Plans an SQL PREPARE. Only catalog queries, as pg_dump prepares them, are accepted. They always run on the home
+ * shard, so the later EXECUTE finds the statement there.
  */
 function planPrepare(query: Node, schema: ShardedSchema): Plan {
   const usage = new Usage(schema);

@@ -1,9 +1,10 @@
 /**
- * Walks a query, records what it uses, and adds the rules that bind its columns.
+ * Walks a query, records the tables and functions that it uses, and adds the rules that *bind* its columns to a single
+ * value (bindings.ts).
  *
- * A condition binds a column only where it removes that column's rows: WHERE and the ON of an inner join apply to both
- * sides, the ON of an outer join only to the side that can be NULL. A condition on the output of a subquery, view or
- * CTE also binds the column inside, unless the removed rows could change the remaining ones, as under a LIMIT.
+ * A condition binds a column only if it filters that column's rows. WHERE and the ON of an inner join filter both
+ * sides. The ON of an outer join filters only the side that can be NULL. A condition on the output of a subquery, view
+ * or CTE also binds the column inside it, unless the filtered rows could affect the remaining ones, as under a LIMIT.
  */
 import type { CommonTableExpr, JoinExpr, Node, RangeVar, SelectStmt, WithClause } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
@@ -54,7 +55,10 @@ export class Queries {
     this.#analyzeWrite = analyzeWrite;
   }
 
-  /** Analyzes a SELECT, and returns new nodes of the shard key analysis for its output columns. */
+  /**
+   * Analyzes a SELECT, and returns its output columns. Each gets a new `Slot`, which tracks whether the column is
+   * restricted to one shard key value.
+   */
   select(select: SelectStmt, outer: Scope | undefined): readonly Column[] {
     if (select.intoClause !== undefined) throw new Rejection('ST-S011', 'SELECT INTO is not supported');
     if (++this.#nesting > NESTING_MAX) throw new Rejection('ST-S012', 'the statement is nested too deeply');
@@ -62,7 +66,8 @@ export class Queries {
     const parent = this.with(withClause, outer);
     const scope = { from: this.from(fromClause, parent), parent };
     applyCondition(select.whereClause, scope, scope.from.slots, this.#usage.lists);
-    // In a VALUES query, ORDER BY can refer to the columns of the rows.
+    // In a VALUES query, a name in ORDER BY may refer to a column of the VALUES list. Add a placeholder for those
+    // columns to the scope.
     const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
     this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
     const isSetOperation = larg !== undefined && rarg !== undefined;
@@ -138,8 +143,8 @@ export class Queries {
   }
 
   /**
-   * Creates the shard key analysis' nodes for the columns of one occurrence of a table, and analyzes its row security
-   * policies.
+   * Returns the columns for one occurrence of a table in a statement, with new `Slot` objects for the shard key
+   * analysis. Also analyzes the table's row security policies.
    */
   tableRows(table: Relation, location: number | undefined): NamedRows {
     const rows = { name: table.name, schema: table.schema, columns: tableColumns(table) };
@@ -154,8 +159,9 @@ export class Queries {
     const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
     const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
     if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
-    // All references to a recursive or data-modifying CTE see the same rows, so a condition on one reference cannot fix
-    // a shard key inside the CTE.
+    // Analyze a recursive or data-modifying CTE only once, and give each reference copies of its columns. All
+    // references see the same rows, so a condition on one of them must not count as restricting the shard key inside
+    // the CTE.
     let columns: readonly Column[] | undefined;
     const expand = (): readonly Column[] => {
       if (columns === undefined) {
@@ -163,7 +169,7 @@ export class Queries {
         columns = named(
           'SelectStmt' in query ? this.select(query.SelectStmt, scope) : this.#analyzeWrite(query, scope),
         );
-        // The SEARCH and CYCLE clauses add columns to a CTE.
+        // The SEARCH and CYCLE clauses add columns to a CTE, so append a placeholder for unknown columns.
         if (definition.search_clause ?? definition.cycle_clause) columns = [...columns, UNKNOWN_COLUMNS];
       }
       return copies(columns);
@@ -230,8 +236,8 @@ export class Queries {
       return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
     });
     const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
-    // A column that a join merges from both sides, but whose name is unknown, still appears among the other columns,
-    // which makes their positions uncertain.
+    // USING or NATURAL merges two columns into one. If the planner does not know the name of one of the two, it cannot
+    // remove that column from `others`. The positions of the remaining columns are then uncertain.
     const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
     const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
     if (join.alias !== undefined) {
@@ -266,9 +272,9 @@ export function tableColumns(table: Relation): Column[] {
 }
 
 /**
- * Returns the columns of a query whose rows come from `inputs`: its target list, its rows of VALUES, or the sides of a
- * set operation. A condition that fixes an output column to one value also fixes those of its inputs that are in
- * `pushable`.
+ * Returns the output columns of a query. `inputs` has the column lists that produce its rows: the target list, each row
+ * of VALUES, or both sides of a set operation. If a condition restricts an output column to one value, the
+ * corresponding input columns that are in `pushable` count as restricted too.
  */
 function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Slot | undefined>): Column[] {
   const prefixes = inputs.length === 1 ? inputs : inputs.map(knownPrefix);
@@ -311,8 +317,8 @@ function valuesRow(row: Node, scope: Scope): Column[] {
 }
 
 /**
- * Whether removing the input rows with one value of an output column removes exactly the output rows with that value.
- * Aggregates need no test: a plain column in their target list is constant within each group.
+ * Returns true if a filter on an output column of this SELECT gives the same result when it is applied to the input
+ * rows instead. Aggregates need no check, because a plain column in the select list is constant within each group.
  */
 function isTransparent(select: SelectStmt): boolean {
   const { limitCount, limitOffset, lockingClause, distinctClause, groupClause, targetList, sortClause } = select;

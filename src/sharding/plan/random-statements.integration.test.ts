@@ -1,6 +1,7 @@
 /**
- * One Postgres is the oracle for the planner. Each accepted statement runs there, and on the database that is its shard
- * in a layout of two and of five. The two shards also have outdated rows of each other's keys, as after a split.
+ * Tests the shard planner against an unsharded Postgres. Each statement that the planner accepts runs on the unsharded
+ * database, and on its shard in a two-shard and a five-shard layout. In the two-shard layout, each shard also has
+ * outdated rows of the other's keys, as after a split.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -34,7 +35,7 @@ function rowsOf(random: Random, table: string, keyColumn: string, key: number): 
   return rows.length === 0 ? '' : `INSERT INTO ${table} (${keyColumn}, id, x) VALUES ${rows.join(', ')};`;
 }
 
-/** The result of a statement, and the rows that it added and removed. Nothing is committed. */
+/** Runs a statement, and returns its result followed by the rows that it added and removed. Nothing is committed. */
 async function outcome(client: Client, { text, values }: RandomStatement): Promise<string[] | Error> {
   const sorted = async (sql: string, parameters: readonly string[] = []): Promise<string[]> => {
     const { rows } = await client.query<unknown[]>({ text: sql, values: [...parameters], rowMode: 'array' });

@@ -1,6 +1,7 @@
 /**
- * Random statements around the border of what the planner accepts: most conditions compare keys, but in any clause,
- * under any join, and through any kind of subquery. Every result is deterministic, apart from the order of its rows.
+ * Generates random statements that the shard planner only just accepts or rejects. Most conditions compare shard keys,
+ * and they can appear in any clause, join or kind of subquery. Every result is deterministic, apart from the order of
+ * its rows.
  */
 import type { Declaration } from '../../api/shards/layout.ts';
 
@@ -155,7 +156,7 @@ export function randomStatement(random: Random): RandomStatement {
     const mayBeLateral = join === 'JOIN' || join === 'LEFT JOIN';
     const right = from(outer, mayBeLateral ? [...before, ...left.tables] : [], depth, size - leftSize);
     const tables = [...left.tables, ...right.tables];
-    // Postgres needs a hashable condition for a FULL JOIN.
+    // Add an equality to a FULL JOIN, because Postgres rejects one that has no hashable condition.
     const hashable = join === 'FULL JOIN' ? `${pick(left.tables)[1]} = ${pick(right.tables)[1]} AND ` : '';
     return { sql: `(${left.sql} ${join} ${right.sql} ON ${hashable}${condition(tables, outer, 50, depth)})`, tables };
   };
@@ -206,7 +207,8 @@ export function randomStatement(random: Random): RandomStatement {
         ? pick(['ON CONFLICT DO NOTHING', 'ON CONFLICT (k, id) DO UPDATE SET x = t.x + 1, k = excluded.k'])
         : '';
     const newKey = (): string => (chance(75) ? '' : `, k = ${pick([value, () => 't.k', () => 't.id + 10'])()}`);
-    // `joined` may have parameters, so statements that do not need it still mention it in an unreferenced CTE.
+    // The generated FROM item `joined` may contain parameters, and every parameter must appear in the statement.
+    // Statements that do not use `joined` therefore include it in an unreferenced CTE.
     const unused = joined ? `WITH unused AS (SELECT FROM ${joined.sql}) ` : '';
     return `${oneOf(
       () => `UPDATE ${table} t SET x = t.x + 1${newKey()} ${using('FROM')}`,

@@ -1,13 +1,14 @@
 /**
- * Resolves column names as Postgres does. The columns of a function in FROM and the names of most expressions are not
- * known here. A name that could mean one of them resolves to nothing, so it never binds the wrong column.
+ * Resolves column names as Postgres does. The planner does not know the column names of a function in FROM, nor the
+ * names of most expressions. A name that could refer to such a column is left unresolved, so that a condition is never
+ * attributed to the wrong column.
  */
 import type { Alias, CommonTableExpr } from 'libpg-query';
 import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
 
 export interface Column {
-  /** The column's name, or undefined if only Postgres knows it. */
+  /** The column's name. Undefined if the planner cannot derive the name that Postgres would give it. */
   readonly name: string | undefined;
   readonly slot: Slot | undefined;
 }
@@ -16,7 +17,7 @@ export interface Column {
 export const UNKNOWN_COLUMNS: Column = { name: undefined, slot: undefined };
 
 export interface NamedRows {
-  /** The table's name or alias, or undefined if only Postgres knows it. */
+  /** The table's name or alias. Undefined if the planner cannot derive the name that Postgres would give it. */
   readonly name: string | undefined;
   /** The table's schema. Set only if the table has no alias. */
   readonly schema?: string;
@@ -29,7 +30,10 @@ export interface From {
   readonly tables: readonly NamedRows[];
   /** The columns of the FROM clause, for resolving unqualified names and `*`. */
   readonly columns: readonly Column[];
-  /** The columns whose rows a condition on this FROM clause removes. */
+  /**
+   * The slots of this FROM clause's own columns. A condition at this query level filters their rows, so it can restrict
+   * them to one shard key value.
+   */
   readonly slots: readonly Slot[];
 }
 
@@ -80,8 +84,8 @@ export function knownPrefix(columns: readonly Column[]): readonly Column[] {
 }
 
 /**
- * Returns copies of the columns, which count as fixed to one value if the originals are. A condition on a copy does not
- * fix its original.
+ * Returns copies of the columns for the shard key analysis. If an original is known to equal a single value, so is its
+ * copy. The reverse does not hold: a condition on a copy says nothing about the original.
  */
 export function copies(columns: readonly Column[]): Column[] {
   return columns.map((column) => {
@@ -107,8 +111,8 @@ export function findTable(scope: Scope | undefined, qualifiers: readonly string[
 }
 
 /**
- * Resolves a column reference. Returns undefined for the system column `tableoid`: it is not listed among a table's
- * columns, and it can be compared with an integer, so it must not resolve to another column.
+ * Resolves a column reference. Always returns undefined for the system column `tableoid`. The planner's column lists
+ * omit it, so the name could otherwise resolve to an unrelated column, for example of an outer query.
  */
 export function findColumn(scope: Scope | undefined, fields: readonly string[]): Column | undefined {
   if (scope === undefined || fields.at(-1) === 'tableoid') return undefined;

@@ -16,7 +16,10 @@ export interface SessionPlan {
   readonly cursor?: string;
   /** Set for CLOSE. If `cursor` is absent, the statement closes all cursors. */
   readonly closes?: true;
-  /** The statement's name, if Postgres rejects the statement outside a transaction block. */
+  /**
+   * Set if Postgres rejects the statement outside a transaction block. The value is the statement's name for the error
+   * message.
+   */
   readonly needsBlock?: string;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Analyzes SELECT, INSERT, UPDATE and DELETE for routing. A written row must have the statement's shard key value, both
- * before and after the write.
+ * Analyzes SELECT, INSERT, UPDATE and DELETE for routing. A statement may write only rows that have its own shard key
+ * value, both before and after the write.
  */
 import type { DeleteStmt, InsertStmt, Node, OnConflictClause, RangeVar, ResTarget, UpdateStmt } from 'libpg-query';
 import { Rejection } from '../rejection.ts';
@@ -97,7 +97,10 @@ export class Statements {
     return this.queries.targets(change.returningClause?.exprs, scope);
   }
 
-  /** Checks the SET clause. ORMs assign every column, so the shard key may be set to its current value. */
+  /**
+   * Checks the SET clause of an update. Setting the shard key to its current value is allowed, because ORMs assign
+   * every column.
+   */
   #assignments(assignments: readonly Node[] | undefined, { table, key }: Target, scope: Scope): void {
     for (const { name, val: value, location } of (assignments ?? []).map(resTarget)) {
       if (key === undefined) this.#checkReferenceUpdate(table, name!, location);
@@ -110,7 +113,8 @@ export class Statements {
   }
 
   /**
-   * Checks an update of a reference table. The row's copies are found by primary key, and updated without foreign key
+   * Rejects an update of a reference table's column that is in the primary key, is referenced by a foreign key, or has
+   * a sequence. The other shards find their copy of the row by primary key, and update it without running foreign key
    * actions.
    */
   #checkReferenceUpdate(table: Relation, column: string, location: number | undefined): void {
@@ -132,8 +136,8 @@ export class Statements {
   }
 
   /**
-   * Checks a delete from a reference table. Each shard deletes its own copy so that its foreign keys act, but triggers
-   * would also fire on every shard.
+   * Rejects a delete from a reference table that has DELETE triggers. Every shard runs the delete on its own copy, so
+   * that its foreign key actions apply. A trigger would therefore fire once per shard.
    */
   #checkReferenceDelete({ table, location }: Target): void {
     const { schema, deletedFrom } = this.#usage;

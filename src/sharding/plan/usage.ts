@@ -10,12 +10,15 @@ import type { InList } from './conditions.ts';
 const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|connectby|xpath_table)$/;
 /** Sequence functions that could read or change the wrong sequence, because each shard has its own. */
 const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
-/** Functions that depend on the state of one server, in addition to the volatile ones. */
+/**
+ * Matches the names of functions whose result depends on which server runs them. Volatile functions are also treated as
+ * server-specific.
+ */
 const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
 const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
 const GENERATORS = /random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)/;
 const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role)/;
-/** Exceptions among the volatile and server-specific functions, which are equally valid on any shard. */
+/** Functions that may run on any shard, although they are volatile or their names look server-specific. */
 const ANY_SERVER = new RegExp(`^(?:${GENERATORS.source}|${UTILITIES.source})$`);
 /** Limits that bound the analysis time, because each reference to a view or CTE analyzes it again. */
 const EXPANSIONS_MAX = 2000;
@@ -28,12 +31,18 @@ export interface Use {
 }
 
 export class Usage {
-  /** The shard key columns that the statement uses. Its conditions or written values must fix all to one value. */
+  /**
+   * The shard key columns that the statement uses. The statement's conditions, or the values that it writes, must
+   * restrict all these columns to the same single value.
+   */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
   /** The statement's IN lists. They determine a shard key only for columns that no equality condition fixes. */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
-  /** A use that requires the home shard: an unsharded table, or a server-specific function. */
+  /**
+   * Set if the statement uses something that requires the home shard: an unsharded table, or a server-specific
+   * function.
+   */
   home: Use | undefined;
   writtenReference: Use | undefined;
   /** The tables that the statement inserts into, and those that it deletes from. */

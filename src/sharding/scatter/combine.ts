@@ -5,15 +5,20 @@ import { notScatterable } from './sql.ts';
 import type { Merge } from './stages.ts';
 
 export interface Combination {
-  /** The client's statement. Postgres analyzes it without running it, so that its errors are reported. */
+  /**
+   * The client's statement. The combining query includes it without running it, so that Postgres reports any errors in
+   * it.
+   */
   readonly original: string;
   /**
-   * The per-shard query of a scatter read, restricted to no buckets. It returns no rows, and only supplies the column
-   * collations for combining the shards' rows.
+   * The per-shard query of a scatter read, with a bucket condition that matches nothing. It returns no rows, and only
+   * supplies the column collations for combining the shards' rows.
    */
   readonly empty: string;
   readonly merges: readonly Merge[];
-  /** The SELECT list of the combining query, which is `${select} FROM (merged rows) m${tail}`. */
+  /**
+   * The SELECT list of the query that combines the shards' rows. That query is `${select} FROM (merged rows) m${tail}`.
+   */
   readonly select: string;
   readonly tail: string;
 }
@@ -35,8 +40,8 @@ export function combinationSql(
   const unfit = typeNames.find((type) => NOT_PORTABLE.test(type));
   if (unfit !== undefined) throw notScatterable(`sorting, limiting or grouping rows with type ${unfit}`);
 
-  // A first row of typed NULLs gives the VALUES list its column types. The type `name` gets the default collation,
-  // because its own could override the column's.
+  // A first row of typed NULLs gives the VALUES list its column types. A NULL of type `name` is given the default
+  // collation, because that type's built-in collation could otherwise override the collation of the original column.
   const typed = typeNames.map((type) => `NULL::${type}${/^name(?:\[\])?$/.test(type) ? ' COLLATE "default"' : ''}`);
   const values = [typed, ...rows.map((row) => row.map(literal))].map((row) => `(${row.join(',')})`).join(',');
   const received = `WITH original AS (${original}) SELECT * FROM (VALUES ${values} OFFSET 1) v`;

@@ -27,9 +27,9 @@ const ROLE_FUNCTION = /^SVFOP_(?:CURRENT_ROLE|CURRENT_USER|SESSION_USER|USER)$/;
 interface Place {
   readonly schema: ShardedSchema;
   readonly isInSubquery: boolean;
-  /** True within a clause of the top-level statement that may have aggregates. */
+  /** True within the select list, ORDER BY or HAVING of the top-level statement, where aggregates are allowed. */
   readonly isInOutput: boolean;
-  /** True within a view or a policy. */
+  /** True while checking the definition of a view or a row security policy. */
   readonly isInDefinition?: boolean;
 }
 
@@ -88,7 +88,8 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const what = `function ${name.join('.')}`;
   if (call.over !== undefined) throw notScatterable('window functions', location);
   if (aggregate === undefined && !isPlainFunction(call)) throw notScatterable(what, location);
-  // Accept overloads of a built-in function from extensions, which are assumed to mean the same for their own types.
+  // Accept an extension's immutable overloads of a built-in function. They are assumed to do for the extension's types
+  // what the built-in function does.
   const overloads = schema
     .findRoutines(name.at(-2), name.at(-1)!)
     .filter(({ isOfExtension, volatility }) => isOfExtension !== true || volatility !== 'i');

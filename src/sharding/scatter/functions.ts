@@ -1,6 +1,7 @@
 /**
- * The functions of Postgres that a scatter read may call. The catalog does not tell an aggregate from a plain function,
- * so unknown names are rejected. `now()` and `age()` are absent because each shard has its own transaction time.
+ * The built-in functions that a scatter read may call. All other names are rejected, because the router's copy of the
+ * catalog cannot tell an aggregate from a plain function. `now()` and `age()` are not allowed, because each shard has
+ * its own transaction time.
  */
 import type { FuncCall } from 'libpg-query';
 import { names } from '../parse.ts';
@@ -48,7 +49,8 @@ export function aggregateOf(call: FuncCall): Aggregate | undefined {
 export function isPlainFunction(call: FuncCall): boolean {
   const name = names(call.funcname).at(-1)!;
   if (name !== 'current_setting') return PLAIN_FUNCTIONS.has(name);
-  // Allow reading application settings, as row security policies do. Other settings may differ between servers.
+  // Allow `current_setting` only for custom settings with a dot in their name, which row security policies often read.
+  // Built-in and `strata.*` settings may differ between shards.
   const [argument] = call.args ?? [];
   const setting = argument !== undefined && 'TypeCast' in argument ? argument.TypeCast.arg : argument;
   return setting !== undefined && 'A_Const' in setting && /^(?!strata\.).+\./i.test(setting.A_Const.sval?.sval ?? '');

@@ -61,8 +61,8 @@ export function splitGroups(
       return group;
     }
     if ('FuncCall' in node && aggregateOf(node.FuncCall) !== undefined) {
-      // Reject a nested COLLATE in a scatter read. The column that combines the shards' results has the collation, but
-      // no longer imposes it on the other operands.
+      // Reject COLLATE inside an aggregate that is part of a larger expression. The combining query reads the aggregate
+      // from a column, whose collation is only implicit and so would not override that of the other operands.
       if (!isRoot && contains(node, 'CollateClause')) {
         throw notScatterable('COLLATE in an aggregate within an expression', node.FuncCall.location);
       }
@@ -89,7 +89,10 @@ export function splitGroups(
   };
 }
 
-/** In GROUP BY, unlike in ORDER BY, an input column hides an output with the same name. */
+/**
+ * Returns the expression that a GROUP BY item refers to. If an input column and an output column have the same name,
+ * GROUP BY uses the input column, unlike ORDER BY.
+ */
 function groupValue(item: Node, outputs: readonly Output[], scope: Scope): Node | undefined {
   const hasUnknownColumns = scope.from.columns.some(({ name }) => name === undefined);
   if ('ColumnRef' in item && (hasUnknownColumns || columnOf(item, scope) !== undefined)) return item;

@@ -1,6 +1,7 @@
 /**
- * Keeps the conditions of a scatter read from failing on the outdated rows that a shard has of other buckets. Postgres
- * chooses the order of conditions, and only CASE makes it check the bucket first.
+ * Keeps the conditions of a scatter read from raising errors on leftover rows, which a shard still stores but no longer
+ * owns. Such conditions are wrapped in a CASE that checks the row's bucket first, because Postgres otherwise chooses
+ * the order of evaluation.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { A_Expr, Node, SelectStmt } from 'libpg-query';
@@ -51,8 +52,8 @@ export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node
 }
 
 /**
- * Returns true if a row security policy could raise an error. A bucket check cannot keep it from seeing other shards'
- * leftover rows, because Postgres evaluates policies before the query's conditions.
+ * Returns true if a row security policy could raise an error. Such a policy could fail on leftover rows that belong to
+ * other shards, because Postgres evaluates policies before the query's condition that filters those rows out.
  */
 export function policyCanFail(policy: string): boolean {
   const { whereClause } = (parseStatements(`SELECT WHERE ${policy}`)[0] as { SelectStmt: SelectStmt }).SelectStmt;

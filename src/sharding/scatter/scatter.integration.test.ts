@@ -1,6 +1,6 @@
 /**
- * One Postgres is the oracle for scatter reads in layouts of one, two and five shards. In the last two, each shard also
- * has outdated rows of the other shards' buckets.
+ * Tests scatter reads against an unsharded Postgres, in layouts of one, two and five shards. With two and five shards,
+ * each shard also has outdated rows of the other shards' buckets.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -46,7 +46,8 @@ interface Result {
 }
 
 async function run(client: Client, text: string, { types, values }: Parameters): Promise<Result> {
-  // The driver uses `types` both as the parameter types of Parse and as the source of its result parsers.
+  // node-postgres uses `types` both as the list of parameter types and as the provider of result parsers, so this value
+  // serves as both.
   const asText = Object.assign([...types], { getTypeParser: () => (value: string) => value });
   const config = { text, values: [...values], types: asText, rowMode: 'array' as const };
   const { fields, rows } = await client.query<(string | null)[]>(config);

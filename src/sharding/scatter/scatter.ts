@@ -1,8 +1,9 @@
 /**
- * Plans scatter reads: queries on one sharded table that run on several shards. Either the rows of the shards are the
- * result, or one more query combines them. Postgres does all comparisons and arithmetic.
+ * Plans scatter reads: queries on one sharded table that run on several shards. The shards' rows are either returned as
+ * they are, or combined by one more query. Postgres does all comparisons and arithmetic.
  *
- * All queries have the parameters of the statement, and must be parsed with the types of those parameters.
+ * Every generated query takes the parameters of the client's statement, and must be parsed with the same parameter
+ * types.
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -58,9 +59,9 @@ export function shardQuery({ pieces, bucket }: ScatterPlan, { first, end }: Buck
 }
 
 /**
- * Builds the query that combines the shards' rows. `typeNames` are `format_type(oid, -1)` of the shard query's columns.
- * The result has the names and types of the statement's columns, without type modifiers. Throws a `Rejection` for types
- * that cannot be combined, whatever the rows.
+ * Builds the query that combines the shards' rows. `typeNames` has `format_type(oid, -1)` for each column of the
+ * per-shard query. The result's columns have the names and types of the client's statement, without type modifiers.
+ * Throws a `Rejection` if a column type cannot be combined, even if `rows` is empty.
  */
 export function combineQuery(plan: ScatterPlan, typeNames: readonly string[], rows: readonly TextRow[]): string {
   assert.ok(plan.combination !== undefined, 'the plan is not combined');

@@ -80,7 +80,8 @@ function readsOnlyColumns(select: SelectStmt, schema: ShardedSchema): boolean {
 
 class ScatterUsage extends Usage {
   /**
-   * The rejection for a field that is not a known column. `row.name` then calls `name(row)`, which may be an aggregate.
+   * Set if the query uses `row.name` where `name` is not a known column. Postgres reads that as the function call
+   * `name(row)`, which could be an aggregate, so the scatter read must be rejected.
    */
   field: Rejection | undefined;
 
@@ -89,7 +90,10 @@ class ScatterUsage extends Usage {
   }
 }
 
-/** The tables that no outer join extends with NULLs, and that WHERE can name. */
+/**
+ * Returns the tables of a FROM item that are not on the nullable side of an outer join, and whose names are not hidden
+ * by a join alias.
+ */
 function preservedTables(item: Node): RangeVar[] {
   if ('RangeVar' in item) return [item.RangeVar];
   if (!('JoinExpr' in item) || item.JoinExpr.alias !== undefined) return [];

@@ -5,13 +5,13 @@
 import type { Aggregate } from './functions.ts';
 
 /**
- * How a column of the merged rows `m` derives from the same column of the shards' partial rows `p`. `avg` is a `sum`
- * and a `count`.
+ * How one column is merged from the shards' partial rows `p` into the rows `m`. `avg` is not an option, because it is
+ * split into a `sum` and a `count`.
  */
 export type Merge = 'keep' | 'group' | Exclude<Aggregate, 'avg'>;
 
 export interface Stages {
-  /** The shard query is `${shardSelect} FROM ... WHERE ... ${shardTail}`. */
+  /** The first part of each shard's query, which is `${shardSelect} FROM ... WHERE ... ${shardTail}`. */
   readonly shardSelect: string;
   readonly shardTail: string;
   readonly merges: readonly Merge[];

@@ -42,13 +42,16 @@ export interface Column {
   readonly name: string;
   /** The column's type in SQL syntax. */
   readonly type: string;
-  /** The type's name in pg_catalog. Null for a type that is not built in, or under a nondeterministic collation. */
+  /**
+   * The name of the column's type in pg_catalog. Null if the type is not built in, or if the column has a
+   * nondeterministic collation.
+   */
   readonly builtInType: string | null;
   /** True if the column can hold NULL, including under a NOT NULL constraint that is NOT VALID. */
   readonly isNullable: boolean;
   readonly isGenerated: boolean;
   readonly hasSequence: boolean;
-  /** True if the column's sequence is too small to give each shard a block of values. */
+  /** True if the column's sequence is too small to give each shard its own range of values. */
   readonly hasSmallSequence: boolean;
 }
 
@@ -92,8 +95,8 @@ export const OWN_QUERY = '/* strata shards */';
 
 const FIRST_USER_OID = 16384;
 /**
- * Excludes Strata's triggers that check shard keys by name, because they are not marked internal while DDL enables or
- * disables all triggers (database/guards.ts).
+ * Selects a table's user-defined triggers. Strata's own triggers, which check shard keys, are excluded by name.
+ * `tgisinternal` is not enough, because it is cleared while DDL enables or disables all triggers (database/guards.ts).
  */
 const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;

@@ -35,8 +35,8 @@ export class ShardedSchema {
   readonly declaration: Declaration;
   readonly keyType: KeyType;
   /**
-   * The first function that any statement may run implicitly, for example through an operator, and that the user has
-   * yet to declare safe for sharding.
+   * A function that the user has not yet declared safe for sharding, and that any statement could call without naming
+   * it, for example through an operator. If there are several, this is the first.
    */
   readonly implicitRoutine: Routine | undefined;
   readonly #relations: ReadonlyMap<number, Relation>;
@@ -90,7 +90,10 @@ export class ShardedSchema {
     return candidates[0];
   }
 
-  /** Runs the synchronous function `work` with a session's search path and policy exemptions. */
+  /**
+   * Runs the synchronous function `work`. Meanwhile, this schema resolves names with the session's search path, and
+   * ignores the row security policies from which the session's role is exempt.
+   */
   under<T>({ searchPath, exempt = [] }: SessionView, work: () => T): T {
     this.#searchPath = searchPath;
     this.#exempt = exempt;
@@ -103,8 +106,8 @@ export class ShardedSchema {
   }
 
   /**
-   * Returns the policies that apply when a statement names the table directly. Within a view, policies apply to the
-   * view's owner instead.
+   * Returns the row security policies that apply to the session when a statement names the table directly. Do not use
+   * this for a table within a view, where the policies apply to the view's owner instead.
    */
   policiesOf(table: Relation): readonly string[] {
     return this.#exempt.includes(qualifiedName(table)) ? [] : table.policies;

@@ -1,6 +1,7 @@
 /**
- * The schema that each shard stores for the routers (database/global-transactions.ts). Each DDL statement replaces it.
- * A table keeps its class for as long as it exists, whatever it is renamed to.
+ * The description of a sharded database's schema, which each shard stores for the routers
+ * (database/global-transactions.ts). Each DDL statement replaces it. A table stays sharded, reference or unsharded for
+ * as long as it exists, even if it is renamed.
  */
 import { randomInt } from 'node:crypto';
 import type { Declaration } from '../../api/shards/layout.ts';
