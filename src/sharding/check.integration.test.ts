@@ -226,7 +226,7 @@ test('oversized, too deep or exponential statements are rejected, and the parser
   assert.deepEqual(verdicts, [...Array<string>(7).fill('ST-S012'), 'shard']);
 });
 
-test('a routing error gives the position in the SQL of the table, or of the view using it', async () => {
+test('a routing error points to the table or view in the SQL text that caused it', async () => {
   const queries = ["SELECT 'é😀' FROM orders", 'SELECT * FROM big'];
   const { statements } = await checkShards(client, DECLARATION, queries);
   assert.deepEqual(

@@ -82,7 +82,7 @@ function treeOf(sql: string, replace: (text: string) => string = (text) => text)
   }
 }
 
-test(`putting extracted literals back into a statement gives its parse tree (seed ${SEED})`, async () => {
+test(`a statement parses the same after its literals are extracted and put back (seed ${SEED})`, async () => {
   await loadParser();
   const random = seededRandom(SEED);
   const pick = (items: readonly string[]): string => items[random(items.length)]!;
