@@ -41,7 +41,7 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
   }
 }
 
-/** Each process loads only the code of its role. */
+/** Imports and starts one role. The imports are dynamic, so that a process loads only the code of its own role. */
 async function startRole(options: RunOptions, context: RoleContext): Promise<RunningRole> {
   switch (options.role) {
     case 'control':

@@ -52,8 +52,8 @@ export interface AgentServiceOptions {
 export class AgentService {
   readonly #options: AgentServiceOptions;
   /**
-   * Serializes calls per endpoint. After a restart or a lost call, the control plane does not know which calls are
-   * still running.
+   * Serializes calls per endpoint. The control plane cannot do this itself, because after its restart or a lost
+   * response it does not know which of its calls are still running.
    */
   readonly #locks = new KeyedMutex();
   #sequence = 0;
@@ -111,8 +111,8 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is missing from `owners` started after the compute directories were listed. At worst this
-    // cleanup deletes its cache.
+    // An endpoint that is missing from `owners` started after the directories were listed, so treat it as live. Its
+    // timeline is unknown, so at worst its kept cache is deleted.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

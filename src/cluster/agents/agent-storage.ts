@@ -52,7 +52,8 @@ export class AgentStorage {
       throw new StrataError('unavailable', `control has sent no route for timeline ${timelineId}`);
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
-      this.#link.sendHeartbeat(); // The reply to a heartbeat includes the new safekeeper group.
+      // Send a heartbeat now, because its reply lists the safekeeper groups, including the missing one.
+      this.#link.sendHeartbeat();
       const limit = {
         step: `waiting for the addresses of safekeeper group ${route.safekeeperGroup}`,
         limitMs: NEW_GROUP_TIMEOUT_MS,
@@ -85,7 +86,7 @@ export class AgentStorage {
 
   #point(timelineId: string, tenantId: string): void {
     const route = this.#routes.get(tenantId);
-    if (route === undefined) return; // The route to the project's storage is missing only while the agent is stopping.
+    if (route === undefined) return;
     const safekeepers = addressesOf(this.#link.safekeeperGroups[route.safekeeperGroup - 1]!.current);
     const targets = [secondAddress('pageserver', route.pageserver), ...safekeepers];
     this.#relay.point(

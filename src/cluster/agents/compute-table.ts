@@ -45,7 +45,7 @@ export interface AgentPool {
    * the agent that runs its primary.
    */
   place<T>(spec: ComputeSpec, primary: ClusterNode | undefined, start: (node: ClusterNode) => Promise<T>): Promise<T>;
-  /** Returns an agent that no project has used. */
+  /** Returns a spare agent: one that has not yet been assigned to any project. */
   spare(): Promise<ClusterNode>;
 }
 
@@ -60,7 +60,10 @@ export type Adopter = (endpointId: string, timelineId: string) => boolean;
 
 interface Entry extends ReportedCompute {
   readonly node: ClusterNode;
-  /** The specification that the compute was started with. Undefined for an adopted compute. */
+  /**
+   * The specification that the compute was started with. Undefined if this control plane did not start the compute, and
+   * only learned of it from the agent's report.
+   */
   readonly spec?: ComputeSpec;
 }
 
@@ -85,8 +88,8 @@ export class ComputeTable {
   #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
   readonly #locks = new KeyedMutex();
   /**
-   * Each agent's last response to a compute start or stop. A heartbeat report numbered up to that response's `sequence`
-   * is stale.
+   * Each agent's latest response to a compute start or stop. Heartbeat reports whose sequence number is not above that
+   * response's `sequence` predate it, and are ignored.
    */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
@@ -218,7 +221,9 @@ export class ComputeTable {
       await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
       const isAsked = (node: ClusterNode): boolean =>
         node !== owner && node.state === 'up' && node.row.pod_uid === null;
-      const others = forget ? link.nodes('agent').filter(isAsked) : []; // A pod's files are deleted with the pod.
+      // Remove the endpoint's files from the other agents too. Pods are skipped, because their files are deleted with
+      // the pod.
+      const others = forget ? link.nodes('agent').filter(isAsked) : [];
       for (const node of others) {
         hostOf(node)
           .kill(endpointId, true)
@@ -338,8 +343,8 @@ export class ComputeTable {
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
     const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
     if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
-    // Prefer an agent that runs the project's other computes, because a diff or merge would otherwise have to move
-    // them.
+    // Put an internal compute on an agent that already runs the project's computes. A diff or merge needs its computes
+    // on one agent, and would otherwise have to move them.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
     return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
   }

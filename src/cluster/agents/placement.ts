@@ -57,7 +57,10 @@ export function freeBytes({ limitBytes, availableBytes, computes }: HostMemory):
   return Math.min(limitBytes - sum(computes.map(({ reservedBytes }) => reservedBytes)), availableBytes);
 }
 
-/** Sums the memory of all hosts. A compute cannot span hosts, so only free space that fits whole computes counts. */
+/**
+ * Combines the memory figures of all hosts into one. A compute cannot span hosts, so each host's free memory is first
+ * rounded down to a multiple of the memory that one wake needs.
+ */
 export function combinedMemory(hosts: readonly HostMemory[]): HostMemory {
   const wakeBytes = Math.max(0, ...hosts.map((host) => host.wakeBytes));
   const total = (rooms: readonly number[]): number =>

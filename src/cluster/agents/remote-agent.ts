@@ -15,7 +15,7 @@ import { type ComputeTable, computesOf, hostOf, notRunning, reportOf } from './c
 import { combinedMemory } from './placement.ts';
 import { type MergerService, remoteMerger } from './remote-merger.ts';
 
-/** The first cluster version whose agents can read an inventory. */
+/** The first cluster version whose agents support the `inventory` call, which returns a `ClusterInventory`. */
 const INVENTORY_VERSION = 4;
 
 export interface RemoteAgentOptions {
@@ -51,7 +51,8 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
       ...combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
       isElastic: table.pool !== undefined,
     }),
-    computeOf: () => undefined, // A process ID does not identify a compute across hosts.
+    // The lookup by process ID is unsupported, because process IDs are not unique across hosts.
+    computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
     replicaLagBytes: async (id) => optional(id)?.replicaLagBytes(id),
@@ -144,7 +145,7 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
         answers.reduce((total, answer) => total + (answer.status === 'fulfilled' ? answer.value[field] : 0), 0);
       return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
     },
-    // In a cluster, discarding WAL and bases only removes caches, so an unreachable agent must not cause a failure.
+    // Ignore failures on unreachable agents. In a cluster, the WAL and bases on an agent are only caches.
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),
     retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),

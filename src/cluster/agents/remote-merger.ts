@@ -1,6 +1,6 @@
 /**
- * Diff and merge over the link. The comparison runs on the agent. It gets the changed blocks in advance, asks control
- * for the changed rows of each table, and sends its findings in batches.
+ * Runs diffs and merges on a remote agent. The agent receives the list of changed blocks in advance, asks the control
+ * plane for each table's changed rows, and sends back the differences in batches.
  */
 import {
   type Finding,

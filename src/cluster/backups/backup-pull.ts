@@ -100,7 +100,8 @@ async function* partsOf(api: BackupApi, name: string, signal: AbortSignal | unde
 }
 
 /**
- * Preserves the `not-found` code, which the backup tolerates because objects and branches can be deleted while it runs.
+ * Rethrows an API error as a storage error. Preserves the code `not-found`, which the backup tolerates because objects
+ * and branches can be deleted while it runs.
  */
 function rethrow(error: unknown): never {
   if (!(error instanceof CliError)) throw error;

@@ -1,4 +1,7 @@
-/** The control plane's side of a backup (backup-pull.ts). It is stateless, and does not delay any deletion. */
+/**
+ * Serves the control plane's part of a cluster backup, which backup-pull.ts downloads. The service is stateless, so a
+ * running backup does not prevent objects or branches from being deleted.
+ */
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';

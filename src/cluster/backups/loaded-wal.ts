@@ -52,7 +52,10 @@ export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
   }
 }
 
-/** The returned timelines include those whose WAL an earlier attempt already initialized. */
+/**
+ * Initializes the WAL of the timelines loaded from a backup, and returns those timelines, including any that an earlier
+ * attempt already initialized.
+ */
 async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
   const written = (await options.pageserver.listTimelines()).flatMap((timeline) => {
     if (timeline.kind === 'loaded') return timeline.lastRecordLsn > timeline.startLsn ? [timeline] : [];
@@ -63,7 +66,7 @@ async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
     options.signal.throwIfAborted();
     await rebuild.rebuild(timelineId);
   }).finally(() => rebuild.close());
-  // Ask the safekeepers directly whether they have the timeline, because a WAL rebuild silently does nothing if no
+  // Verify that a majority of safekeepers has each timeline, because the rebuild above reports no error if no
   // safekeeper responds.
   const members = await listMembers(options);
   return written.map(({ timelineId, lastRecordLsn: retainedLsn }) => {

@@ -53,7 +53,10 @@ export interface PoolStatus {
 interface Memo {
   usedAtMs: number;
   isRetired?: boolean;
-  /** The pod counts as busy with its first client's connection until this time. Infinity while its compute starts. */
+  /**
+   * Until this time, the pod is assumed to be busy connecting the client that woke it, so the reconciler delays its
+   * changes to the pod. Infinity while the compute is starting.
+   */
   busyUntilMs?: number;
   /** The API server's rejection of the last resize, for example because of a quota. */
   refusal?: { readonly of: string; readonly reason: string; readonly atMs: number } | undefined;
@@ -79,8 +82,8 @@ export class ComputePods implements AgentPool {
   }
 
   /**
-   * Starts reconciling pods. Call it only once the compute table is complete, because a pod without a compute is
-   * deleted.
+   * Starts reconciling pods. Call it only after every agent has reported its computes. Otherwise, a pod whose compute
+   * is not yet known would be deleted as unused.
    */
   manage(): void {
     this.#options.monitor.add((listing) => this.#reconcile(listing));
@@ -176,7 +179,8 @@ export class ComputePods implements AgentPool {
     if (node.row.project_id !== null) return;
     const { metadata, log } = this.#options;
     this.#queue.noteClaim(projectId);
-    // Update the in-memory row first, because the database update may commit even if it reports an error.
+    // Mark the pod as claimed in memory first. The database update may commit even if it reports an error, so the pod
+    // must never be offered to another project.
     node.row = { ...node.row, project_id: projectId };
     try {
       metadata.run(db.updateTable('nodes').set({ project_id: projectId }).where('id', '=', node.name));
@@ -200,8 +204,8 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      // If the pod's label names a different project than its row in `nodes`, the metadata database was restored to a
-      // time before the pod was assigned.
+      // Retire the pod if its project label disagrees with its row in `nodes`. That happens when the metadata database
+      // is restored to a time before the pod was assigned.
       if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
       const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);
@@ -237,8 +241,9 @@ export class ComputePods implements AgentPool {
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
       if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
       if (projectId === null) return [];
-      // Delay taking the pod out of the Deployment, because starting the next spare would compete with the wake for
-      // CPU. An outdated pod cannot wait: a rollout deletes the old spares that the Deployment still owns.
+      // While the pod is serving a wake, delay removing it from the Deployment. The Deployment would start a
+      // replacement spare, which would compete with the wake for CPU. Do not delay if spares are running low, or if the
+      // pod is outdated: a rollout deletes the outdated pods that the Deployment still owns.
       if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);

@@ -14,7 +14,10 @@ import type { DataObject } from './objects.ts';
 import { CLUSTER_CA_NAME } from './pod-identity.ts';
 import type { Reconciler } from './pod-monitor.ts';
 
-/** `node.json` must be written first. Without it, the other files look like a single-machine data directory. */
+/**
+ * The files that the Secret holds, in the order in which they are written to disk. `node.json` must be first, because a
+ * directory without it looks like a single-machine data directory.
+ */
 const FILES = [
   NODE_FILE_NAME,
   SECRETS_FILE_NAME,

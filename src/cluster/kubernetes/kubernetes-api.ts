@@ -72,7 +72,7 @@ export class KubernetesApi {
           'content-length': Buffer.byteLength(content),
         },
       });
-      sent.on('error', () => {}); // An error after the response has begun also fails the read of its body.
+      sent.on('error', () => {}); // Ignore the event here. The `once` or the body read below rejects with the failure.
       const [response] = (await once(sent.end(content), 'response')) as [IncomingMessage];
       [status, answer] = [response.statusCode!, await text(response)];
     } catch (error) {

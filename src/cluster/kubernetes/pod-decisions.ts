@@ -3,7 +3,7 @@ import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { narrow, withFewestShards } from '../agents/placement.ts';
 import type { Resources } from './objects.ts';
 
-/** An agent in a pod. */
+/** A Kubernetes pod that runs a compute agent, as the placement decisions see it. */
 export interface ComputePod {
   readonly name: string;
   /** The Kubernetes node, or undefined if the control plane has not listed the pod yet. */
@@ -17,7 +17,10 @@ export interface ComputePod {
   readonly isRetired: boolean;
   /** True if an upgrade has changed the pod template since the pod was created. */
   readonly isOutdated: boolean;
-  /** Numbers of computes that are starting, running or stopping: for clients, and hidden ones for diffs and merges. */
+  /**
+   * Counts of the pod's computes that are starting, running or stopping. `endpointCount` counts those that serve
+   * clients, and `hiddenCount` the internal ones for diffs and merges.
+   */
   readonly endpointCount: number;
   readonly hiddenCount: number;
   /** True if the pod has enough memory for one more compute. */
@@ -54,8 +57,8 @@ const RESTART_PAUSE_MS = 10_000;
 const SPARE_DOWN_TIMEOUT_MS = 10_000;
 
 /**
- * Extra memory for the agent process. It also keeps the limit above the request, because Kubernetes rejects a resize
- * that changes the QoS class.
+ * Memory added to a pod's limit for the agent process. It also keeps the limit above the request at every size. Equal
+ * values would change the pod's QoS class, and Kubernetes rejects a resize that does that.
  */
 const AGENT_MEMORY_MB = 128;
 
@@ -71,17 +74,21 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodP
   chosen = narrow(chosen, (pod) => !pod.isUnsound);
   chosen = narrow(chosen, (pod) => !pod.isOutdated);
   chosen = narrow(chosen, (pod) => avoidedHost === undefined || pod.host !== avoidedHost);
-  chosen = narrow(chosen, (pod) => pod.hiddenCount > 0); // A diff needs its computes in one pod.
+  // Prefer a pod that already has internal computes, because a diff needs all its computes in one pod.
+  chosen = narrow(chosen, (pod) => pod.hiddenCount > 0);
   chosen = withFewestShards(chosen, shardHosts);
   chosen = narrow(chosen, (pod) => pod.name === preferred);
-  // A pod that the project has already claimed has cached pages of that project.
+  // Prefer a pod that the project has already claimed over a spare, because it has the project's pages cached.
   chosen = narrow(chosen, (pod) => pod.projectId !== null);
   const busy = Map.groupBy(pods.filter(isInUse), ({ host }) => host);
   const loadOf = ({ host }: T): number => busy.get(host)?.length ?? 0;
   return chosen.toSorted((a, b) => loadOf(a) - loadOf(b) || b.unusedMs - a.unusedMs)[0];
 }
 
-/** Returns the pods to delete now. At most one of them is in use. */
+/**
+ * Returns the compute pods to delete now: those that are no longer needed, and at most one outdated pod that still runs
+ * a compute.
+ */
 export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: DeletionFacts): T[] {
   const live = pods.filter(({ isRetired }) => !isRetired);
   const unused = live.filter((pod) => {
@@ -90,7 +97,7 @@ export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: De
   });
   const hasNewSpare = live.some((pod) => pod.projectId === null && pod.state === 'up' && !pod.isOutdated);
   if (!hasNewSpare || facts.sinceRestartMs < RESTART_PAUSE_MS) return unused;
-  // A pod with hidden computes, which serve no clients, is in the middle of a diff or merge.
+  // Do not stop a pod that has internal computes, because it is in the middle of a diff or merge.
   const outdated = live.find((pod) => pod.isOutdated && pod.endpointCount > 0 && pod.hiddenCount === 0);
   return outdated === undefined ? unused : [...unused, outdated];
 }

@@ -65,7 +65,7 @@ function examineVolume(pod: Pod, { namespace, listing, nowMs }: PodFacts): Findi
   if (phase === 'Lost') problem = `it has lost its persistent volume, so ${name} has no disk`;
   else if (phase === 'Bound' && unscheduled !== undefined)
     problem = `no node that has this volume can run ${name} (${unscheduled})`;
-  // A pod's `deletionTimestamp` is the end of its termination grace period.
+  // `deletionTimestamp` is the end of the pod's termination grace period, so a pod that still exists after it is stuck.
   else if (deletionTimestamp !== undefined && nowMs > Date.parse(deletionTimestamp))
     problem = `${name} does not stop, because the node ${pod.spec.nodeName} does not respond`;
   else return undefined;

@@ -13,7 +13,9 @@ export interface PodListing {
   readonly pods: ReadonlyMap<string, Pod>;
   /** The Deployment of the spare compute pods. */
   readonly deployment: Deployment;
-  /** Persistent volume claims. Empty while all safekeepers are ready. */
+  /**
+   * The persistent volume claims. They are listed only while a safekeeper is not ready, and this is empty otherwise.
+   */
   readonly claims: readonly VolumeClaim[];
   /** When the request to list the pods began. A pod that existed at that time and is not listed has been deleted. */
   readonly startedAtMs: number;

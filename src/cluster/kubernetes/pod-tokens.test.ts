@@ -6,7 +6,10 @@ import { StrataError } from '../../base/errors.ts';
 import { Issuer } from '../../base/trust/issuer.ts';
 import { IdentityForPods } from './pod-tokens.ts';
 
-/** Covers invalid tokens that Kubernetes would not issue. `npm run test:kubernetes` uses real tokens. */
+/**
+ * Uses self-signed tokens, to cover invalid ones that Kubernetes would not issue. `npm run test:kubernetes` uses real
+ * tokens.
+ */
 test('joining the cluster needs an unexpired token of an existing pod with a Strata account', async () => {
   const [keys, otherKeys] = await Promise.all([generateKeyPair('ES256'), generateKeyPair('ES256')]);
   const objects: Record<string, object> = {

@@ -42,7 +42,8 @@ export class IdentityForPods extends Identity {
     if (role === undefined || pod === undefined) {
       throw new StrataError('forbidden', `${payload.sub} is not the account of a pod of ${this.#name} in ${namespace}`);
     }
-    // Check that the pod still exists: its token stays valid after the control plane has forgotten a deleted pod.
+    // Check that the pod still exists. A deleted pod's token stays valid until it expires, and could otherwise be used
+    // to join again.
     const found = await this.#api.get<Pod>(`pods/${pod.name}`).catch((error: unknown) => {
       if (toStrataError(error).code !== 'not-found') throw retryable(error);
     });

@@ -39,7 +39,8 @@ export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode
     const isGone = ({ name, row, state }: ClusterNode): boolean => {
       if (row.pod_uid === null || state !== 'down' || row.created_at >= startedAtMs) return false;
       const pod = pods.get(name);
-      // A pod on a lost host stays in the list, but cannot enroll again once its deletion has begun.
+      // A pod that is being deleted counts as gone, because it cannot enroll again. Kubernetes keeps listing such a pod
+      // if its host is unreachable.
       return (
         pod?.metadata.uid !== row.pod_uid ||
         pod.metadata.deletionTimestamp !== undefined ||

@@ -33,8 +33,8 @@ export class SpareQueue {
   }
 
   /**
-   * Queues a wait for a spare pod. `until` rejects at the deadline. `projectId` is undefined if the waiter claims no
-   * pod for a project.
+   * Awaits `until` while counting as a waiter for a spare pod. `until` must reject at the deadline, and this then
+   * throws `unavailable`. `projectId` is undefined if the pod will not be assigned to a project.
    */
   async wait(projectId: string | undefined, purpose: string, until: () => Promise<void>): Promise<void> {
     const waiter = { projectId };

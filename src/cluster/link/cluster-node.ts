@@ -18,7 +18,7 @@ export interface NodeSession {
   /** If the node is a safekeeper, the only safekeeper group that it may join. */
   readonly group?: number | undefined;
   isCaughtUp?: boolean;
-  /** When the node last got credentials. */
+  /** The time at which the control plane last issued credentials to the node. */
   issuedAtMs: number;
   /** The last heartbeat received on this connection. */
   heartbeat?: Heartbeat;

@@ -138,8 +138,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    // Allow the last failure to join the cluster to be logged again. A safekeeper that started without the control
-    // plane has not printed its rejection yet.
+    // Reset the suppression of repeated errors. A safekeeper can start before it has joined the cluster, and a
+    // rejection during its startup has not been printed yet.
     this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
@@ -233,8 +233,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      // Check again that heartbeats are still unanswered, because the address that answered the probe may lead to the
-      // same control plane.
+      // Switch only if heartbeats are still unanswered. The address that answered the probe may be another address of
+      // the same control plane, which has recovered.
       if (successor !== undefined && isSilent()) connection.close();
     }
   }
@@ -273,7 +273,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async #beat(connection: RpcConnection): Promise<void> {
     const offer = this.#offer;
     const report = await offer?.report?.();
-    // Drop this heartbeat, whose status report is outdated. The call that changed `#offer` has sent its own heartbeat.
+    // Drop this heartbeat if the node's services changed while the report was being built. That change has already sent
+    // a newer heartbeat.
     if (offer !== this.#offer) return;
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };
@@ -309,7 +310,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     try {
       this.store({ member: { name, number, credentials, address: { host, port } } });
     } catch (error) {
-      // A node with a full disk must stay in the cluster. Its secret is stored, so it can enroll again.
+      // Only log the failure, so that a node with a full disk stays in the cluster. If it restarts without these
+      // credentials, it can enroll again with the secret that it stored earlier.
       log.error({ err: error }, 'could not store the credentials of the node');
     }
   }
@@ -326,8 +328,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (text === this.#lastFailure) return;
     this.#lastFailure = text;
     log.warn(text);
-    // A role that is still waiting to join the cluster for the first time reports the control plane's rejection itself,
-    // as a fatal error.
+    // Do not print a rejection while the role is still starting: its startup then fails with the same error.
     if (!isRejected || this.#offer !== undefined) progress(`${text}; retrying`);
   }
 }

@@ -58,8 +58,8 @@ export async function dialLeader(
 }
 
 /**
- * Returns true if the control plane rejected the node. A wrong certificate, which other clients treat as `unavailable`,
- * counts too because it means a misconfiguration.
+ * Returns true if the error means that the control plane rejected the node. This includes a certificate that cannot be
+ * verified: its code is the retryable `unavailable`, but it indicates a misconfiguration.
  */
 export function isRejection({ code, message }: StrataError): boolean {
   return !errorTable[code].retry || message.startsWith('could not verify');

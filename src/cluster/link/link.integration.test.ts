@@ -43,7 +43,7 @@ test('RPC calls from control plane to node support non-JSON values, callbacks an
     (error) => error === own,
   );
 
-  // A call in flight fails with its connection. The next call waits until the node is back.
+  // A call in flight fails when its connection closes. The next call waits until the node has reconnected.
   const cut = async (): Promise<void> => node.session!.connection.close();
   await assert.rejects(remote.wait(cut, new AbortController().signal), { code: 'unavailable' });
   assert.equal(await remote.echo(1), 1);

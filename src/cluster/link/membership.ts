@@ -44,9 +44,9 @@ export function checkCompatible(
 }
 
 /**
- * Returns the `nodes` row for an enrolling node. A name belongs to a disk. Only a role whose disk is a cache may take
- * over the name of the node that had its address. A safekeeper with a new disk gets a new name, because it has lost its
- * votes.
+ * Returns the `nodes` row for an enrolling node. A node's name is tied to its disk. A node with a new disk may reuse
+ * the name of the previous node at its address, because its disk is only a cache. The exception is a safekeeper, which
+ * gets a new name because it has lost its record of election votes.
  */
 export function decideEnrollment(
   rows: readonly NodeRow[],

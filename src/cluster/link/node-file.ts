@@ -19,7 +19,7 @@ export interface ControlFile {
   readonly domain?: string | undefined;
   /** ID of the backup that `strata cluster load` created the cluster from. */
   readonly backup?: string | undefined;
-  /** Absent until `strata cluster init` has finished. */
+  /** The cluster's object store. Absent until `strata cluster init` has finished. */
   readonly objectStore?: ClusterObjectStore;
 }
 

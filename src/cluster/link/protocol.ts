@@ -58,7 +58,10 @@ export interface Welcome extends Enrollment {
 
 export interface ClusterObjectStore {
   readonly url: string;
-  /** The ID that the store's identity object must contain (orchestration/storage/object-store.ts). */
+  /**
+   * The object store's ID. It must match the ID that is recorded in the store itself
+   * (orchestration/storage/object-store.ts).
+   */
   readonly id: string;
 }
 
@@ -82,11 +85,17 @@ export interface Heartbeat {
   readonly isReady: boolean;
   /** Role-specific status that the node sends with a heartbeat. */
   readonly report?: unknown;
-  /** During a membership change: the configuration versions that the node's proposers have settled. */
+  /**
+   * Sent during a safekeeper membership change. For each timeline whose proposer runs on this node, the version of the
+   * safekeeper configuration that the proposer has settled.
+   */
   readonly settled?: readonly (readonly [timelineId: string, version: number])[];
 }
 
-/** The enrollment fields are present when the node's credentials are due for renewal. */
+/**
+ * The control plane's reply to a heartbeat. It includes the `Enrollment` fields, with new credentials, when the node's
+ * credentials are due for renewal.
+ */
 export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
   /** For an agent: the routes of its computes' projects, in case it has missed a change. */
   readonly routes?: readonly StorageRoute[];
@@ -99,7 +108,8 @@ export function toSafekeeperSet({ configuration, addresses }: GroupOrders): Safe
 }
 
 /**
- * Returns the address of a role's second port. The port directly after a proxy's is reserved for pooled connections.
+ * Returns the address of a role's second listening port, which is its main port + 1. For a proxy it is the main port +
+ * 2, because + 1 serves pooled connections.
  */
 export function secondAddress(role: 'pageserver' | 'agent' | 'proxy', { host, port }: ServiceAddress): ServiceAddress {
   return { host, port: port + (role === 'proxy' ? 2 : 1) };

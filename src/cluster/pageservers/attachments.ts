@@ -43,7 +43,7 @@ export interface AttachmentsOptions {
   readonly log: Logger;
 }
 
-/** The control plane's view of a pageserver during one connection. */
+/** The state that the control plane tracks for each connection from a pageserver. */
 interface Connection {
   /** The generation of each tenant attached to the pageserver. Undefined until the pageserver has listed them. */
   held: Map<string, number> | undefined;
@@ -64,8 +64,8 @@ interface Failure {
   readonly count: number;
   readonly retryAtTick: number;
   /**
-   * True if the project still had a pageserver when its move to another pageserver failed. Such a failure must not
-   * delay a later failover.
+   * True if the project was still being served when the attachment failed, as in a planned move. The retry delay for
+   * such a failure does not apply to a later failover.
    */
   readonly wasServed: boolean;
 }
@@ -158,7 +158,7 @@ export class Attachments {
     const awakeIds = awake();
     const projects = Array.from(table.rows.values(), (row) => this.#placed(row, nodes.get(row.node_id), awakeIds));
     for (const { tenantId, to } of planMoves(pageservers, projects)) {
-      // A failed move of a project between pageservers is logged and planned again.
+      // Ignore the error: a failed move has already been logged, and a later pass plans it again.
       this.#start(tenantId, nodes.get(to)!).catch(() => {});
     }
     for (const node of nodes.values()) {
@@ -220,7 +220,7 @@ export class Attachments {
     const { table, routes, announce, log } = this.#options;
     const row = table.rows.get(tenantId)!;
     const owner = this.#ownerOf(row);
-    // Hand over only from a pageserver that is up, because a stopping pageserver accepts no calls.
+    // Ask the project's current pageserver for a handover only if it is up. A stopping pageserver accepts no calls.
     const from = owner?.state === 'up' ? owner : undefined;
     const handover = await from?.service.handOver({ tenantId, generation: row.generation! });
     const route = await this.#attach(tenantId, to, handover);
@@ -265,7 +265,10 @@ export class Attachments {
     this.#options.log.warn({ tenantId, to: to.name, reason }, 'could not attach a project');
   }
 
-  /** Lists a pageserver's attachments, and adopts those whose generation is still current. */
+  /**
+   * Asks a pageserver which projects it has attached. Routes calls to it for each project that is assigned to it with
+   * the same generation.
+   */
   async #list(node: PageserverNode, connection: Connection): Promise<void> {
     if (connection.isListing) return;
     connection.isListing = true;
@@ -279,7 +282,10 @@ export class Attachments {
     this.reconcile();
   }
 
-  /** Detaches stale attachments. A fenced attachment keeps serving pages until another pageserver has taken over. */
+  /**
+   * Detaches from `node` the projects that are no longer assigned to it. A project that has been reassigned stays
+   * attached, and keeps serving pages, until its new pageserver has taken over.
+   */
   #detachStrays(
     node: PageserverNode,
     held: Map<string, number>,
@@ -295,7 +301,8 @@ export class Attachments {
   }
 
   /**
-   * Finds projects that failed calls left attached to a pageserver, and releases the attachments of deleted projects.
+   * Periodic cleanup. Lists each pageserver's projects, to find any that a failed call left attached. Also removes the
+   * attachment records and routes of deleted projects.
    */
   async #sweep(): Promise<void> {
     const { table, routes, nodes } = this.#options;

@@ -28,8 +28,8 @@ interface Params {
 }
 
 /**
- * Methods whose result depends on how much WAL is ingested. A pageserver that has just attached a project is still
- * replaying WAL.
+ * Pageserver methods whose result depends on how much WAL has been ingested. They must wait while a pageserver that has
+ * just attached the project is still replaying its WAL.
  */
 const NEEDS_INGEST = new Set([
   'resolveLsn',
@@ -55,8 +55,8 @@ export class ClusterPageservers {
   readonly attachments: Attachments;
   readonly #options: ClusterPageserversOptions;
   /**
-   * By timeline: the highest LSN that a pageserver has confirmed, and the generation under which that pageserver had
-   * the project attached.
+   * For each timeline, the highest LSN that a pageserver is known to have ingested, and the project's generation at
+   * that time.
    */
   readonly #ingested = new Map<string, { readonly lsn: Lsn; readonly generation: number }>();
   readonly #timer: NodeJS.Timeout;
@@ -93,8 +93,8 @@ export class ClusterPageservers {
   }
 
   /**
-   * Returns a direct client for one pageserver. Its calls are not fenced, so they must not modify any project. The
-   * client need not be closed.
+   * Returns a client that calls one pageserver directly. Its calls do not check a project's generation, so they must
+   * not modify any project. The client need not be closed.
    */
   clientOf({ row }: ClusterNode): PageserverClient {
     return new PageserverClient(this.routes.clientOf(row));
@@ -177,8 +177,9 @@ export class ClusterPageservers {
   }
 
   /**
-   * Lists timelines on the one pageserver that all `routes` lead to. The call names the oldest attachment, which proves
-   * that the pageserver has not restarted since. Returns the tenants whose timelines were added to `listed`.
+   * Adds to `listed` the timelines on one pageserver, to which all `routes` lead. Returns the tenants that the listing
+   * covers. The request is routed by the project that was attached first. Its success proves that the pageserver has
+   * not restarted since, and so still has the projects attached later.
    */
   async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));

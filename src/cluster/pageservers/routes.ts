@@ -61,8 +61,8 @@ export class PageserverRoutes {
   }
 
   /**
-   * Runs `work`, and retries it if the project's pageserver or generation changes, so that all of its calls go to the
-   * same attachment.
+   * Runs `work` against the project's pageserver. If the project's pageserver or generation changes meanwhile, runs
+   * `work` again from the start, so that the result never mixes responses from before and after the change.
    */
   async run<T>(
     tenantId: string,

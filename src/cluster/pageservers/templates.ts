@@ -1,7 +1,7 @@
 /**
- * The templates of a cluster. Each import attempt uses its own ID, and the metadata database records the one that
- * succeeded. A pageserver whose attempt was abandoned therefore cannot replace a template from which projects have
- * branched.
+ * Creates the template timelines from which a Strata cluster's projects branch. Each attempt imports under a new
+ * timeline ID, and the metadata database records the ID that succeeded. A pageserver that finishes an abandoned attempt
+ * therefore cannot overwrite a template that is in use.
  */
 import { randomBytes } from 'node:crypto';
 import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';
@@ -11,7 +11,10 @@ import type { Settings } from '../../control/metadata/settings.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { ClusterPageservers } from './cluster-pageservers.ts';
 
-/** The service `templates`. initdb runs on a pageserver's host, because the pageserver imports from a directory. */
+/**
+ * The RPC service that creates templates. It runs initdb on a pageserver's host, because the pageserver imports from a
+ * local directory.
+ */
 export interface TemplateService {
   create(pgVersion: number, adminPassword: string, importTimeline: PageserverClient['importTimeline']): Promise<void>;
 }

@@ -42,8 +42,8 @@ export function clusterAdmin(options: ClusterAdminOptions): Omit<PlatformAdmin, 
 }
 
 /**
- * A cluster rejects WAL rebuilds: abandoned members that are only partitioned could still form a quorum with an old
- * primary.
+ * Rejects `strata safekeepers rebuild`, which is unsafe in a cluster. The safekeepers that it abandons might only be
+ * partitioned, and could still form a quorum with an old primary.
  */
 function noRebuild(): never {
   const next = 'start two of the three members with their own disks, or create a new cluster from a backup';

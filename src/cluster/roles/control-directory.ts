@@ -31,8 +31,8 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
     const next = 'check --data-dir, or run "strata cluster init"';
     throw new StrataError('bad-request', `${resolve(dataDir)} holds no initialized cluster: ${next}`);
   }
-  // If these key files were missing, this control plane would generate keys that differ from those of the other control
-  // planes.
+  // Fail if a key file is missing. Otherwise this control plane would generate a new key, which would differ from that
+  // of the other control planes.
   const missing = [PASSWORD_KEY_FILE_NAME, 'tls/cert.pem'].find((name) => !existsSync(join(dataDir, name)));
   if (missing !== undefined) {
     const next = 'copy it from another control plane or from a backup';
@@ -47,8 +47,8 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
 }
 
 /**
- * `place` is a connection string, or undefined for the metadata database used last. Throws `bad-request` if neither
- * exists.
+ * Returns the location of the metadata database. `place` is its connection string; if undefined, the location last used
+ * by this data directory applies. Throws `bad-request` if neither is available.
  */
 export function locateMetadata(
   dataDirectory: string,
@@ -73,8 +73,8 @@ export function openClusterMetadata(
   const metadata = openMetadata({
     dataDirectory,
     place,
-    // Metadata in Postgres does not limit a cluster to one safekeeper: its control plane sends no WAL, so no commit
-    // waits for the metadata database.
+    // Skip the check that allows metadata in Postgres only with one safekeeper. A cluster's control plane sends no WAL,
+    // so a slow metadata database cannot delay a commit.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,
     platformSecret,

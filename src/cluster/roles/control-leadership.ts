@@ -39,9 +39,10 @@ export async function standBy<T>(
 }
 
 /**
- * Signals to the standbys that this leader is alive. Rejects if the leader has lost contact with a majority of
- * safekeepers and a standby might reach them. A leader that has never reached them does not resign, so that two control
- * planes do not alternate during a real outage.
+ * Sends the leader's heartbeats to the standby control planes. Rejects, so that the leader resigns, if it has lost
+ * contact with a majority of the safekeepers and a standby exists that might reach them. A leader that has never
+ * reached a majority does not resign. Otherwise, two control planes would keep replacing each other during a safekeeper
+ * outage.
  */
 export async function keepLeading(
   location: PostgresLocation,
@@ -70,15 +71,18 @@ export async function keepLeading(
   }
 }
 
-/** Decides whether the leader should resign. `silentTicks` has one entry per member safekeeper. */
+/**
+ * Decides whether the leading control plane should resign. `silentTicks` has, for each member safekeeper, the number of
+ * timer ticks since its last heartbeat.
+ */
 export function decideLeadership(facts: {
   readonly silentTicks: readonly number[];
   readonly hadMajority: boolean;
   readonly hasStandby: boolean;
 }): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
   const { silentTicks, hadMajority, hasStandby } = facts;
-  // Count a safekeeper as unreachable one heartbeat interval before agents behind the same network partition would be
-  // declared down.
+  // Use a threshold one heartbeat shorter than the one for declaring a node down. A partitioned leader then resigns
+  // before it declares the agents on the other side down.
   const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
   const hasMajority = reachedCount > silentTicks.length / 2;
   return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };

@@ -96,7 +96,8 @@ export function connectStorage(
   const groups: SafekeeperGroups = {
     all: () => safekeepers.groups,
     of: (timelineId) => {
-      const tenantId = attachments.findTenant(timelineId); // A template has no tenant and no WAL.
+      // A template's timeline has no tenant and no WAL, so it is simply assigned to group 1.
+      const tenantId = attachments.findTenant(timelineId);
       return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
     },
   };
@@ -208,7 +209,10 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
   };
 }
 
-/** Removes the endpoints' loopback addresses, which exist only on a single machine. */
+/**
+ * Returns the compute's specification without the endpoints' loopback addresses, which are used only on a single
+ * machine.
+ */
 function withoutAddresses({ address: _address, replicaOf, ...spec }: ComputeSpec): ComputeSpec {
   return replicaOf === undefined ? spec : { ...spec, replicaOf: { endpointId: replicaOf.endpointId } };
 }

@@ -1,6 +1,7 @@
 /**
- * `strata run control`. Startup order: leadership, the link, the API, adoption of the agents' computes, recovery of
- * interrupted operations, and then wakes. Stopping it leaves every other role running.
+ * `strata run control`: runs the control plane of a cluster. It starts in this order: it becomes the leader, accepts
+ * connections from nodes, opens the API, takes over the computes that the agents already run, recovers interrupted
+ * operations, and then allows wakes. Stopping it leaves every other role running.
  */
 import { type ControlRunOptions, DEFAULT_PORTS, type NodeRole } from '../../api/cluster-options.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
@@ -88,7 +89,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   failed.catch(() => {}); // Avoid an unhandled rejection until `failed` is awaited.
   // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
-  // Report the control plane as ready now, because its startup waits for the other roles, which must be started first.
+  // Tell systemd that the control plane is ready, although its startup is not complete. The rest of the startup waits
+  // for the storage roles, whose own start must not wait for it.
   await notifyReady();
 
   const serving = (async () => {
@@ -105,7 +107,10 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
 
 interface ServingParts extends ControlParts {
   readonly config: ControlConfig;
-  /** The operator's certificate. Its key must not reach a compute, so the proxies terminate TLS when it is set. */
+  /**
+   * The TLS certificate that the operator supplied for client connections, if any. Its key must not reach a compute, so
+   * the proxies terminate TLS when it is set.
+   */
   readonly provided: Certificates | undefined;
   readonly logsDir: string;
   readonly pods: ControlPods | undefined;
@@ -151,10 +156,11 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   });
   provided?.watch(() => gateways.renew());
   serveGateways(link, gateways);
-  // Close the connections to the nodes before the gateways and the API. Their shutdown waits for calls to nodes, which
-  // would delay a standby's takeover.
+  // At shutdown, close the connections to the nodes before the gateways and the API. The gateways and the API would
+  // otherwise wait for pending calls to nodes, and delay the takeover by a standby control plane.
   cleanup.add(() => link.close());
-  // A cancelled import needs the connections to the nodes to remove its project.
+  // At shutdown, cancel the imports before closing the connections to the nodes, which a cancelled import needs to
+  // remove its project.
   cleanup.add(() => tools.databaseImports.close());
   control.start();
   connected.startRepairing();

@@ -85,8 +85,8 @@ function checkMembership(
       `${dataDir} belongs to cluster ${cluster}, but the join token is for ${other}: check the disk and the token`,
     );
   }
-  // A safekeeper starts without contacting the control plane, so check here that a copy of its disk does not serve at
-  // another address.
+  // Refuse to start a safekeeper at a new address, because its disk might be a copy of one that is still serving. The
+  // check is local, because a safekeeper starts without contacting the control plane.
   if (role === 'safekeeper' && formatAddress(member.address) !== formatAddress(options)) {
     throw new StrataError(
       'not-implemented',

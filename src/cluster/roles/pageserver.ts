@@ -48,7 +48,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
   context.cleanup.add(() => pageserver.close());
   const follow = (): void => pageserver.setSafekeepers(safekeepers());
   link.on('safekeepers', follow);
-  follow(); // The safekeeper groups may have changed during startup.
+  follow(); // Apply any change to the safekeeper groups that arrived during startup.
   const services = {
     tenants: pageserver.tenants!,
     templates: templateService(node, context),

@@ -18,7 +18,10 @@ export interface RoleContext {
   /** Aborts when the role is asked to stop. */
   readonly signal: AbortSignal;
   readonly progress: (text: string) => void;
-  /** Reports that the role is a standby, which counts as ready although its startup has not finished. */
+  /**
+   * Reports that this control plane is a standby. A standby counts as ready, although its startup continues only when
+   * it becomes the leader.
+   */
   readonly standsBy: () => void;
 }
 
@@ -47,7 +50,10 @@ export const LOGS_TO_STDERR = process.env['STRATA_LOG_STDERR'] === '1';
 
 const LOCK_WAIT_MS = 5_000;
 
-/** Creates and locks a role's data directory. Call `readNodeFile` first, because this function creates files. */
+/**
+ * Creates and locks a role's data directory. Call `readNodeFile` before this function, so that it sees the directory
+ * before any files are created in it.
+ */
 export async function claimRoleDirectory(
   dataDir: string,
   role: string,

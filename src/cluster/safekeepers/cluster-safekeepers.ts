@@ -76,7 +76,10 @@ export class ClusterSafekeepers {
     return this.#configurations().flatMap(({ members, newMembers }) => newMembers ?? members);
   }
 
-  /** Cancels the safekeeper membership change that `list` shows. */
+  /**
+   * Cancels the safekeeper membership change in progress. If several groups are changing, cancels only that of the
+   * first group.
+   */
   cancel(): Promise<void> {
     const changing = this.#groups.find(({ current }) => current.configuration.newMembers !== undefined);
     return (changing ?? this.group(1)).cancel();

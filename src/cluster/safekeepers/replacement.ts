@@ -20,7 +20,8 @@ export type Repair = { readonly kind: 'replace'; readonly members: readonly numb
  */
 export function decideRepair(configuration: Configuration, known: readonly KnownSafekeeper[]): Repair | undefined {
   const { members, newMembers } = configuration;
-  // A safekeeper whose address now serves another disk will not return by itself.
+  // A safekeeper is lost if it has been down too long, or if another safekeeper is now up at its address, which means
+  // that its disk was replaced.
   const isLost = (node: KnownSafekeeper): boolean =>
     !node.isUp && (node.isOverdue || known.some((other) => other.isUp && hasSameAddress(other, node)));
   if (newMembers !== undefined) {

@@ -65,7 +65,8 @@ export async function scrubCluster(options: ClusterScrubOptions, request: ScrubR
 }
 
 /**
- * Each pageserver checks its copies of the templates. Templates have no owner, so none of their objects is an orphan.
+ * Makes each pageserver check its copies of the template timelines. No single pageserver owns a template, so none of
+ * their objects is reported or deleted as an orphan.
  */
 async function scrubTemplates(options: ClusterScrubOptions, request: ScrubRequest): Promise<ScrubReport[]> {
   const reports: ScrubReport[] = [];
@@ -86,8 +87,8 @@ function scrubProject(options: ClusterScrubOptions, request: ScrubRequest, tenan
     try {
       return await scrubOn(options, request, { tenantId, generation, node, call });
     } finally {
-      // The scrub's result is valid only if this pageserver still has the project's current generation. This extra call
-      // fails otherwise, so the scrub is retried where the project is attached next.
+      // Make one more call to the pageserver, which fails if the project has moved or changed generation during the
+      // scrub. The scrub's result is then invalid, and the scrub is retried on the project's next pageserver.
       await call('objectStoreStatus', {}).catch((error: unknown) => {
         throw toStrataError(error).code === 'unavailable' ? notAttached() : error;
       });
