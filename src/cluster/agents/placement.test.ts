@@ -15,7 +15,7 @@ function agent(name: string, free: number, others: Partial<Candidate> = {}): Can
 
 const choose = (wishes: PlacementWishes, ...agents: Candidate[]) => chooseAgent(agents, wishes)?.name;
 
-test('the agent with the most free memory is chosen, counting starting computes', () => {
+test('placement picks the agent with the most free memory, after deducting starting computes', () => {
   assert.equal(choose({}), undefined);
   assert.equal(choose({}, agent('a', 300), agent('b', 500)), 'b');
   assert.equal(choose({}, agent('a', 300), agent('b', 500, { startCount: 3 })), 'a');

@@ -14,7 +14,7 @@ const choose = (pods: ComputePod[], wishes: Partial<PodPreferences> = {}) =>
   choosePod(pods, { projectId: 'shop', isHidden: false, ...wishes })?.name;
 const own = (name: string, fields: Partial<ComputePod> = {}) => pod(name, { projectId: 'shop', ...fields });
 
-test("a wake waits rather than use a busy pod, a terminating pod or another project's pod", () => {
+test("a wake never chooses a busy pod, a terminating pod or another project's pod", () => {
   const pods = [
     pod('other', { projectId: 'blog' }),
     own('busy', { endpointCount: 1 }),
@@ -26,7 +26,7 @@ test("a wake waits rather than use a busy pod, a terminating pod or another proj
   assert.equal(choose([...pods, pod('spare')], { preferred: 'other' }), 'spare');
 });
 
-test('a wake prefers a pod with its cache or its project, unless unhealthy or outdated', () => {
+test("a wake prefers the endpoint's last pod, then its project's, if healthy and up to date", () => {
   const pods = [pod('spare'), own('sibling'), own('last')];
   assert.equal(choose(pods, { preferred: 'last' }), 'last');
   assert.equal(choose(pods), 'sibling');
@@ -34,13 +34,13 @@ test('a wake prefers a pod with its cache or its project, unless unhealthy or ou
   assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
 });
 
-test("spares on the least busy host are chosen first, and a replica avoids its primary's host", () => {
+test('a wake chooses the spare pod on the least busy host that it is not told to avoid', () => {
   const pods = [own('primary', { endpointCount: 1 }), pod('near'), pod('far', { host: 'b' })];
   assert.equal(choose(pods), 'far');
   assert.equal(choose(pods, { avoidedHost: 'b' }), 'near');
 });
 
-test('a shard prefers the host with the fewest shards of its branch, over load and cache', () => {
+test("pod placement spreads a branch's shards over hosts before it considers load or caches", () => {
   const pods = [
     own('last'),
     pod('far', { host: 'b' }),
@@ -84,7 +84,7 @@ test('an upgrade stops one busy compute pod at a time, and only while a new spar
   assert.deepEqual(deleted([...pods, pod('spare')], { sinceRestartMs: 5_000 }), []);
 });
 
-test("pod resources follow the compute's current size, but the memory limit its maximum size", () => {
+test("a pod requests the compute's current size, and its memory limit fits the maximum size", () => {
   assert.deepEqual(resourcesFor(0.25, 2), {
     requests: { cpu: '250m', memory: '1Gi' },
     limits: { cpu: '250m', memory: '8320Mi' },

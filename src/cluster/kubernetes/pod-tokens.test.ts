@@ -10,7 +10,7 @@ import { IdentityForPods } from './pod-tokens.ts';
  * Uses self-signed tokens, to cover invalid ones that Kubernetes would not issue. `npm run test:kubernetes` uses real
  * tokens.
  */
-test('joining the cluster needs an unexpired token of an existing pod with a Strata account', async () => {
+test("a pod can join only with an unexpired token of one of Strata's service accounts", async () => {
   const [keys, otherKeys] = await Promise.all([generateKeyPair('ES256'), generateKeyPair('ES256')]);
   const objects: Record<string, object> = {
     '/openid/v1/jwks': { keys: [await exportJWK(keys.publicKey)] },

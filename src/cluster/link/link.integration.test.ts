@@ -63,7 +63,7 @@ test('a join token that is expired, or for another cluster or role, enrolls no n
   assert.throws(() => decodeJoinToken(text.slice(0, -9), 'proxy'), /incomplete or invalid/);
 });
 
-test("a node's token is rejected without its secret, and the secret renews the token", async () => {
+test('a node cannot join with its token alone, and must also present its secret', async () => {
   await using cluster = await startLinkServer();
   const link = await cluster.dial('agent');
   await link.welcome;

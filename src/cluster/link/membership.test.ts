@@ -78,6 +78,6 @@ test('a joining node with a bad release, clock or address gets a specific error 
   rejects({ host: '127.0.0.1' }, /other hosts cannot reach/);
 });
 
-test('no missed heartbeats are counted while the control plane hears from no node', () => {
+test("a node's missed heartbeat counts only if the control plane has heard from other nodes", () => {
   assert.deepEqual([countMisses(4, true, true), countMisses(4, false, true), countMisses(4, false, false)], [0, 5, 4]);
 });

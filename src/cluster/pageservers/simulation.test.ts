@@ -77,7 +77,7 @@ test('the pageserver placement simulation detects deliberately injected bugs', a
   }
 });
 
-test('failed handovers do not delay the failover that follows them', async (context) => {
+test("a pageserver's projects fail over promptly even after attempts to move them failed", async (context) => {
   const world = new World(temporaryState(context), { ...SMALL, seed: 1 });
   const host = world.pageservers[0]!;
   await world.run(5);
