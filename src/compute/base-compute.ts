@@ -33,7 +33,7 @@ export interface RunningPostgres {
 }
 
 interface ComputeTraits {
-  /** Names the compute in log messages. */
+  /** The word that log messages use for this kind of compute. */
   readonly kind: 'compute' | 'replica';
   /** Whether the compute prefetches, in the background, the pages that clients used most recently. */
   readonly prewarms: boolean;
@@ -118,7 +118,8 @@ export abstract class BaseCompute {
   }
 
   /**
-   * True if the compute serves clients and has a new base, so that no compute on this host has fetched its pages yet.
+   * True if the compute is prewarmed and its base was newly created, which means that no compute on this host has
+   * fetched its pages yet.
    */
   get isCold(): boolean {
     return this.#warming !== undefined && this.#base?.isNew === true;
@@ -148,8 +149,8 @@ export abstract class BaseCompute {
   }
 
   /**
-   * Publishes the list of computes for the platform's SQL view, and returns the file's path. `copyPath` is the path
-   * that another compute returned for the same list.
+   * Writes the list that the `compute_nodes` view reads, and returns the file's path. If `copyPath` names another
+   * compute's file with the same list, that file is hard-linked instead.
    */
   showNodes(list: string, copyPath?: string): string | undefined {
     if (list === this.#nodes) return copyPath;
@@ -255,7 +256,10 @@ export abstract class BaseCompute {
     await this.#warming?.stop();
   }
 
-  /** Once the compute's page cache has a size limit, keeps making modified pages evictable until the compute stops. */
+  /**
+   * Starts the background task that makes modified pages evictable (page-cleaning.ts). The task has work only while the
+   * page cache has a size limit, and ends when the compute stops.
+   */
   protected cleanPages(changesEnd: PageCleaningOptions['changesEnd']): void {
     const { cacheLimit } = this;
     const cleaning: PageCleaningOptions = {

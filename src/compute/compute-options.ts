@@ -39,7 +39,10 @@ export interface ComputeEnvironment {
   /** The cache limit: local disk space for pages that storage also has. Undefined means unlimited. */
   readonly cacheBytes?: number | undefined;
   readonly bases: Bases;
-  /** Other ports of the platform's services, to which sessions may not connect. */
+  /**
+   * Additional ports on which the platform's services listen. The shim blocks outgoing connections from Postgres
+   * sessions to these ports.
+   */
   readonly servicePorts?: readonly number[];
   /** The CPU that Postgres' walsender shares with the proposer. Undefined leaves placement to the kernel. */
   readonly processors?: SharedCpu | undefined;
@@ -51,7 +54,7 @@ export interface ComputeEnvironment {
    * api/settings/backpressure-limits.ts.
    */
   readonly backpressure?: BackpressureLimits;
-  /** On a test platform, computes are short-lived, and a commit does not survive a crash of the machine. */
+  /** True on a platform for tests, where computes are short-lived and commits need not survive a machine crash. */
   readonly isForTests?: boolean;
   /** If present, commits wait only for Postgres' own WAL flush. If undefined, they wait for the safekeepers. */
   readonly ownWal?: OwnWal | undefined;

@@ -71,8 +71,8 @@ const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /**
- * A compute's page cache that exceeds its limit by more than this factor is discarded at suspend. That is the only way
- * to evict unlogged tables.
+ * At a suspend, a page cache that is larger than its limit times this factor is deleted instead of kept. The shim never
+ * evicts unlogged tables, so this is the only way to free their space.
  */
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
@@ -100,8 +100,8 @@ export class Compute extends BaseCompute {
   /** The transfer of the final WAL to the safekeepers, once it has begun. */
   #lastWal: Promise<boolean> | undefined;
   /**
-   * The endpoint's Postgres settings, and the `autovacuum_naptime` that overrides them while autovacuum runs before a
-   * suspend.
+   * `#pgSettings` holds the endpoint's Postgres settings. `#naptime` is a temporary override of `autovacuum_naptime`,
+   * set while autovacuum catches up before a suspend.
    */
   #pgSettings: PgSettings;
   #naptime: string | undefined;
@@ -141,8 +141,8 @@ export class Compute extends BaseCompute {
     const giveUp = new AbortController();
     const signal = options.signal === undefined ? giveUp.signal : AbortSignal.any([options.signal, giveUp.signal]);
     signal.throwIfAborted();
-    // Yield before sending any request to storage, so that Postgres can be spawned first on a kept cache. Its start is
-    // the slowest step of a wake.
+    // Defer the first request to storage, so that Postgres can be spawned first if there is a kept cache. Starting
+    // Postgres is the slowest step of a wake.
     const timeline = yieldToOthers().then(() => environment.pageserver.timelineIdentity(spec.timelineId, signal));
     const election = elect(options, timeline, signal);
     const branch = { options, timeline, election };
@@ -173,22 +173,24 @@ export class Compute extends BaseCompute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      // The replication slot retains WAL that has not been streamed yet. If the slot exists from an earlier start,
-      // clients can connect before the stream is up. Their commits wait for the stream if necessary.
+      // Wait for WAL streaming to start only if the proposer's replication slot does not exist yet. An existing slot
+      // retains all WAL that has not been streamed, so clients can safely connect earlier. Their commits wait for the
+      // stream if necessary.
       const { instanceDir, isKept } = instance;
       const hasSlot = existsSync(join(instanceDir, 'data', 'pg_replslot', PROPOSER_SLOT));
       const streaming = walPush.start(hasSlot && environment.ownWal !== undefined ? FIRST_CLIENT_MS : 0);
-      // A failure to start streaming also closes the WAL stream to the proposer, which ends the compute.
+      // Ignoring the rejection is safe: a failure to start streaming also closes the WAL stream, which stops the
+      // compute.
       streaming.catch(() => {});
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
-      // Open the admin session early: a diff or merge of branches lists this compute's databases as soon as its other
-      // computes are up.
+      // For an internal compute, open the admin session now to save time. The diff or merge needs that session as soon
+      // as its other computes are up.
       if (spec.hasNoClients) compute.sessions.shared().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
-        // Run a checkpoint. A replica that starts at the shutdown checkpoint from which this primary started would
-        // otherwise not learn the locks of prepared transactions.
+        // Run a checkpoint, so that new replicas start from it. A replica that started from the previous shutdown
+        // checkpoint would not learn the locks of prepared transactions.
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
       if (spec.adoption !== undefined) await times.lap('adoption', compute.#adopt(spec.adoption.owner));
@@ -259,8 +261,8 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Retries after statement timeouts, because Postgres may need pages to respond, and a pageserver outage can outlast
-   * the timeout.
+   * Returns the end of Postgres' flushed WAL. Retries after a statement timeout, because the query may need to fetch
+   * pages, and a pageserver outage can outlast the timeout.
    */
   async #flushLsn(signal: AbortSignal): Promise<Lsn> {
     for (;;) {
@@ -334,8 +336,8 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Makes the disabling of subscriptions durable before it is reported, because the control plane will not request it
-   * again. When the commit here returns, all earlier WAL is on a quorum.
+   * Commits a WAL message, which returns only when all earlier WAL is on a quorum. This makes the disabling of
+   * subscriptions durable before it is reported to the control plane, which will not request it again.
    */
   async #persistDisabledSubscriptions(subscriptions: readonly string[]): Promise<void> {
     const client = await this.sessions.open();
@@ -371,7 +373,7 @@ export class Compute extends BaseCompute {
     const stall = this.#killWhenStalled(stallMs);
     const isClean = await this.postgres.stop('fast', timeoutMs);
     clearInterval(stall);
-    // The stream may have broken when Postgres exited. Any WAL that was still unread is also in pg_wal.
+    // The WAL stream may have broken when Postgres exited, so close it and send any remaining WAL from pg_wal.
     await this.#walPush.close();
     const isBrought = await this.#sendFinalWal();
     const { endLsn } = this.#proposer;
@@ -394,16 +396,16 @@ export class Compute extends BaseCompute {
       log.warn({ isClean, endLsn: formatLsn(endLsn), commitLsn: formatLsn(this.commitLsn) }, 'suspended uncleanly');
     }
     await this.close();
-    // Make the pageserver catch up now instead of within 50 ms. Otherwise, an immediate start without a cache would
-    // begin at an outdated LSN and have to be repeated.
+    // Make the pageserver ingest the final WAL now, instead of up to 50 ms later. Otherwise, an immediate wake without
+    // a kept cache would start Postgres at an outdated LSN, and would have to start it again.
     environment.pageserver.waitLsn(this.timelineId, this.commitLsn, stallMs).catch(() => {});
     if (isTooLarge) await rm(this.instanceDir, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
   }
 
   /**
-   * Appends to the branch's WAL the state that Postgres keeps outside WAL, such as statistics. Returns the LSN at which
-   * both the branch and the data directory then end, or undefined if they differ. A failure loses no acknowledged
-   * commit.
+   * Saves state that Postgres does not log, such as statistics, by appending it to the branch's WAL. Returns the
+   * branch's new end LSN, at which the data directory can be reused. Returns undefined if the data directory no longer
+   * matches the branch. A failure loses no acknowledged commit.
    */
   async #saveShutdownState(timeoutMs: number): Promise<Lsn | undefined> {
     const proposer = this.#proposer;
@@ -497,7 +499,10 @@ async function elect(
 interface Instance extends RunningPostgres {
   readonly lsn: Lsn;
   readonly isKept: boolean;
-  /** A time before Postgres wrote anything to the directory, in milliseconds since 1970. */
+  /**
+   * The time just before Postgres was started, in milliseconds since 1970. All of its writes to the data directory are
+   * later.
+   */
   readonly startedAtMs: number;
   /** Serves WAL from before the compute's start to logical decoding. Undefined without logical replication. */
   readonly earlierWal: EarlierWal | undefined;
@@ -519,7 +524,7 @@ async function startInstance(
   const { installation, user, shim, sharedMemoryDir, safekeepers, access } = options.environment;
   const shimFile = await shim.file();
   const directory = await times.lap('directory', prepareDirectory({ options, election }, lsn, signal));
-  directory.lease.catch(() => {}); // a rejection is handled where the lease is awaited below
+  directory.lease.catch(() => {}); // Avoid an unhandled rejection until the lease is awaited.
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
   const process = {
@@ -577,8 +582,8 @@ class EndsElsewhere extends Error {}
 
 /**
  * Starts Postgres in parallel with the election, and resolves when the election has confirmed its LSN. If the cluster
- * may have subscriptions, the election must be won first. Their workers start with Postgres, and tell the publisher to
- * discard the changes that they have received.
+ * may have subscriptions, waits for the election first. Subscription workers start with Postgres and acknowledge
+ * changes to the publisher, so those changes would be lost if this Postgres were discarded.
  */
 async function startConfirmed(
   { spec, environment }: ComputeOptions,
@@ -624,8 +629,8 @@ async function discard(instance: Instance | undefined): Promise<void> {
 
 interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept' | 'base'> {
   /**
-   * Rejects with `history-gone` if the pageserver no longer retains a kept cache's absent pages. That cache is then
-   * unusable.
+   * The lease on the LSN at which absent pages are fetched. Rejects with `history-gone` if a kept cache's LSN is no
+   * longer retained, which makes that cache unusable.
    */
   readonly lease: Promise<LsnLease>;
   readonly mayHaveSubscriptions: boolean;
@@ -674,8 +679,9 @@ async function prepareDirectory(
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // If the kept cache is unusable, wait for the election to give the branch's end LSN instead of guessing it. This is
-  // the only chance to move the cache's unlogged relations to the new data directory.
+  // If there is a kept cache that cannot be reused, wait for the election to determine the branch's end LSN. If the
+  // cache ends at that LSN, its unlogged relations can be moved to the new data directory, and this is the only chance
+  // to do so.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);

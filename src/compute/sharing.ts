@@ -7,8 +7,8 @@ import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data
 import type { PageMap } from './pgdata/page-map.ts';
 
 /**
- * Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. Each step takes longer with
- * more relations, and blocks the process that admits all connections.
+ * Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. Yields to the event loop
+ * between the steps. They are synchronous and slow with many relations, and would delay other clients' connections.
  */
 export async function writeSharedInstance(
   options: ComputeOptions,

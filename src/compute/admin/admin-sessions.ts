@@ -57,14 +57,14 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Activity samples and short admin sessions (`visit`) run one at a time. */
+  /** Serializes activity samples and `visit` calls, so that they never overlap. */
   readonly #mutex = new Semaphore(1);
 
   constructor(address: AdminAddress) {
     this.address = address;
   }
 
-  /** Opens a superuser session apart from the shared one. The caller must end it. */
+  /** Opens a new superuser session, separate from the long-lived one that `shared` returns. The caller must end it. */
   open(database?: string): Promise<Client> {
     return openAdminSession(this.address, database);
   }

@@ -23,8 +23,9 @@ const ADMIN_APPLICATION = 'strata_admin';
 /** Postgres' authentication_timeout. A new backend may have to fetch its catalogs from a busy pageserver. */
 const CONNECT_TIMEOUT_MS = 60_000;
 /**
- * A user can lock a catalog that the platform's queries need: pg_maintain lets owners run LOCK TABLE pg_authid.
- * Postgres enforces this timeout first. The client times out slightly later, in case Postgres does not respond at all.
+ * The statement timeout for the platform's sessions. It is needed because a user can lock a catalog that their queries
+ * need: pg_maintain lets owners run LOCK TABLE pg_authid. The client has a slightly longer timeout, in case Postgres
+ * does not respond at all.
  */
 const STATEMENT_TIMEOUT_MS = 20_000;
 /** How much longer the platform's SQL client waits for a response than Postgres' own statement timeout. */
@@ -204,7 +205,10 @@ const DEFAULT_ROLE = `
      AND pg_has_role(r.oid, target.oid,
                      CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END)`;
 
-/** `dathasloginevt` exists since Postgres 17. */
+/**
+ * Selects what a login needs to know about a role and a database. `dathasloginevt` is read through to_jsonb, because
+ * the column exists only from Postgres 17 on.
+ */
 const ROLE_QUERY = `
   SELECT CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END AS verifier,
          coalesce(rolvaliduntil BETWEEN now() AND now() + interval '2 s', false) AS expires_soon,
@@ -247,8 +251,9 @@ export async function readRoleLogin(client: Client, user: string, database: stri
 }
 
 /**
- * The role with OID 10 is the platform's superuser. A session that has not authenticated yet has no role. A background
- * worker with a user's role, such as a pg_cron job, counts as a client.
+ * Samples a compute's activity. Every process with a user's role counts as a client, including background workers such
+ * as pg_cron jobs. A session that has not authenticated yet has no role, and does not count. Sessions of the platform's
+ * superuser (OID 10) count only during a transaction.
  */
 const ACTIVITY_QUERY = `
   SELECT count(*) FILTER (WHERE usesysid <> 10
@@ -273,8 +278,8 @@ export class ActivityMonitor {
   }
 
   /**
-   * Excludes one session, which the platform opened and closed since the last sample, from the count of client
-   * sessions.
+   * Call when the platform itself has opened and closed a session, so that the next sample does not mistake that
+   * session for client activity.
    */
   ignoreSession(): void {
     if (this.#sessions !== undefined) this.#sessions = String(BigInt(this.#sessions) + 1n);

@@ -33,11 +33,11 @@ import { ADMIN_ROLE } from '../process/settings.ts';
 import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts';
 
 /**
- * Prefix of the comment on the platform's role. The name of the heir, which replaces the bootstrap superuser, follows
- * it.
+ * Prefix of the COMMENT ON ROLE text of the platform's role. The rest of the text is the name of the role that takes
+ * over the bootstrap superuser's objects.
  */
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
-/** The comment on the owners' group that marks adoption as complete. */
+/** The COMMENT ON ROLE text that is set on the owner group to mark an imported cluster's adoption as complete. */
 const ADOPTED = 'group of owners; the cluster was adopted';
 /** The maximum number of names listed in one message of the report on adopting an imported cluster. */
 const NAMES_SHOWN = 8;
@@ -65,13 +65,13 @@ export async function prepareAdoption(
   }
   const statements = [
     ...(bootstrap === ADMIN_ROLE ? [] : [createHeirSql(bootstrap)]),
-    // A multi-statement string runs as one transaction.
+    // These statements are joined into one string, so that they run in one transaction.
     [
       `SET LOCAL password_encryption = 'scram-sha-256'`,
       `ALTER ROLE ${ADMIN_ROLE} LOGIN SUPERUSER REPLICATION PASSWORD ${escapeLiteral(adminPassword)} ` +
         `VALID UNTIL 'infinity' CONNECTION LIMIT -1`,
       `ALTER ROLE ${ADMIN_ROLE} RESET ALL`,
-      // Users may create functions in the databases that the platform's role connects to.
+      // Fix the search path, so that the platform's superuser never calls a user's function in place of a built-in one.
       `ALTER ROLE ${ADMIN_ROLE} SET search_path = pg_catalog, pg_temp`,
       `UPDATE pg_database SET datallowconn = true, datconnlimit = -1 WHERE datname = '${ADMIN_DATABASE}'`,
     ].join('; '),
@@ -147,8 +147,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
       await client.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(heir ?? ownerName)}`);
     }
     for (const { name, isClosed } of databases) {
-      // Adopt databases that accept no connections too. An owner could allow connections later, and call the
-      // superuser's functions there.
+      // Temporarily open the databases that accept no connections, and adopt them too. Otherwise, an owner could allow
+      // connections later and call functions that the superuser still owns.
       const allow = `ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS`;
       if (isClosed) await client.query(`${allow} true`);
       const found = await adoptDatabase(options, name, heir ?? ownerName).finally(async () => {
@@ -205,8 +205,9 @@ async function demoteSuperusers(client: Client, heir: string | undefined): Promi
 }
 
 /**
- * Revokes the memberships in former superusers that lack the SET option. Such a member had none of a superuser's
- * powers, but would now gain an owner's privileges through inheritance or ADMIN.
+ * Revokes memberships that would newly give a role a project owner's privileges. These are memberships in former
+ * superusers with INHERIT or ADMIN but without SET. They conferred no superuser powers before the import, because
+ * superuser status is not inherited.
  */
 async function revokeLimitedMemberships(client: Client, superusers: readonly string[]): Promise<string[]> {
   const { rows } = await client.query<{ role: string; member: string; grantor: string }>(
@@ -237,8 +238,9 @@ async function grantOwnerRoles(client: Client, owners: readonly string[]): Promi
     'SELECT rolname FROM pg_authid WHERE NOT rolsuper AND oid >= $1 AND rolname <> $2',
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
-  // Memberships cannot be circular. First make each owner a member of the owners before it, so that the last one, the
-  // project's owner, is a member of all. Then grant the remaining roles.
+  // Make the owners members of the cluster's other roles. Postgres rejects circular memberships, so the order matters.
+  // First make each owner a member of those before it in `owners`, so that the last one, the project's owner, is a
+  // member of all. Then grant the non-owner roles.
   for (const [i, owner] of owners.entries()) {
     for (const earlier of owners.slice(0, i)) await grantUnlessCircular(client, earlier, owner);
   }
@@ -309,7 +311,7 @@ interface DatabaseFound {
   readonly isClosed: boolean;
 }
 
-/** A connection limit of -2 marks an interrupted DROP DATABASE. */
+/** Lists the databases, except template0 and those left invalid by an interrupted DROP DATABASE (datconnlimit = -2). */
 async function listDatabases(client: Client): Promise<DatabaseFound[]> {
   const { rows } = await client.query<DatabaseFound>(
     `SELECT datname AS name, datdba::text AS "ownerOid", NOT datallowconn AS "isClosed" FROM pg_database
@@ -331,7 +333,8 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
     await restoreDependentOwners(client);
     await openExtensions(client);
     if (database === ADMIN_DATABASE) {
-      // The platform keeps owning its admin database, but users who had tables in it must keep their access.
+      // The platform remains the owner of its admin database. Grant access to the role that replaces the bootstrap
+      // superuser, because the imported cluster may have user tables in that database.
       const name = escapeIdentifier(heir);
       await client.query(`GRANT ALL ON DATABASE ${ADMIN_DATABASE} TO ${name}`);
       await client.query(
@@ -347,7 +350,10 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
   }
 }
 
-/** After CREATE EXTENSION, the shim grants owners what some extensions reserve for superusers (privileges/owner.c). */
+/**
+ * Reruns CREATE EXTENSION IF NOT EXISTS for each installed extension. That statement makes the shim grant project
+ * owners the privileges that some extensions reserve for superusers (privileges/owner.c).
+ */
 async function openExtensions(client: Client): Promise<void> {
   const { rows } = await client.query<{ name: string }>('SELECT extname AS name FROM pg_extension');
   for (const { name } of rows) await client.query(`CREATE EXTENSION IF NOT EXISTS ${escapeIdentifier(name)}`);
@@ -373,8 +379,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
     `SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'`,
   );
   if (unlogged.rows[0]?.count !== '0') notes.push(`${unlogged.rows[0]?.count} unlogged tables are empty`);
-  // If a collation had no version at the source but has one here, a different C library sorted the indexes. For
-  // example, musl has no collation versions.
+  // Report every collation whose version has changed, including one that had no version before the import. That also
+  // indicates that a different C library, such as musl, sorted the indexes.
   const collation = await client.query<{ of: string; stored: string | null; actual: string | null }>(
     `SELECT 'the database' AS of, datcollversion AS stored, pg_database_collation_actual_version(oid) AS actual
        FROM pg_database WHERE datname = current_database()

@@ -94,6 +94,6 @@ export async function createBranchFunctions(client: Client): Promise<void> {
        FROM pg_depend
       WHERE classid = 'pg_namespace'::regclass AND objid = to_regnamespace('neon_local_pg') AND deptype = 'e'`,
   );
-  // A multi-statement string runs as one transaction.
+  // The statements are sent as one string, so that they run in one transaction.
   if (rows[0] !== undefined) await client.query(rows[0].are_there ? RENEW_FUNCTIONS : CREATE_FUNCTIONS);
 }

@@ -46,7 +46,7 @@ async function apply(client: Client, change: CatalogChange): Promise<void> {
         ...(ownerName === undefined ? [] : [`${database} OWNER TO ${escapeIdentifier(ownerName)}`]),
         ...(newName === undefined ? [] : [`${database} RENAME TO ${escapeIdentifier(newName)}`]),
       ];
-      await client.query(statements.join('; ')); // A multi-statement string runs as one transaction.
+      await client.query(statements.join('; ')); // Sent as one string, so that both changes run in one transaction.
       return;
     }
     case 'drop-database':
@@ -68,8 +68,8 @@ async function createRole(client: Client, role: ClusterRole): Promise<void> {
   await client.query(`CREATE ROLE ${name} ${role.cannotLogIn ? 'NOLOGIN' : 'LOGIN'} ${OWNER_ROLE_OPTIONS}`);
   if (role.scramVerifier !== '') await client.query(`ALTER ROLE ${name} PASSWORD ${escapeLiteral(role.scramVerifier)}`);
   if (owners.length > 0) {
-    // From Postgres 16 on, altering, granting or dropping a role requires ADMIN on it. A role that creates another with
-    // SQL gets ADMIN automatically.
+    // Grant the owners ADMIN on the new role, as if they had created it with SQL. From Postgres 16 on, they need that
+    // to alter, grant or drop it.
     const names = owners.map((owner) => escapeIdentifier(owner.name)).join(', ');
     await client.query(`GRANT ${name} TO ${names} WITH ADMIN TRUE, INHERIT FALSE, SET FALSE`);
   }

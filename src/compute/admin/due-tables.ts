@@ -8,8 +8,8 @@ import type { Client } from 'pg';
 import type { PgVersion } from '../../postgres/version.ts';
 
 /**
- * Returns the OIDs of the tables that are due for autovacuum. Work that autovacuum has done since `since` is left out,
- * even if the table still needs it.
+ * Returns the OIDs of the tables that are due for autovacuum. A vacuum or analyze that autovacuum has already run after
+ * `since` does not count as due, even if the table still exceeds the threshold.
  */
 export async function findDueTables(client: Client, pgVersion: PgVersion, since: Date): Promise<number[]> {
   const { rows } = await client.query<{ oid: number }>(dueTablesQuery(pgVersion), [since]);
@@ -20,7 +20,7 @@ function dueTablesQuery(pgVersion: PgVersion): string {
   const deadMax = pgVersion >= 18 ? `nullif(${parameter('vacuum_max_threshold')}, -1)` : 'NULL';
   const unfrozenShare =
     pgVersion >= 18 ? '(1 - least(c.relallfrozen, c.relpages)::float4 / greatest(c.relpages, 1))' : '1';
-  // A TOAST table without storage parameters uses those of its main table.
+  // The query joins each TOAST table to its main table, whose storage parameters apply if the TOAST table has none.
   return `
     SELECT c.oid
       FROM pg_class AS c
@@ -50,8 +50,8 @@ function parameter(name: string): string {
 }
 
 /**
- * Returns SQL for an autovacuum threshold. It is not parenthesised, so a factor appended to it scales only its second
- * term.
+ * Returns the SQL expression `threshold + scale_factor * tuples` for one kind of autovacuum work. It has no
+ * parentheses, so that a caller can append a factor that multiplies only the second term.
  */
 function threshold(kind: string): string {
   return `${parameter(`${kind}_threshold`)} + ${parameter(`${kind}_scale_factor`)} * tuples`;

@@ -1,7 +1,7 @@
 /**
- * No statement sets the owner of an extension, so dumps and pg_upgrade leave all extensions to the superuser that
- * restores them. Project owners could then neither update nor drop them. The same holds for the trusted language of an
- * extension, for a shell operator and, before Postgres 17, for the multirange type of a range type.
+ * Restores the owners of extensions after a restore or pg_upgrade. SQL has no statement that sets an extension's owner,
+ * so both leave every extension owned by the superuser, and project owners could neither update nor drop it. The same
+ * applies to an extension's trusted language, to shell operators and, before Postgres 17, to multirange types.
  */
 import type { Client } from 'pg';
 import type { UpgradeInventory } from '../../api/agent.ts';

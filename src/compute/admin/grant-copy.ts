@@ -12,8 +12,8 @@ interface Membership {
   readonly role: string;
   readonly member: string;
   /**
-   * The role that granted the membership. Null for the platform's role, and before Postgres 16, where the grantor has
-   * no effect.
+   * The role that granted the membership. Null if the grantor is the platform's superuser. Always null before Postgres
+   * 16, where the grantor has no effect.
    */
   readonly grantor: string | null;
   readonly admin: boolean;
@@ -51,8 +51,8 @@ const SET_DATABASE_ACL = `
    WHERE role >= ${FIRST_NORMAL_OID} AND role <> datdba`;
 
 /**
- * Selects the grants on parameters, which only an imported cluster has. Each grant is listed after the grant that
- * authorized it.
+ * Selects the GRANT … ON PARAMETER statements that reproduce a cluster's privileges on configuration parameters. Only
+ * imported clusters have such privileges. Each statement comes after the one that gives its grantor the grant option.
  */
 const PARAMETER_GRANTS = `
   SELECT parname AS name,
@@ -83,7 +83,8 @@ export async function copyDatabasePrivileges(source: Client, target: Client, dat
     [database],
   );
   const { acl, owner } = rows[0]!;
-  // An empty array literal has no dimensions, so it is not a valid ACL.
+  // An empty ACL cannot be written directly, because Postgres rejects the zero-dimensional array '{}' as an ACL. Set
+  // the default ACL instead, and then revoke its privileges.
   await target.query(SET_DATABASE_ACL, [database, acl === '{}' ? null : acl]);
   if (acl === '{}') await target.query(`REVOKE ALL ON DATABASE ${escapeIdentifier(database)} FROM PUBLIC, ${owner}`);
 }

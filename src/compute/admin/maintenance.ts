@@ -39,12 +39,15 @@ const CHECKED_FILE = 'maintenance.json';
 const SHORTEST_NAPTIME = '1s';
 const POLL_MS = 400;
 /**
- * How long one round of autovacuum before a suspend keeps `autovacuum_naptime` low. The launcher starts at most one
- * worker in 110 ms.
+ * How long one round of autovacuum before a suspend keeps `autovacuum_naptime` low. Time is added for each database,
+ * because the launcher starts at most one worker every 110 ms.
  */
 const ROUND_MS = 5_000;
 const ROUND_MS_PER_DATABASE = 200;
-/** Postgres forces vacuums when half of the multixact member space is in use: 2^31 members, 52,352 in each file. */
+/**
+ * The number of files in pg_multixact/members above which Postgres forces vacuums. That happens at 2^31 members, half
+ * of the member space, and each file holds 52,352.
+ */
 const MEMBER_FILES_MAX = 41_020;
 
 /**
@@ -69,7 +72,7 @@ const DATABASES_QUERY = `
 
 export class Maintenance {
   readonly #options: MaintenanceOptions;
-  /** Identifies the compute's last idle period in which pending autovacuum work was started. */
+  /** The start time of the last idle period in which `start` ran. It prevents a second run in the same idle period. */
   #idleSinceMs: number | undefined;
   #isRunning = false;
 
@@ -126,8 +129,8 @@ export class Maintenance {
   }
 
   /**
-   * Lets autovacuum run for one round with a low naptime. Resolves to the work that is still pending, or to undefined
-   * if a client has connected.
+   * Lowers `autovacuum_naptime` temporarily, so that autovacuum visits every database. Resolves to the work that is
+   * still pending, or to undefined if a client has connected.
    */
   async #round(search: DueWorkSearch, lastVisitMs: number | undefined): Promise<Set<string> | undefined> {
     const { sessions, setNaptime, signal } = this.#options;
@@ -146,8 +149,8 @@ export class Maintenance {
         if (left.size === 0) return left;
       }
     } finally {
-      // After the compute has stopped, its data directory may already belong to the next compute, which rewrites the
-      // settings.
+      // Restore the naptime only if the compute is still running. Otherwise, its data directory may already belong to
+      // the next compute, which writes its own settings.
       if (!signal.aborted) setNaptime(undefined);
     }
     for (;;) {
@@ -194,7 +197,8 @@ class DueWorkSearch {
     for (const { oid, name, version, nears_wraparound: nearsWraparound } of this.#databases) {
       signal.throwIfAborted();
       if (this.#checked.get(oid) === version) continue;
-      // Autovacuum also processes databases that accept no connections.
+      // A database that cannot be queried counts as due for a vacuum, because autovacuum also processes databases that
+      // accept no connections.
       const tables = nearsWraparound
         ? undefined
         : await sessions.visit(name, (client) => findDueTables(client, pgVersion, this.#since)).catch(() => undefined);

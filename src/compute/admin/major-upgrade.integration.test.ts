@@ -4,7 +4,7 @@ import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { ADMIN_ROLE } from '../process/settings.ts';
 import { analyzeMissing } from './major-upgrade.ts';
 
-/** Like PostGIS' geometry, `shape` has an ANALYZE function that is not built in. */
+/** Creates test tables that use the type `shape`. Like PostGIS' geometry, that type has a custom ANALYZE function. */
 const TABLES = `
   CREATE TYPE shape;
   CREATE FUNCTION shape_in(cstring) RETURNS shape LANGUAGE internal IMMUTABLE STRICT AS 'tsvectorin';

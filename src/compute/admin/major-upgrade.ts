@@ -9,12 +9,15 @@ import { readExtensionOwners, restoreOwners } from './extension-owners.ts';
 import { renewOwnerPrivileges } from './owner-privileges.ts';
 import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 
-/** A connection limit of -2 marks an interrupted DROP DATABASE. */
+/**
+ * SQL condition for databases that accept connections. It excludes those left invalid by an interrupted DROP DATABASE
+ * (datconnlimit = -2).
+ */
 const IS_OPEN = 'datallowconn AND datconnlimit <> -2';
 
 /**
- * Selects the settings of roles and databases. A string setting can have a different value for each role, so only one
- * of its values is listed.
+ * Selects the settings made with ALTER ROLE or ALTER DATABASE, with the roles and databases that have each. A string
+ * setting gets one row, with only one of its values, because every role may have a different value.
  */
 const SETTINGS = `
   SELECT name, min(value) AS value, array_agg(holder ORDER BY holder) AS holders
@@ -47,8 +50,9 @@ const UNLOGGED_TABLES = `SELECT format('%I.%s', current_database(), oid::regclas
   WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1`;
 
 /**
- * pg_upgrade 18 keeps neither extended statistics nor those that an extension's type collects, as PostGIS' types do.
- * The catalogs do not show the type of an index expression.
+ * Selects the tables that need ANALYZE after pg_upgrade. Even pg_upgrade 18 drops extended statistics, and the
+ * statistics of types with their own ANALYZE function, such as PostGIS' types. If such a type exists, every table with
+ * an expression index is selected, because the catalogs do not show the expression's type.
  */
 const WITHOUT_STATISTICS = `
   WITH custom AS (SELECT oid FROM pg_type WHERE typanalyze::oid >= ${FIRST_NORMAL_OID})

@@ -1,4 +1,7 @@
-/** Since 15.19, 16.15, 17.11 and 18.6, logical decoding loads only the plugins that `output_plugin_libraries` lists. */
+/**
+ * Configures `output_plugin_libraries`. Since Postgres 15.19, 16.15, 17.11 and 18.6, logical decoding loads only the
+ * plugins that this setting lists.
+ */
 import { execFileSync } from 'node:child_process';
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -16,8 +19,8 @@ const BUILT_IN = ['pgoutput', 'test_decoding'];
 const knowsSetting = new Map<string, boolean>();
 
 /**
- * Adds the operator's allowed libraries to `output_plugin_libraries`. Returns nothing for earlier releases, which need
- * no such setting and would fail to start with it.
+ * Returns the `output_plugin_libraries` setting, extended with the libraries that the operator allows. Returns no
+ * settings for a Postgres release that predates this setting, because it would fail to start with it.
  */
 export function outputPluginSettings(installation: PostgresInstallation, allowed: readonly string[] = []): Settings {
   if (allowed.length === 0 || !hasSetting(installation)) return {};

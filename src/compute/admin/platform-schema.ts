@@ -1,7 +1,8 @@
 /**
- * The platform's schema, neon_local_pg, is a member of the extension plpgsql so that dumps omit it. pg_upgrade omits it
- * too, but then fails to restore its privileges. So the schema is removed from a cluster that pg_upgrade may read. If a
- * user's object depends on it, it stays as an ordinary schema until a compute runs the cluster again.
+ * Removes the platform's schema, neon_local_pg, from a cluster that pg_upgrade may read. The schema is a member of the
+ * extension plpgsql, so that dumps omit it. pg_upgrade omits it too, but then fails when it restores the schema's
+ * privileges. If a user's object depends on the schema, it is not dropped, and stays an ordinary schema until a compute
+ * runs the cluster again.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';
@@ -29,7 +30,8 @@ export const REMOVE_PLATFORM_SCHEMA = `DO $$ DECLARE name text; BEGIN
 END $$`;
 
 /**
- * Hides the platform's schema from dumps again, if REMOVE_PLATFORM_SCHEMA could not drop it from the client's database.
+ * Makes the platform's SQL objects members of the plpgsql extension again, so that dumps omit them. This is needed if
+ * REMOVE_PLATFORM_SCHEMA could not drop them from the database that `client` is connected to.
  */
 export async function hidePlatformSchema(client: Client): Promise<void> {
   const { rows } = await client.query<{ name: string }>(

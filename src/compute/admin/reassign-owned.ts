@@ -20,7 +20,10 @@ const IS_USER_OBJECT = `oid >= ${FIRST_NORMAL_OID}`;
 /** Matches the grantee and the grantor of `grantee=privileges/grantor`. */
 const ADMIN_IN_ACL = `^${ADMIN_ROLE}(?==)|(?<=/)${ADMIN_ROLE}$`;
 
-/** Subscriptions are in a shared catalog, but each belongs to one database. */
+/**
+ * Selects the owner column of each per-database system catalog. Also includes pg_subscription: it is a shared catalog,
+ * but each subscription belongs to one database.
+ */
 const OWNER_COLUMNS = `
   SELECT fktable::text AS catalog, fkcols[1] AS column FROM pg_get_catalog_foreign_keys() JOIN pg_class ON oid = fktable
    WHERE pktable = 'pg_authid'::regclass AND fkcols[1] LIKE '%owner'
@@ -33,14 +36,14 @@ const ACL_COLUMNS = `
      AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'oid')`;
 
 /**
- * For each system catalog, the SQL condition for the objects that get a new owner, if it is not IS_USER_OBJECT. Indexes
- * and serial sequences follow their table.
+ * For each system catalog, the SQL condition that selects the objects to reassign. Catalogs that are not listed use
+ * IS_USER_OBJECT. Indexes and serial sequences are excluded, because they change owner with their table.
  */
 const CONDITIONS: Readonly<Record<string, string>> = {
   pg_class: `${IS_USER_OBJECT} AND relkind NOT IN ('i', 'I') AND NOT (relkind = 'S' AND EXISTS (SELECT FROM pg_depend
     WHERE classid = o.tableoid AND objid = o.oid AND refclassid = o.tableoid AND deptype = 'a'))`,
   pg_extension: `extname <> 'plpgsql'`,
-  pg_largeobject_metadata: 'true', // Users can choose any OID for a large object.
+  pg_largeobject_metadata: 'true', // Do not filter by OID, because users can choose any OID for a large object.
   pg_namespace: `nspname = 'public' OR ${IS_USER_OBJECT} AND nspname !~ '^pg_'`,
   pg_subscription: `subdbid = ${THIS_DATABASE}`,
 };
@@ -79,7 +82,10 @@ export async function reassignOwned(client: Client, heir: string): Promise<strin
   return notes;
 }
 
-/** An internal part of another object, such as a row type or a TOAST table, follows that object. */
+/**
+ * Returns a query for the bootstrap superuser's objects in one catalog. It omits extension members. It also omits
+ * internal parts such as row types and TOAST tables, which change owner with their parent object.
+ */
 function ownedObjects({ catalog, column }: CatalogColumn): string {
   const classid = `'${catalog === 'pg_largeobject_metadata' ? 'pg_largeobject' : catalog}'::regclass::oid`;
   return `SELECT ${catalog === 'pg_subscription' ? 0 : THIS_DATABASE} AS dbid, ${classid} AS classid, oid AS objid
@@ -99,7 +105,7 @@ async function reassign(client: Client, objects: readonly OwnedObject[], heir: s
       `(${dbid}, ${classid}, ${objid}, 0, 'pg_authid'::regclass, to_regrole('${holder}'), 'o')`,
   );
   try {
-    // A multi-statement string runs as one transaction.
+    // The statements are sent as one string, so that they run in one transaction.
     await client.query(`CREATE ROLE ${holder};
       INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
         VALUES ${dependencies.join()};
@@ -138,7 +144,8 @@ async function replaceReferences(client: Client, heir: string): Promise<void> {
          ELSE catalog END, oid, 0, 'pg_authid'::regclass, id, '${deptype}' FROM updated, heir`,
       [escapeIdentifier(heir)],
     );
-  // ARRAY() of no rows has no dimensions, so it is not a valid ACL.
+  // Leave an empty ACL unchanged. Rebuilding it with ARRAY() would give a zero-dimensional array, which Postgres
+  // rejects as an ACL.
   const withHeir = (acl: string) => `${acl} = CASE cardinality(${acl}) WHEN 0 THEN ${acl} ELSE ARRAY(
     SELECT regexp_replace(item::text, '${ADMIN_IN_ACL}', replace(name, chr(92), repeat(chr(92), 2)), 'g')::aclitem
       FROM unnest(${acl}) AS item) END`;

@@ -1,6 +1,6 @@
 /**
- * Gives REPLICATION to the owners of a project that has logical replication enabled. Other projects' roles do not get
- * it, because in Postgres 15 only a superuser can alter a replication role, even its password.
+ * Gives the REPLICATION attribute to the owners of a project that has logical replication enabled. It is not given by
+ * default, because in Postgres 15 only a superuser can alter such a role, even to change its password.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';

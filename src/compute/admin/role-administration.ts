@@ -28,8 +28,9 @@ const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM ow
   ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
 
 /**
- * The platform's role stays the grantor of the memberships that make a role a project owner, and of the owner group's
- * memberships in predefined roles.
+ * Selects the memberships that the platform's role granted and that should get a new grantor. It excludes those that
+ * must keep the platform as grantor: an owner's membership in the owner group, and that group's memberships in
+ * predefined roles.
  */
 const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
   WHERE grantor = 10 AND member >= ${FIRST_NORMAL_OID}
@@ -37,9 +38,12 @@ const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
     AND NOT (member = ${GROUP} AND roleid < ${FIRST_NORMAL_OID})`;
 
 /**
- * REVOKE acts as the nearest role with ADMIN in the membership graph, so the owner group cannot be the grantor if
- * another such role might be nearer to an owner. The group gets no ADMIN at all if a role that cannot act as an owner
- * would gain it too.
+ * Selects the roles that project owners should manage. `suitsGroup` is true if ADMIN on the role can go to the owner
+ * group instead of to each owner. That requires two conditions:
+ *
+ * - No other role has ADMIN on it. REVOKE acts as the nearest role with ADMIN in the membership graph, which might then
+ *   not be the group.
+ * - Every role that inherits from the group can act as an owner. Any other role would gain ADMIN too.
  */
 const MANAGED_ROLES = `
   SELECT rolname AS name,
@@ -56,8 +60,8 @@ const MANAGED_ROLES = `
    ORDER BY oid`;
 
 /**
- * Selects the project owners to which the platform granted ADMIN on the role `$1`, followed by the owner group if it
- * has that grant too.
+ * Selects the roles that can act as grantor for memberships in the role `$1`: those to which the platform granted ADMIN
+ * on it. Project owners come first, and the owner group last.
  */
 const ADMINS = `SELECT name FROM unnest(ARRAY(${RANKED_OWNERS}) || '${OWNER_GROUP}'::name)
     WITH ORDINALITY AS candidates (name, rank)
@@ -86,12 +90,14 @@ export async function letOwnersManageRoles(client: Client): Promise<void> {
 }
 
 /**
- * For Postgres 16 or later. Release 0.3.0 left the platform as the grantor after an upgrade, an import or a schema
- * copy. This grants those memberships again as an owner that already has ADMIN, so that no role gains a privilege.
+ * Repairs role memberships that owners cannot revoke, on Postgres 16 or later. Release 0.3.0 left the platform's
+ * superuser as their grantor after an upgrade, an import or a schema copy. Each membership is granted again by an owner
+ * that already has ADMIN on the role, so no role gains a privilege.
  */
 export async function repairGrantors(client: Client): Promise<void> {
   for (const membership of await readPlatformGrants(client)) {
-    // Skip a membership with neither INHERIT nor SET, because Postgres itself grants that to the creator of a role.
+    // Skip a membership with neither INHERIT nor SET. Postgres itself creates such a grant, from the superuser, for the
+    // creator of a role, so it needs no repair.
     if (!membership.inherit && !membership.set) continue;
     const { rows } = await client.query<{ name: string }>(ADMINS, [escapeIdentifier(membership.role)]);
     if (rows.length === 0) continue;
@@ -113,8 +119,8 @@ async function readPlatformGrants(client: Client): Promise<Membership[]> {
 }
 
 /**
- * Grants ADMIN on each role that project owners should manage. Resolves to a map from each role to the roles that got
- * ADMIN on it.
+ * Grants the ADMIN option on each role that project owners should manage, either to the owner group or to the
+ * individual owners. Returns a map from each managed role to the roles that received the option.
  */
 async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
   const { rows: owners } = await client.query<{ name: string }>(RANKED_OWNERS);
@@ -135,7 +141,7 @@ async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
   return adminsByRole;
 }
 
-/** Grants `role` to `member`. Resolves to false instead if `role` is already a member of `member`. */
+/** Grants `role` to `member`. Returns false, and grants nothing, if the membership would be circular. */
 export async function grantUnlessCircular(
   client: Client,
   role: string,
@@ -152,8 +158,8 @@ export async function grantUnlessCircular(
 }
 
 /**
- * Grants a membership again, with one of `admins` as the grantor. A member that is itself in `admins` keeps ADMIN from
- * the platform, and grants itself the other options.
+ * Grants an existing role membership again, with the first of `admins` as the grantor. If the member is itself in
+ * `admins`, it keeps the ADMIN option that the platform granted, and becomes its own grantor for INHERIT and SET.
  */
 async function grantAgain(client: Client, membership: Membership, admins: readonly string[]): Promise<void> {
   const isAdmin = admins.includes(membership.member);
@@ -164,7 +170,7 @@ async function grantAgain(client: Client, membership: Membership, admins: readon
     .map((option) => `${option} ${membership[option] || existing?.[option] === true}`)
     .join(', ');
   const [role, member] = [escapeIdentifier(membership.role), escapeIdentifier(membership.member)];
-  // A multi-statement string runs as one transaction.
+  // The statements are sent as one string, so that they run in one transaction.
   await client.query(
     `GRANT ${role} TO ${member} WITH ${options} GRANTED BY ${escapeIdentifier(grantor)};
      ${isAdmin ? `GRANT ${role} TO ${member} WITH INHERIT FALSE, SET FALSE` : `REVOKE ${role} FROM ${member}`}`,

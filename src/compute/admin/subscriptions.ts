@@ -50,7 +50,10 @@ export function mayHaveSubscriptions({ files, relations }: Pick<Basebackup, 'fil
   );
 }
 
-/** Like `mayHaveSubscriptions`, for a data directory. */
+/**
+ * Returns false if the pg_subscription catalog in `dataDir` is an empty file, which proves that the cluster has no
+ * subscriptions.
+ */
 export function mayHaveSubscriptionsIn(dataDir: string): boolean {
   const file = catalogFile(readFileSync(join(dataDir, MAP_PATH)));
   return file === undefined || statSync(join(dataDir, 'global', String(file)), { throwIfNoEntry: false })?.size !== 0;

@@ -17,8 +17,9 @@ export interface CgroupHierarchy {
   /** The path of the cgroup's memory.stat. Undefined if Strata does not limit the cgroup's memory. */
   memoryStatistics(group: string): string | undefined;
   /**
-   * Sets a cgroup's CPU and memory limits. An undefined size means the whole machine. The kernel throttles memory only
-   * while the size can still grow to `greatestCu`.
+   * Sets a cgroup's CPU and memory limits for a size in compute units. An undefined size means no limit. `greatestCu`
+   * is the compute's maximum size: the kernel throttles memory use above `sizeCu` only while the compute can still be
+   * enlarged.
    */
   limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
   /**
@@ -33,8 +34,8 @@ export interface CgroupHierarchy {
 
 export const CPU_PERIOD_US = 20_000;
 /**
- * The CPU weight of a compute without a size limit. The platform's own cgroup has the same weight, because computes
- * wait for its pageserver, and unsized Postgres servers run in it.
+ * The CPU weight, in compute units, of a compute without a size limit. The platform's own cgroup gets the same weight
+ * for two reasons: computes depend on the pageserver in it, and Postgres servers that have no size run in it.
  */
 export const UNLIMITED_WEIGHT_CU = 10;
 /** Removal of a cgroup is retried, because killed processes stay in it until the kernel has reaped them. */

@@ -1,10 +1,11 @@
 /**
- * Cgroup v1 (Documentation/admin-guide/cgroup-v1/ in Linux), where cpu, cpuacct and memory may each have a separate
- * hierarchy. A compute's cgroups are direct children of the platform's. The platform's cgroups are not modified, and
- * their limits apply to the computes too.
+ * Enforces compute sizes with cgroup v1 (Documentation/admin-guide/cgroup-v1/ in Linux), where cpu, cpuacct and memory
+ * may each have a separate hierarchy. A compute's cgroups are direct children of the platform's. The platform's cgroups
+ * are not modified, and their limits apply to the computes too.
  *
- * Only the shim limits memory. At the kernel's limit, processes are killed or wait beyond any cancel while their writes
- * fail. A compute that holds more than its size when it is sampled counts as having waited since the last sample.
+ * No kernel memory limit is set, and only the shim limits memory. At a kernel limit, processes would be killed, or
+ * would block uncancellably while their writes fail. If a usage sample finds a compute above its memory size, the whole
+ * time since the previous sample is reported as time spent waiting for memory.
  */
 import { access, constants, readFile, writeFile } from 'node:fs/promises';
 import { join, relative } from 'node:path';
@@ -21,7 +22,10 @@ import {
   UNLIMITED_WEIGHT_CU,
 } from './cgroup-hierarchy.ts';
 
-/** CPU shares per compute unit, equal to the weight of one process outside these cgroups. */
+/**
+ * The cpu.shares value per compute unit. It gives one compute unit the same CPU weight as one process outside these
+ * cgroups.
+ */
 const SHARES_PER_CU = 1024;
 const NO_LIMIT = -1;
 
@@ -100,7 +104,10 @@ class PlaceV1 implements CgroupHierarchy {
     return [...new Set(Object.values(this.#own))].map((parent) => join(parent, this.#prefix + group));
   }
 
-  /** Unlike `cgroup.procs`, `tasks` does not wait for a lock on all processes of the machine. */
+  /**
+   * Returns the files through which a process joins the cgroup. Uses `tasks`, because a write to `cgroup.procs` would
+   * wait for a machine-wide kernel lock.
+   */
   entrances(group: string): readonly string[] {
     return this.directories(group).map((directory) => join(directory, 'tasks'));
   }
@@ -120,7 +127,8 @@ class PlaceV1 implements CgroupHierarchy {
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
     await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'EINVAL') throw error;
-      // The kernel rejects a cgroup's CPU quota if it is above an ancestor's. The ancestor's quota then applies.
+      // The kernel rejects a CPU quota above that of an ancestor cgroup. Set no quota then, so that the ancestor's
+      // applies.
       return write('cpu.cfs_quota_us', NO_LIMIT);
     });
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));

@@ -35,8 +35,8 @@ const NEXT_STEP = existsSync('/run/systemd/system')
   ? '. Start Strata with: systemd-run --scope -p "Delegate=cpu memory" (add --user if you are not root)'
   : '';
 /**
- * Headroom of the kernel's memory limit above the memory in use, for shared buffers that fill, new sessions and the
- * kernel.
+ * The margin between a cgroup's memory use and its hard limit. It leaves room for shared buffers that are not filled
+ * yet, for new sessions and for kernel memory.
  */
 const CAP_ROOM_BYTES = 256 * 2 ** 20;
 const CONTROLLERS = ['cpu', 'memory'];
@@ -183,7 +183,7 @@ async function isOurs(pid: number): Promise<boolean> {
   for (let each = pid; each > 0;) {
     if (each === process.pid) return true;
     const status = await read(`/proc/${each}/status`);
-    if (status === '') return true; // The process has exited.
+    if (status === '') return true; // The process has exited, so it cannot be a foreign process in the cgroup.
     each = Number(/^PPid:\s+(\d+)/m.exec(status)?.[1]);
   }
   return false;

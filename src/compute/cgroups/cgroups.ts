@@ -26,7 +26,10 @@ export interface ComputeGroup {
 
 interface HeldGroup {
   readonly place: CgroupHierarchy;
-  /** Set while the cgroup's hard memory limit has not yet been lowered to the compute's size. */
+  /**
+   * The timer that retries lowering the cgroup's hard memory limit. Set only until the limit is down to the compute's
+   * size.
+   */
   capRetry?: NodeJS.Timeout;
 }
 
@@ -37,15 +40,17 @@ export class Cgroups {
   readonly #limitsDir: string;
   readonly #log: Logger;
   #place: Promise<CgroupHierarchy> | undefined;
-  /** Undefined for a compute that is starting or running without a cgroup. */
+  /**
+   * The cgroup of each compute. The value is undefined for a compute that is starting, or that runs without a cgroup.
+   */
   readonly #groups = new Map<string, HeldGroup | undefined>();
   #refusal: string | undefined;
   readonly #locks = new KeyedMutex();
   readonly #changes = new Set<Promise<void>>();
 
   /**
-   * The name of `runDir` is unique on this machine. In a pod, Kubernetes enforces compute sizes, and this class only
-   * measures usage.
+   * The last component of `runDir` must be unique on this machine, because the cgroup names derive from it. With
+   * `isInPod`, Kubernetes enforces compute sizes, and this class only measures usage.
    */
   constructor(runDir: string, log: Logger, isInPod = false) {
     const name = basename(runDir).replace('strata-', '');
@@ -134,7 +139,10 @@ export class Cgroups {
     return held;
   }
 
-  /** Set the shim's memory limit first, so that memory use no longer grows when the cgroup's hard limit is chosen. */
+  /**
+   * Applies a compute's memory limit, first in the shim and then in the cgroup. The shim's limit stops memory use from
+   * growing while the cgroup's hard limit is being chosen from that use.
+   */
   async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
     const statistics = held.place.memoryStatistics(group);
     if (statistics === undefined) return;

@@ -8,12 +8,15 @@ import type { PackageBuild } from '../../api/settings/extensions.ts';
 
 /** The installable extension packages. Each is named after its main extension. */
 export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
-/** The `pg_upgrade` package is a whole Postgres build, which computes do not run. */
+/**
+ * All downloadable packages. The `pg_upgrade` package is a complete Postgres build that is used only for its tools, and
+ * never runs a compute.
+ */
 export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
 export type PackageName = (typeof PACKAGE_NAMES)[number];
 /**
- * Packages that need a newer C++ runtime than most systems have. They include one, which Postgres must load when it
- * starts.
+ * Packages that need a newer C++ runtime library than most systems have. Each bundles that library, and Postgres must
+ * load it at startup.
  */
 export const NEEDS_RUNTIME: readonly PackageName[] = ['postgis'];
 

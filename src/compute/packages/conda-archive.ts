@@ -25,8 +25,8 @@ const PATHS_FILE = 'info/paths.json';
 const UNUSED_AT_RUN_TIME =
   /^(info|include|man|lib\/(cmake|pgxs|pkgconfig|terminfo)|share\/(contrib|doc|info|locale|man|terminfo))(\/|$)|\.a$/;
 /**
- * "Unpackaged" extension scripts adopt objects that a user has created, which is unsafe because they run as a
- * superuser.
+ * Matches the "unpackaged" extension scripts, which are not installed. They run as a superuser and take over objects
+ * that a user created, which is unsafe.
  */
 const UNSAFE_SCRIPT = /--unpackaged.*\.sql$/;
 
@@ -61,8 +61,8 @@ async function unzip(bytes: Buffer, part: 'info-' | 'pkg-', directory: string): 
 
 async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
   const filter = (path: string): boolean => path === PATHS_FILE || isWanted(path);
-  // Libraries have chains of symlinks, which tar rejects without preservePaths. The archive's content is pinned.
-  // Synchronous writes ensure that none is pending when a failure removes the directory.
+  // `preservePaths` allows the chains of symlinks that libraries have. It is safe because the archive's hash is pinned.
+  // `sync` ensures that no write is still pending if a failure removes the directory.
   const output = extract({ cwd, filter, sync: true, strict: true, preserveOwner: false, preservePaths: true });
   await pipeline(input, decompress, output);
 }

@@ -105,7 +105,10 @@ async function waitForLock(directory: string, { progress, signal }: TransferOpti
   }
 }
 
-/** Postgres may run as another user, so the umask must not apply. */
+/**
+ * Creates a directory and its missing parents with mode 0755, regardless of the umask, because Postgres may run as
+ * another user.
+ */
 async function createPublicDirectory(path: string): Promise<void> {
   if (existsSync(path)) return;
   await createPublicDirectory(dirname(path));

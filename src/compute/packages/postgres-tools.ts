@@ -1,4 +1,7 @@
-/** The programs that npm's Postgres builds lack, such as pg_upgrade and pg_dump. Computes do not run these builds. */
+/**
+ * Provides the programs that npm's Postgres builds lack, such as pg_upgrade and pg_dump. They come from a separately
+ * downloaded Postgres build, which is never used to run a compute.
+ */
 import { existsSync, realpathSync } from 'node:fs';
 import { join } from 'node:path';
 import { installCommandOf } from '../../api/settings/extensions.ts';

@@ -5,7 +5,10 @@ import { describeMissingBuild, installCommandOf } from '../../api/settings/exten
 import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
 import { isInPod, packagePath, packagesDirectory } from './directories.ts';
 
-/** The environment variables for shim/privileges/installed.c. They include packages that are not installed yet. */
+/**
+ * Returns the environment variables for shim/privileges/installed.c: the packages directory, and for every known
+ * package the hint to show if it is not installed.
+ */
 export function packagesEnvironment(pgVersion: number): Readonly<Record<string, string>> {
   return {
     STRATA_PACKAGES_DIR: join(packagesDirectory(), String(pgVersion)),

@@ -131,7 +131,8 @@ export function shareForks(
   let firstPage = 0;
   let changedAt = 0;
   return relations.map((relation) => {
-    // The main fork of an unlogged relation is a copy of its init fork, and is written without WAL.
+    // Never read an unlogged relation's main fork from the base. It starts as a copy of the init fork, and its changes
+    // are not in the WAL.
     if (relation.source !== undefined) return relation;
     for (; at < forks.length && compare(forks, at, relation) < 0; at += FORK_WORDS) firstPage += forks[at + 4]!;
     if (at === forks.length || compare(forks, at, relation) > 0) return relation;

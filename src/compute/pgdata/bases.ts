@@ -169,7 +169,10 @@ export class Bases {
     return true;
   }
 
-  /** Removes the matching bases now, or after their last use. No further compute gets them. */
+  /**
+   * Retires the bases that match `isUnwanted`: no new compute may use them, and each is deleted as soon as no compute
+   * uses it.
+   */
   retireWhere(isUnwanted: (base: { readonly projectId: string; readonly point: BasePoint }) => boolean): void {
     for (const base of this.#bases.values()) if (!base.isObsolete && isUnwanted(base)) this.#retire(base);
   }
@@ -246,8 +249,8 @@ export class Bases {
   }
 
   /**
-   * Takes a lease on the base's LSN, which the compute needs to fill the base. The start does not wait for the lease:
-   * without it, a fetch can fail but never returns a wrong page.
+   * Registers a compute as a user of the base, and leases the base's LSN so that the compute can fetch pages at that
+   * LSN. The compute's start does not wait for the lease: without it, a fetch can fail but never returns a wrong page.
    */
   #use(base: Base, { timelineId, pageserver }: BaseUser, isNew = false): BaseUse {
     const { log } = this.#options;
@@ -292,7 +295,10 @@ export class Bases {
     );
   }
 
-  /** A compute must start and stop even if its base's files cannot be changed. */
+  /**
+   * Runs `change` and only logs a failure, because a compute must start and stop even if its base's files cannot be
+   * changed.
+   */
   #tolerate(change: () => void): void {
     try {
       change();
@@ -307,8 +313,8 @@ function isSamePoint(a: BasePoint, b: BasePoint): boolean {
 }
 
 /**
- * An environment variable names a file whose existence disables bases. Tests create that file to compare against a
- * compute without a base.
+ * Returns true if the file named by STRATA_TEST_NO_BASES exists. Tests create that file to run a compute without a base
+ * for comparison.
  */
 function areBasesDisabled(): boolean {
   const file = process.env['STRATA_TEST_NO_BASES'];

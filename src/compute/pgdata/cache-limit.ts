@@ -1,6 +1,6 @@
 /**
- * The size limit of a running compute's private pages: the configured limit, or less while the host's disk budget is
- * tight. A compute that is far below its limit does no work to enforce it.
+ * Manages the size limit of a running compute's own page cache, which excludes its base. It is the configured limit, or
+ * less while the host's disk budget is tight. A compute that is far below its limit does no work to enforce it.
  */
 import type { Client } from 'pg';
 import type { Logger } from '../../base/log.ts';

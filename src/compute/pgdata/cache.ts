@@ -33,7 +33,7 @@ export interface CacheMark extends CacheKey {
 
 export const CACHE_FILE = 'cache.json';
 const INSTANCE_PREFIX = 'instance-';
-/** The name suffix of a compute's directory that is being removed. */
+/** The suffix that is added to the name of a compute's directory before it is deleted. */
 export const ASIDE_SUFFIX = '.old';
 
 let knownBootId: string | undefined;
@@ -123,7 +123,8 @@ export async function removeKeptCache(cacheDir: string): Promise<boolean> {
 }
 
 /**
- * Renames a compute's directory that is about to be removed, so that a starting compute neither uses nor renames it.
+ * Renames a compute's directory before its removal, so that a compute that starts meanwhile cannot take it over.
+ * Returns the new path.
  */
 export function putAside(instanceDir: string): string {
   if (instanceDir.endsWith(ASIDE_SUFFIX)) return instanceDir;

@@ -33,5 +33,6 @@ export async function createNodesView(client: Client): Promise<void> {
   const { rows } = await client.query(
     `SELECT FROM pg_extension WHERE extname = 'plpgsql' AND to_regnamespace('neon_local_pg') IS NULL`,
   );
-  if (rows.length > 0) await client.query(CREATE_VIEW); // A multi-statement string runs as one transaction.
+  // CREATE_VIEW is one multi-statement string, so it runs in one transaction.
+  if (rows.length > 0) await client.query(CREATE_VIEW);
 }

@@ -136,12 +136,13 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   const { instanceDir } = target;
   const owned = new OwnedFiles(target.user);
   const warmPages = basebackup.decodingFiles.filter(({ path }) => path === WARM_PAGES_PATH);
-  writeState(target, basebackup, warmPages); // replication slots belong to the primary
+  // Write only the prewarm list, because a standby must not get the primary's replication slots.
+  writeState(target, basebackup, warmPages);
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
     ...basebackup.parameters,
-    // The control file says "shut down", which is a consistent state, so the standby does not wait for the end of a
-    // backup.
+    // Mark the cluster as shut down. The standby then treats it as consistent, and does not wait for an end-of-backup
+    // record.
     state: DB_SHUTDOWNED,
     time: Math.floor(Date.now() / 1000),
     checkPoint: origin.checkpointLsn,
@@ -244,7 +245,7 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
     relations,
     baseId: base?.id,
     filesOnFirstUse: true,
-    grows: true, // Every page map can grow, because the host's disk budget can limit any cache.
+    grows: true, // Always allow growth, because the host's disk budget can impose a limit on any compute's cache.
     isCompact: !target.hasCacheLimit,
     owner: target.user,
   });
@@ -329,7 +330,7 @@ function tryLink(existingPath: string, path: string): boolean {
     linkSync(existingPath, path);
     return true;
   } catch {
-    return false; // Some file systems have no hard links.
+    return false; // The link can fail because some file systems do not support hard links.
   }
 }
 

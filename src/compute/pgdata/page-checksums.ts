@@ -75,7 +75,8 @@ export function pageChecksum(page: Buffer): number {
       const b = (words.getUint32(stripe + at * 4 + 4, true) + KEY[at + 1]!) >>> 0;
       const productLow = Math.imul(a, b) >>> 0;
       low += productLow;
-      // The floating-point rounding error in this checksum arithmetic is far below 2^31.
+      // Compute the high 32 bits of the product. `a * b` is inexact as a double, but its error is far below 2^31, so
+      // rounding gives the exact result.
       high += Math.round((a * b - productLow) / 2 ** 32);
     }
     high = (high + Math.floor(low / 2 ** 32)) >>> 0;

@@ -28,8 +28,8 @@ chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 
 /**
- * Runs the task that makes written pages evictable until it first fails, and returns the error message. The failure
- * must occur before any request to storage.
+ * Runs `keepCleaning` until it logs its first failure, and returns that error message. The pageserver is an empty stub,
+ * so the failure must occur before any request to it.
  */
 async function firstFailure(
   what: Pick<PageCleaningOptions, 'pageMap' | 'cacheBytes' | 'session' | 'changesEnd'>,
@@ -63,8 +63,8 @@ suite('making written pages evictable when the cache has a size limit', () => {
     const full = initCluster(root);
     const original = await startCluster(full);
     const maker = await connectTo(full);
-    // The table must exceed the number of pages that the shim admits between eviction passes, or all of it might stay
-    // cached.
+    // The cache can exceed its limit between eviction passes. The table must be larger than that excess, so that
+    // reading it is sure to evict pages.
     await maker.query(`CREATE TABLE big AS SELECT repeat('x', 900) FROM generate_series(1, 50000)`);
     await maker.query('VACUUM');
     await maker.end();

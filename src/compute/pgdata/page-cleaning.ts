@@ -31,7 +31,10 @@ export interface PageCleaningOptions {
   readonly timelineId: string;
   /** Returns a session of the platform's superuser. */
   readonly session: () => Promise<Client>;
-  /** Finds an LSN that covers all changes so far: `writtenEnd` for a primary, or `replayedEnd` for a standby. */
+  /**
+   * Returns an LSN at or after all page changes made so far. Pass `writtenEnd` for a primary, or `replayedEnd` for a
+   * standby.
+   */
   readonly changesEnd: (session: Client, signal: AbortSignal) => Promise<Lsn>;
   readonly postgresExited: Promise<unknown>;
   /** Called if the pageserver no longer has the pages that the compute may request. */
@@ -46,8 +49,9 @@ const LOOK_MS = 500;
  */
 const LOOK_MS_MAX = 10_000;
 /**
- * The fraction of the cache's size limit that makes a pass worthwhile. Checks back off after a pass that made less
- * evictable, and the page map grows only after more than this was written outside it.
+ * A threshold, as a fraction of the cache's size limit, below which work is not worthwhile. If a pass makes fewer pages
+ * than this evictable, the next check is delayed. The page map grows only after more pages than this have been written
+ * outside it.
  */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;
@@ -99,8 +103,8 @@ async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOption
 }
 
 /**
- * Runs one pass that makes written pages evictable, and returns their number. The last of `leases` is on the LSN at
- * which absent pages are fetched, unless sending that LSN to Postgres failed.
+ * Runs one pass that makes written pages evictable, and returns the number of such pages. Adds a lease on the new LSN
+ * for page fetches to `leases`. Releases the earlier leases only after Postgres has switched to that LSN.
  */
 async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: AbortSignal): Promise<number> {
   const { pageserver, timelineId, log } = options;

@@ -154,7 +154,7 @@ export interface PageMapOptions {
   readonly startLsn: Lsn;
   readonly timelineId: string;
   readonly relations: readonly RelationFork[];
-  /** The base's ID, 32 hex digits. Required if a fork has shared blocks. */
+  /** The base's ID, 32 hex digits. Required if any fork in `relations` has blocks in the base. */
   readonly baseId?: string | undefined;
   /**
    * If true, the shim creates each relation file on first use, and only the directories must exist
@@ -163,8 +163,8 @@ export interface PageMapOptions {
    */
   readonly filesOnFirstUse?: boolean;
   /**
-   * If true, the map has space for data that is added while Postgres runs, so that a cache with a limit can evict that
-   * data.
+   * If true, the page map reserves space for blocks and files that Postgres creates while it runs. Only pages in the
+   * page map can be evicted from a size-limited cache.
    */
   readonly grows?: boolean;
   /**
@@ -206,7 +206,10 @@ export type PageMapReuse =
   | { readonly kind: 'ready'; readonly map: PageMap }
   | { readonly kind: 'unusable'; readonly reason: string };
 
-/** Writes the page map of a compute that starts with no local pages, and so no checksums. Replaces existing files. */
+/**
+ * Writes the page map for a compute that has no cached pages yet, and therefore no page checksums. Replaces any
+ * existing files.
+ */
 export function createPageMap(path: string, options: PageMapOptions): void {
   const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
   const table = encodeTable(options, segments);
@@ -225,8 +228,8 @@ export function createPageMap(path: string, options: PageMapOptions): void {
 }
 
 /**
- * Reads the page map's header, its per-file existence states and its entries (all, or those of `rels`). Throws an Error
- * that describes any corruption.
+ * Reads the page map's header and entries, including whether each entry's file still exists. With `rels`, reads only
+ * the entries of those relations. Throws an Error that describes any corruption.
  */
 export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
   const file = openSync(path, 'r');
@@ -292,7 +295,10 @@ export function pageMapCrc(path: string): number {
   }
 }
 
-/** Marks the pages that are already in the compute's files in a new page map. They are neither counted nor evicted. */
+/**
+ * In a new page map, marks the blocks for which `isLocal` is true as already present in the compute's files. These
+ * pages are never evicted, and do not count towards the cache limit.
+ */
 export function markLocalPages(
   path: string,
   rels: ReadonlySet<number>,
@@ -316,7 +322,10 @@ export class LocalPages {
   readonly #entries: ReadonlyMap<string, PageMapEntry>;
   readonly #states = new Map<PageMapEntry, Buffer>();
 
-  /** `rels` must contain the numbers of all relations that will be queried. */
+  /**
+   * Opens the page map at `path`. If `rels` is given, only those relation file numbers are loaded, and no others may be
+   * queried.
+   */
   constructor(path: string, rels?: ReadonlySet<number>) {
     this.#path = path;
     this.#entries = new Map(readPageMap(path, rels).entries.map((entry) => [fileKey(entry), entry]));
@@ -480,7 +489,9 @@ interface Segment extends RelationForkKey {
   readonly shared: SharedBlocks | undefined;
 }
 
-/** Splits the forks into segments. Each fork gets at least `minSegments`, so its last segment may be empty. */
+/**
+ * Splits relation forks into segment files. Each fork gets at least `minSegments` segments, even if it has no blocks.
+ */
 function segmentsOf(relations: readonly RelationFork[], minSegments: number): Segment[] {
   const segments: Segment[] = [];
   for (const { spc, db, rel, fork, blocks, source, shared } of relations) {
@@ -501,7 +512,10 @@ function segmentsOf(relations: readonly RelationFork[], minSegments: number): Se
   return segments;
 }
 
-/** Returns the part of `shared` that lies in the segment starting at block `first`. */
+/**
+ * Narrows `shared`, a fork's blocks in the base, to the segment file that starts at block `first`. Block numbers in the
+ * result are relative to that segment.
+ */
 function sharedFrom(shared: SharedBlocks | undefined, first: number): SharedBlocks | undefined {
   if (shared === undefined || shared.blocks <= first) return undefined;
   if (shared.blocks <= BLOCKS_PER_SEGMENT && shared.changed.length === 0) return shared;
@@ -580,7 +594,7 @@ function encodeTable(
   bytes.writeUInt32LE(flags, FLAGS_OFFSET);
   if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);
-  bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // the CRC is computed while its own field is zero
+  bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // The CRC field is still zero at this point, as the format requires.
   return { bytes, length, statesOffsets };
 }
 
@@ -602,7 +616,9 @@ function slotsFor(entryCount: number): number {
   return slots;
 }
 
-/** Must match `hash_key` in shim/pages/map.c. */
+/**
+ * Hashes a relation file's key for the page map's index. Must give the same result as `hash_key` in shim/pages/map.c.
+ */
 function hashKey(key: RelationForkKey & { readonly segment: number }): number {
   let hash = 0;
   for (const field of [key.spc, key.db, key.rel, key.fork, key.segment]) {
@@ -688,7 +704,10 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
   };
 }
 
-/** Resets files whose creation was interrupted by the shutdown, so that they are created again. */
+/**
+ * Finds relation files that the page map marks as "being created", and marks them as not yet created. A shutdown
+ * interrupted their creation, and the shim will retry it on first use.
+ */
 function resetNames(file: number, map: PageMap): void {
   const names = readAt(file, map.namesOffset, map.entries.length * 4);
   let changed = false;

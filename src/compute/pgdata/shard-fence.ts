@@ -22,7 +22,7 @@ const SLOTS_MAX = 2 ** 18;
 const STATE = { closed: 0, readable: 1, open: 2 } as const;
 const IS_READ = 2 ** 31;
 
-/** The value of STRATA_SHARD for the shim. */
+/** Returns the value of the environment variable STRATA_SHARD, which gives the shim its shard configuration. */
 export function shardVariable(spec: ShardSpec, instanceDir: string): string {
   return `${spec.database.oid} ${Number(spec.shards !== undefined)} ${join(instanceDir, 'fence')}`;
 }

@@ -1,8 +1,9 @@
 /**
- * Unlogged relations exist only in a compute's cache. When a kept cache cannot be used although its branch has not
- * moved, they are moved into the new data directory. That happens to all of them or to none, because a table must
- * match its indexes. None are moved if the manifest shows a change to one of their files, to the page map or to the
- * control file.
+ * Moves unlogged relations from a kept cache that cannot be reused into the new data directory, if the branch has not
+ * changed since the suspend. Storage has no copy of unlogged relations, so they would otherwise be lost.
+ *
+ * Either all of them are moved or none, because a table must match its indexes. None are moved if the manifest shows a
+ * change to one of their files, to the page map or to the control file.
  */
 import { existsSync, readdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -27,8 +28,8 @@ export interface UnusableCache {
 }
 
 /**
- * Moves the kept cache's unlogged relations into `target`, a new compute directory at the same LSN with these forks.
- * Resolves to false if the relations are lost.
+ * Moves the kept cache's unlogged relations into `target`, a new compute directory at the same LSN. `forks` lists the
+ * relation forks at that LSN. Resolves to false if the relations could not be moved, and are lost.
  */
 export async function moveUnloggedRelations(
   { instanceDir, condition }: UnusableCache,
@@ -68,9 +69,12 @@ export async function moveUnloggedRelations(
   return true;
 }
 
-/** Unlogged GiST indexes order their page splits by a counter in the control file, which must not go back. */
+/**
+ * Copies the control file's `unloggedLsn` counter to the new data directory. Unlogged GiST indexes use it to order page
+ * splits, so it must never decrease.
+ */
 function copyUnloggedLsn(fromDir: string, toDir: string): void {
-  // The earliest releases kept the control file in the data directory.
+  // A kept cache from Strata's earliest releases has its control file inside the data directory.
   const from = existsSync(controlFileOf(fromDir)) ? controlFileOf(fromDir) : join(fromDir, 'data', CONTROL_FILE_PATH);
   const { unloggedLsn } = decodeControlFile(readFileSync(from));
   const to = controlFileOf(toDir);

@@ -82,8 +82,7 @@ export class Warming {
     const list = join(dataDir, WARM_PAGES_PATH);
     if (this.#newerList === undefined && !existsSync(list)) return;
     const runs = inflateRawSync(this.#newerList ?? readFileSync(list));
-    // The prewarm process can run any program, because the preloaded shim does the work and exits before the program's
-    // main function runs.
+    // The choice of program does not matter: the preloaded shim does the prewarming, and exits before `main` runs.
     const child: ChildProcess = spawn(join(installation.binDir, 'postgres'), ['--version'], {
       // Use a separate process group, because only the supervisor should handle Ctrl-C from the terminal.
       detached: true,

@@ -8,7 +8,8 @@ import { installationEnvironment, type PostgresInstallation } from './installati
 /** Validates the settings. Throws `bad-request` with Postgres' own message if Postgres rejects one. */
 export async function checkSettings(installation: PostgresInstallation, settings: PgSettings): Promise<void> {
   for (const [name, value] of Object.entries(settings)) {
-    // With these arguments, Postgres reads no configuration file, prints the setting and exits.
+    // Let Postgres validate the value. With these arguments, it reads no configuration file, prints the setting and
+    // exits.
     const args = ['-C', name, '-D', '/', '-c', 'config_file=/dev/null', '-c', `${name}=${value}`];
     try {
       await promisify(execFile)(`${installation.binDir}/postgres`, args, {

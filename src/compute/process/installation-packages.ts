@@ -82,7 +82,7 @@ const NPM_ARGUMENTS = ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit
 const FETCH_STALL_MS = 600_000;
 /** A partial download directory that is unmodified for this long belongs to a dead process. */
 const ABANDONED_MS = 2 * FETCH_STALL_MS;
-/** Marks the name of a directory whose download is incomplete. */
+/** Appears in the name of a directory whose download is incomplete. */
 const PARTIAL = '.partial-';
 
 /**
@@ -233,7 +233,7 @@ function removeAbandoned(parent: string): void {
   }
 }
 
-/** Ignores the error if another process has already created `target`. */
+/** Rethrows `error` unless `target` exists, which means that another process has created it. */
 function throwUnlessPresent(target: string, error: unknown): void {
   if (!existsSync(target)) throw error;
 }

@@ -187,7 +187,8 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
     );
   }
   const program = readFileSync(join(binDir, 'postgres'));
-  // A build that includes OpenSSL 1.1 may be a copy of an npm build, so only local clients may use its TLS.
+  // Allow TLS only for local clients if the build bundles OpenSSL 1.1, as a copy of an npm build does. That version no
+  // longer gets security fixes.
   const bringsOldTls = existsSync(join(dirname(binDir), 'lib/libssl.so.1.1'));
   const tlsClients = program.includes('libssl') ? (bringsOldTls ? 'local' : 'all') : 'none';
   return { binDir, pgVersion: major, fullVersion, tlsClients };

@@ -126,7 +126,8 @@ export class PostgresProcess {
     if (pid === undefined || this.hasExited) return;
     // Backends have their own process groups, so they are killed individually. Any that are missed notice the
     // postmaster's death.
-    const children = childrenOf(pid); // List the backends before the kill, which orphans them.
+    // The backends are listed first, because they are no longer the postmaster's children once it is killed.
+    const children = childrenOf(pid);
     this.#child.kill('SIGKILL');
     for (const child of children) killQuietly(child);
   }
@@ -176,8 +177,9 @@ export function postmasterOf(dataDir: string): number | undefined {
 }
 
 /**
- * Node cannot spawn into a cgroup. A shell joins the cgroups through descriptors that this process has opened, because
- * its user may lack the privilege, and then executes Postgres. If it cannot join, the first resize moves Postgres.
+ * Spawns the postmaster inside its cgroups. Node cannot do that directly, so it spawns a shell that joins the cgroups
+ * and then executes Postgres. This process opens the cgroup files and passes their descriptors, because the Postgres
+ * user may not be allowed to open them. If joining fails, the first resize moves Postgres into its cgroups.
  */
 function spawnPostmaster(options: PostgresProcessOptions, memoryEnv: Readonly<Record<string, string>>): ChildProcess {
   const { installation, dataDir, user, cgroupEntrances = [] } = options;
@@ -191,7 +193,8 @@ function spawnPostmaster(options: PostgresProcessOptions, memoryEnv: Readonly<Re
   const command = [join(installation.binDir, 'postgres'), '-D', dataDir];
   if (cgroupEntrances.length > 0) {
     const joins = cgroupEntrances.map((_, index) => `echo 0 >&${index + 3}; exec ${index + 3}>&-;`);
-    // The shell itself must not load Postgres' libraries or the shim.
+    // Pass the LD_* variables as arguments, which the shell exports just before it executes Postgres. The shell itself
+    // must not load Postgres' libraries or the shim.
     const loaderNames = Object.keys(env).filter((name) => name.startsWith('LD_'));
     const exports = loaderNames.map(() => 'export "$1"; shift;');
     const script = [...joins, ...exports, 'exec "$@"'].join(' ');

@@ -12,7 +12,8 @@ export async function reloadSettings(reload: () => void, connect: () => Promise<
   reload();
   const deadlineMs = performance.now() + TIMEOUT_MS;
   while (performance.now() < deadlineMs) {
-    // Each new session is forked from the postmaster, so it shows whether the postmaster has reloaded.
+    // Poll with a new session each time. A new session inherits the postmaster's settings, so it shows whether the
+    // postmaster has reloaded them.
     const now = await look(connect);
     if (now.loaded !== before.loaded) return now.pending;
     await sleep(POLL_MS);

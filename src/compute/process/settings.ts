@@ -12,8 +12,8 @@ export const ADMIN_ROLE = 'strata_admin';
 /** The name of the proposer's replication slot. */
 export const PROPOSER_SLOT = 'strata';
 /**
- * The proposer's application_name, which makes it the synchronous standby. A subscription connects under its own name,
- * which is unlikely to be this one.
+ * The proposer's application_name, which `synchronous_standby_names` lists. The name is distinctive, so that a user's
+ * subscription is unlikely to match it and become the synchronous standby.
  */
 export const PROPOSER_NAME = 'strata_proposer';
 
@@ -38,7 +38,8 @@ export function computeSettings(options: {
 }): Settings {
   const { pgVersion, socketDir, certificateFile, commitsByOwnWal, hasLogicalReplication, extra } = options;
   return {
-    // Must fit the smallest compute size, 1 GB, because shared_buffers cannot change while Postgres runs.
+    // shared_buffers must fit the smallest compute size, 1 GB, because it cannot change when a running compute is
+    // resized.
     shared_buffers: `${SHARED_BUFFERS_MB}MB`,
     max_connections: '100',
     max_prepared_transactions: '64',
@@ -51,10 +52,10 @@ export function computeSettings(options: {
     // Every machine has the C locale. Without lc_messages, the environment would decide the language of messages.
     lc_messages: 'C',
     default_text_search_config: 'pg_catalog.english',
-    // The number of page requests that may be in flight to the pageserver. Up to Postgres 17, the default is one.
+    // Allow this many page requests in flight to the pageserver. Up to Postgres 17, the default is only 1.
     effective_io_concurrency: '64',
-    // A role can switch to the roles that it creates, as a superuser could. From Postgres 16 on, that is no longer
-    // implied.
+    // Let a role use SET ROLE to become the roles that it creates, as a superuser could. From Postgres 16 on,
+    // CREATEROLE alone does not allow that.
     ...(pgVersion >= 16 ? { createrole_self_grant: 'set, inherit' } : {}),
     ...extra,
     // Strata depends on the following settings, so `extra` cannot override them.
@@ -77,8 +78,8 @@ export function computeSettings(options: {
 }
 
 /**
- * How far a replication slot may lag before Postgres invalidates it, because its WAL fills the compute's disk. The
- * proposer's slot never lags by more than the limit in wal-limit.ts.
+ * How far a replication slot may lag before Postgres invalidates it. Without a limit, the WAL that a slot retains could
+ * fill the compute's disk. The lag of the proposer's slot is bounded separately, by wal-limit.ts.
  */
 const SLOT_WAL_MOST = `${SLOT_LAG_MAX_BYTES / 1024 ** 3}GB`;
 
@@ -89,7 +90,10 @@ const UNFLUSHED_WAL: Settings = {
   synchronous_standby_names: PROPOSER_NAME,
 };
 
-/** The shim performs only WAL flushes. Early writeback of other files is disabled too. */
+/**
+ * Settings for a compute whose commits wait for Postgres' own WAL flush. `fsync` is on, but the shim skips it for all
+ * files except WAL. Early writeback of those other files is disabled too.
+ */
 const FLUSHED_WAL: Settings = {
   fsync: 'on',
   synchronous_standby_names: '',
@@ -107,8 +111,8 @@ function tlsSettings(certificateFile: string): Settings {
 }
 
 /**
- * Sizes the Postgres limits on replication origins and slots to fit the existing ones, without which Postgres does not
- * start, plus ten more. Up to Postgres 17, one setting covers both.
+ * Returns limits on replication slots and origins that allow ten more than currently exist. Postgres does not start if
+ * a limit is below the existing number. Up to Postgres 17, `max_replication_slots` limits both.
  */
 export function replicationLimits(pgVersion: PgVersion, count: { origins: number; slots: number }): Settings {
   const most = String(Math.max(count.origins, count.slots) + 10);
@@ -166,8 +170,8 @@ host all all all scram-sha-256
 `;
 
 /**
- * The pg_hba.conf of a shard other than the home shard. The router has checked the password, and the shim admits no
- * other client.
+ * The pg_hba.conf of a shard other than the home shard. It trusts local connections of users: the router has already
+ * checked the password, and the shim rejects clients that do not come through the router.
  */
 export const shardHbaFile = `# Written by Strata at each start.
 local all ${ADMIN_ROLE} scram-sha-256

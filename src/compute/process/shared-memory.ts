@@ -31,7 +31,7 @@ export function makeSharedMemoryDir(dataDirectory: string, secret: Uint8Array): 
   return path;
 }
 
-/** Creates the directory with a mode that lets the users of all Postgres processes enter it. */
+/** Creates the parent of the shared memory directories with mode 0711, so that Postgres can traverse it as any user. */
 function makeParent(path: string): void {
   mkdirSync(path, { recursive: true });
   chmodSync(path, 0o711);

@@ -67,7 +67,7 @@ export async function runSingleUser(
   child.stdout.setEncoding('utf8').on('data', (text: string) => (output += text));
   child.stderr.setEncoding('utf8').on('data', (text: string) => (complaints += text));
   child.stdin.on('error', () => {}); // Postgres exited early; its exit status reports why
-  // With -j, a statement ends at a semicolon followed by an empty line.
+  // End each statement with a semicolon and an empty line, which is the terminator under `postgres --single -j`.
   child.stdin.end(statements.map((statement) => `${statement.trim().replace(/;$/, '')};\n\n`).join(''));
   let stall: StrataError | undefined;
   const limit = {
@@ -115,8 +115,8 @@ export async function runInEachDatabase(
 }
 
 /**
- * Overrides the cluster's own configuration, so that the session loads no libraries, waits for no standby, and logs no
- * statements.
+ * Settings for the single-user session. They override the cluster's configuration, so that the session loads no
+ * libraries, waits for no standby, and logs no statements.
  */
 const SETTINGS: Readonly<Record<string, string>> = {
   synchronous_standby_names: '',

@@ -1,6 +1,6 @@
 /**
- * Forwards what a TLS socket decrypts, without a buffer and a system call for each record of 16 kB. All connections of
- * the thread share the two buffers here.
+ * Forwards decrypted data from a TLS socket to another socket in batches. This avoids an allocation and a system call
+ * for each 16 kB TLS record. All connections of a thread share this module's two buffers.
  */
 import type { OnReadOpts, Socket } from 'node:net';
 
@@ -23,7 +23,8 @@ export function forwardTo(target: Socket): OnReadOpts {
     if (owner !== target) flushGathered();
     owner = target;
     gatheredBytes += received.copy(gathered, gatheredBytes, 0, bytes);
-    // Flush after a short TLS record, because it ends a message for which the target is waiting.
+    // Flush immediately after a TLS record of less than the maximum size, because it ends a message for which the
+    // target is waiting.
     if (bytes < RECORD_BYTES || gatheredBytes + RECORD_BYTES > GATHERED_BYTES_MAX) {
       flushGathered();
     } else if (!isScheduled) {
@@ -41,7 +42,7 @@ export function forwardTo(target: Socket): OnReadOpts {
 /** Writes the buffered, decrypted bytes to their target socket. Must be called before a target socket is ended. */
 export function flushGathered(): void {
   if (owner?.writable === true && owner.writableLength > 0) {
-    // The write will be queued, so it needs its own copy of the bytes.
+    // Copy the bytes, because the socket will queue this write and the shared buffer is about to be reused.
     owner.write(Buffer.from(gathered.subarray(0, gatheredBytes)));
   } else if (owner?.writable === true) {
     owner.write(gathered.subarray(0, gatheredBytes));

@@ -32,7 +32,10 @@ export type RelayEvent =
 
 const CONNECT_TIMEOUT_MS = 3_000;
 const HELLO_TIMEOUT_MS = 10_000;
-/** cannot_connect_now. libpq tries the next host after this error, but not after a connection that only closes. */
+/**
+ * The SQLSTATE cannot_connect_now. The relay sends it because libpq then tries the next host, which it does not do if
+ * the connection is just closed.
+ */
 const TRY_NEXT_HOST = '57P03';
 
 const plan = workerData as RelayPlan;
@@ -113,8 +116,8 @@ class Listener {
   }
 
   /**
-   * Rejects a connection to the storage relay. The shim is disconnected without an error, because it retries for a
-   * minute after a closed connection, but only for seconds after an error.
+   * Rejects a connection to the storage relay. A standby gets an error message, but the shim's connection is simply
+   * closed. The shim retries for a minute after a closed connection, and only for seconds after an error.
    */
   #refuse(client: Socket, reason: string): void {
     if (reason !== this.#lastFailure) tell({ kind: 'unreachable', reason });

@@ -24,7 +24,10 @@ const timelineId = 'a'.repeat(32);
 const pageHello = encodePageHello({ token: 'token', timelineId });
 const startup = encodeStartupPacket(new Map([['user', timelineId]]));
 
-/** A TLS server that answers a hello with one letter, and then echoes. */
+/**
+ * Starts a mock TLS storage server. It replies to the first message with `letter` and the message's length, and echoes
+ * all later data.
+ */
 async function serve(context: TestContext, role: Role, letter: string): Promise<ServiceAddress> {
   const server = createRoleServer(new Identity(await issuer.credentials(role)), (socket) => {
     socket

@@ -13,7 +13,10 @@ import { LOOPBACK } from '../../base/net/addresses.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import type { RelayEvent, RelayPlan, RelayTargets, RelayUpdate } from './relay-thread.ts';
 
-/** The size of the largest safekeeper group. A standby needs only one of its members. */
+/**
+ * The number of relay ports for safekeepers. It equals the size of the largest safekeeper group, although a standby
+ * needs to reach only one member.
+ */
 const SAFEKEEPER_PORTS = 7;
 const RESTART_DELAY_MS = 500;
 
