@@ -45,7 +45,7 @@ const NAMES = `
 
 for (const version of PG_VERSIONS) {
   if (!testsVersion(version, 18)) continue;
-  test(`tables reported as due for autovacuum are those that it processes (Postgres ${version})`, async () => {
+  test(`findDueTables lists the tables that autovacuum then processes (Postgres ${version})`, async () => {
     await using server = new VanillaPostgres(version);
     await server.initdb();
     await server.start({ fsync: 'off', autovacuum_naptime: '1s' });

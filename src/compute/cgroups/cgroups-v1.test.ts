@@ -18,7 +18,7 @@ test("a process's v1 cgroups are found on a host and inside a container", () => 
   assert.deepEqual(groupsIn(groups('/docker/1f'), mounts('/docker/1f')), below(''));
 });
 
-test('no v1 cgroups are found under cgroup v2, or if the mount shows another cgroup', () => {
+test("no v1 cgroups are found on a v2 host, or if the mount hides the process's cgroup", () => {
   assert.equal(groupsIn('0::/user.slice\n', '30 24 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n'), undefined);
   assert.equal(groupsIn(groups('/docker/2e'), mounts('/docker/1f')), undefined);
 });

@@ -114,7 +114,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert.equal(stdout, `installed vector ${build.version} for Postgres 17\nlocation: ${directory}\n`);
   });
 
-  test('concurrent package installs work under any umask; a failed update keeps the old build', async (context) => {
+  test('concurrent installs of a package leave one complete build that all users can read', async (context) => {
     const file = join(home, basename(build.archives[0]!.path));
     writeFileSync(file, archive);
     const umask = process.umask(0o077);

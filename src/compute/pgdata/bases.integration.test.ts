@@ -91,7 +91,7 @@ test('a page map reads unchanged blocks from the base, in every segment of a rel
   assert.equal(readFileSync(path)[claimed], 4);
 });
 
-test('a base survives an agent restart but not a copy or reboot, and is not removed in use', async () => {
+test('a base is reused after an agent restart, but not after a host reboot or a copy', async () => {
   const first = open('restart');
   const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
   assert.equal(await first.remove(base!.id), false);

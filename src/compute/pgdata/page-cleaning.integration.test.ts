@@ -46,14 +46,14 @@ async function firstFailure(
   return failure;
 }
 
-test('making written pages evictable logs a corrupt page map and does not stop the compute', async () => {
+test('keepCleaning logs a corrupt page map instead of throwing', async () => {
   const pageMap = join(root, 'damaged');
   writeFileSync(pageMap, 'STRPGMAP');
   const unused = { cacheBytes: 0, session: assert.fail, changesEnd: () => assert.fail() };
   assert.match(await firstFailure({ pageMap, ...unused }), /it ends at byte/);
 });
 
-suite('making written pages evictable when the cache has a size limit', () => {
+suite('eviction of modified pages from a size-limited cache', () => {
   let server: TestPageServer;
   let cold: ColdCluster;
   let postgres: PostgresProcess;
@@ -94,7 +94,7 @@ suite('making written pages evictable when the cache has a size limit', () => {
     assert.match(await failureAtStartLsn(0), /WAL is known .* before/);
   });
 
-  test('written pages are made evictable once they cause evictions, even if they are few', async () => {
+  test('the agent tries to make even a few written pages evictable once reads cause evictions', async () => {
     let isOver = false;
     const failure = failureAtStartLsn(Number.MAX_SAFE_INTEGER).finally(() => (isOver = true));
     const reader = await connectTo(cold);

@@ -100,7 +100,7 @@ test('a page map with filesOnFirstUse stores that flag, and has an entry for an 
   );
 });
 
-test('any set of relation forks round-trips through a page map, without overlapping states', () => {
+test('any set of relation forks can be written to a page map and read back unchanged', () => {
   const shape = {
     spc: fc.constantFrom(1663, 1664, 70_000),
     db: fc.integer({ min: 0, max: 0xffff_ffff }),
@@ -165,7 +165,7 @@ test('a reused page map keeps the LSN at which the previous server fetched absen
   }
 });
 
-test('a growing page map reserves whole segments for logged tables, but stays sparse', () => {
+test("a growable page map sparsely reserves page states for each logged segment's full size", () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, unlogged], grows: true });
   const { entries, furtherEntries } = readPageMap(path);
   const [first, second, third] = entries.map((entry) => entry.statesOffset);
@@ -184,7 +184,7 @@ test('a compact page map can grow for user tables and large objects, but not for
   assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
 });
 
-test('a fixed-size page map cannot be reused by a cache with a limit', () => {
+test('reusePageMap rejects a fixed-size page map if a growable one is required', () => {
   create([table]);
   assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');
 });

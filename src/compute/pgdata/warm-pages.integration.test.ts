@@ -26,7 +26,7 @@ function options(context: TestContext): PostgresProcessOptions {
   return { installation, dataDir, logFile: join(dataDir, 'log'), user: undefined };
 }
 
-test('killing the prewarm process stops Postgres only if a page may have been left locked', async (context) => {
+test("the prewarm process's death is fatal after SIGKILL, but not after SIGINT or SIGTERM", async (context) => {
   for (const [signal, isLost] of [
     ['SIGINT', false],
     ['SIGTERM', false],

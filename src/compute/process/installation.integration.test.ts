@@ -35,7 +35,7 @@ test('every supported major is available from npm, and 17 is the default', async
   assert.equal(findInstallation({}).pgVersion, 17);
 });
 
-test('a Postgres build given by path reports its own major and needs no LD_LIBRARY_PATH', () => {
+test('findInstallation detects the major of a build given by path, and adds no library path', () => {
   const binDir = fakeInstallation('debian', '15.9 (Debian 15.9-1.pgdg120+1)');
   mkdirSync(join(dirname(binDir), 'lib'));
   writeFileSync(join(dirname(binDir), 'lib', 'pgoutput.so'), '');

@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { allocateSharedMemory, makeSharedMemoryDir, removeSharedMemoryDir } from './shared-memory.ts';
 
-test("the shared memory directory is fully removed while a server's files are also removed", async () => {
+test('removeSharedMemoryDir removes everything despite a concurrent release of its files', async () => {
   const secret = Buffer.from('test');
   const left: string[] = [];
   for (let round = 0; round < 3_000; round++) {

@@ -22,7 +22,7 @@ test('a socket lock file that names an unrelated process is removed, and the pro
   assert.deepEqual(readdirSync(directory), []);
 });
 
-test("a process still using a socket lock file's data directory is killed before removal", async (context) => {
+test("clearStaleSocket kills a leftover Postgres that the socket's lock file names", async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-socket-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const script = 'process.stdout.write("up"); setInterval(() => {}, 1000)';
