@@ -6,7 +6,8 @@ export const SHIM_SOURCES: NativeSources = {
   prefix: 'strata-shim-',
   directory: import.meta.dirname,
   subdirectories: ['internals', 'pages', 'privileges', 'sessions', 'wal'],
-  // Fortified headers define `read` and others as inline functions, which the shim cannot redefine.
+  // Disable _FORTIFY_SOURCE. It makes the libc headers define `read` and others as inline functions, which the shim
+  // could not redefine.
   flags: ['-U_FORTIFY_SOURCE'],
 };
 

@@ -122,7 +122,8 @@ struct map_use {
 	uint64_t limit;               /* maximum number of local pages; 0 means unlimited */
 	_Atomic uint64_t evictions;   /* number of pages evicted so far */
 	_Atomic uint64_t fetch_lsn;   /* LSN at which absent pages are now fetched; 0 means the start LSN */
-	uint64_t kept_lsn;            /* LSN at which the kept cache was restarted; 0 for a new cache */
+	/* LSN at which the compute started from a kept cache; 0 if it started with a new cache */
+	uint64_t kept_lsn;
 	_Atomic uint64_t written_lsn; /* highest LSN of a page written since `kept_lsn` */
 	uint8_t zero[24];
 	_Atomic uint64_t pages;    /* number of locally cached pages in the files of the page map */
@@ -133,7 +134,7 @@ struct map_use {
 	_Atomic uint32_t evicting;
 	uint32_t next_entry, next_block;
 	_Atomic uint32_t holds;          /* while nonzero, no written page is marked as evictable */
-	_Atomic uint64_t written_beyond; /* pages written since the page map last grew that it does not cover */
+	_Atomic uint64_t written_beyond; /* number of pages written outside the page map's ranges since the map last grew */
 	/* number of processes that block page map growth; the top bit is set during growth */
 	_Atomic uint32_t cutting;
 	uint8_t zeroes[4];

@@ -67,7 +67,8 @@ test('a read changes only hint bits, whether or not the writers and lockers comm
   }
   await run('BEGIN', 'SELECT FROM u FOR SHARE', 'SAVEPOINT s', 'SELECT FROM u FOR UPDATE', 'COMMIT');
   assert.equal(await effect('u', 'ANALYZE u'), 'h', 'a multixact of lockers has ended');
-  // The delete sets pd_prune_xid, and the read clears it, because the full page has nothing to prune.
+  // Test pd_prune_xid as a hint. The aborted DELETE sets it. The read then tries to prune the full page, finds nothing
+  // to remove, and clears it.
   await run('TRUNCATE u', 'INSERT INTO u SELECT generate_series(1, 226)', 'BEGIN', 'DELETE FROM u', 'ROLLBACK');
   assert.equal(await effect('u', 'TABLE u'), 'h');
 });
@@ -98,10 +99,13 @@ test('a page change that keeps the page LSN is not mistaken for a hint bit chang
   const sequence = await fileOf('s');
   await run(`SELECT nextval('s')`);
   const next = await fileOf('s');
-  sequence.copy(next, 0, 0, 8); // The first nextval after a checkpoint writes WAL. The following ones do not.
+  // Copy the old page LSN, to simulate a nextval that writes no WAL. Only the first nextval after a checkpoint writes
+  // WAL.
+  sequence.copy(next, 0, 0, 8);
   assert.equal(compare(FORK_MAIN, sequence, next), 'X');
 
-  // Unlogged tables have no page LSNs. A checkpoint does not write their buffers, so pageinspect reads the page.
+  // Changes to an unlogged table never update the page LSN. Read the page with pageinspect instead of from disk,
+  // because a checkpoint does not write unlogged buffers.
   await run('CREATE UNLOGGED TABLE n AS SELECT 1 AS id', 'TABLE n');
   const page = async (): Promise<Buffer> =>
     (await client.query<{ page: Buffer }>(`SELECT get_raw_page('n', 0) AS page`)).rows[0]!.page;
@@ -137,7 +141,7 @@ test('flipping any bit of a heap page other than a hint bit counts as a data cha
     ...bits(8, 0, 16), // pd_checksum
     ...bits(10, 1, 1), // PD_PAGE_FULL
     ...bits(20, 0, 32), // pd_prune_xid
-    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin of row 3 has no hint bit set.
+    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin hint bits of row 3, neither of which is set yet.
     ...bits(rows[1]!.lp_off + 20, 10, 2), // The xmax of row 2 has no hint bit set.
   ];
   assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));

@@ -11,7 +11,8 @@ const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
 chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 const postgres = installationForTests(root);
-const [unusable, usable] = [join(root, 'of two words'), join(root, 'usable')]; // LD_PRELOAD splits paths at spaces
+// The first directory is unusable because LD_PRELOAD cannot contain a path with spaces.
+const [unusable, usable] = [join(root, 'of two words'), join(root, 'usable')];
 
 before(async () => {
   const built = await buildShim(unusable);

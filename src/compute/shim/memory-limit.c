@@ -22,8 +22,8 @@
 
 #define MEGABYTE ((size_t)1 << 20)
 /*
- * After a failed allocation, Postgres retries with blocks of half the size, down to this size, so each retry is checked
- * against the memory limit.
+ * An allocation of at least this size is always checked against the memory limit. After a failed allocation, Postgres
+ * retries with half the block size down to 1 MB, and those retries must not bypass the check.
  */
 #define CHECK_STEP_BYTES MEGABYTE
 /*
@@ -33,13 +33,17 @@
 #define SMALL_PROCESS_BYTES (8 * MEGABYTE)
 #define TRIM_STEP_BYTES (32 * MEGABYTE)
 /*
- * Under a memory limit, 1/16 of the limit is left to the kernel and the page cache, and each process leaves 1/16 of its
- * own size free for smaller processes.
+ * The divisor for two memory reserves. 1/16 of a compute's memory limit is reserved for the kernel and its page cache.
+ * In addition, a process may grow only if 1/16 of its own size stays free, so that smaller processes can still
+ * allocate.
  */
 #define RESERVE_PARTS 16
 
 static char limit_path[PATH_MAX];
-/* The memory accounting that all processes of the Postgres server share. NULL in other programs. */
+/*
+ * Points to a counter that all processes of the Postgres server share: the bytes that passed the limit check but that
+ * the kernel has not charged yet. NULL in programs other than the server.
+ */
 static _Atomic size_t *pending_bytes;
 static size_t unchecked_bytes;
 /* The private memory of this process at its last check, and its growth since free memory was last returned. */
@@ -87,8 +91,8 @@ static size_t statistic(const char *text, const char *label)
 }
 
 /*
- * Returns the cgroup's memory that the kernel cannot reclaim. Shared buffers count in full, because they fill without
- * an allocation.
+ * Returns the cgroup's memory that the kernel cannot reclaim. Shared buffers count at their full size even if partly
+ * unused, because Postgres fills them without an allocation that the shim could check.
  */
 static size_t held_bytes(const char *stat_path)
 {
@@ -96,14 +100,17 @@ static size_t held_bytes(const char *stat_path)
 	if (!read_text(stat_path, text + 1, sizeof text - 1))
 		return 0;
 	size_t shared = statistic(text, "\nshmem "), buffers = (size_t)NBuffers * PAGE_SIZE_BYTES;
-	/* the field names of memory.stat in cgroup v2 and v1 */
+	/* Anonymous memory is named `anon` in cgroup v2 and `rss` in v1. Only one of the two is present. */
 	size_t anonymous = statistic(text, "\nanon ") + statistic(text, "\nrss ");
 	return anonymous + (shared > buffers ? shared : buffers);
 }
 
 static bool has_room(size_t limit, const char *stat_path, size_t own)
 {
-	/* read the pending bytes before the cgroup's usage, because they move into that usage */
+	/*
+	 * Read `pending_bytes` before the cgroup's usage. An allocation moves from the first to the second when it
+	 * completes, so the opposite order could miss it.
+	 */
 	size_t pending = *pending_bytes;
 	return pending + held_bytes(stat_path) + own / RESERVE_PARTS <= limit - limit / RESERVE_PARTS;
 }
@@ -124,7 +131,10 @@ static enum verdict reserve(size_t size)
 	size_t growth = own > last_own_bytes ? own - last_own_bytes : 0;
 	last_own_bytes = own;
 	untrimmed_bytes += growth;
-	/* If the process's memory has not grown, it is only reusing memory that it has freed. */
+	/*
+	 * Skip the limit check for a small process. Also skip it for a small allocation if the process has not grown since
+	 * the last check, because it is then only reusing memory that it has freed.
+	 */
 	if (own + size <= SMALL_PROCESS_BYTES || (growth == 0 && size < CHECK_STEP_BYTES))
 		return UNCHECKED_GROWTH;
 	if (size <= limit) {
@@ -139,7 +149,11 @@ static enum verdict reserve(size_t size)
 	return REJECTED;
 }
 
-/* Without a database, a process is the postmaster or one of its helpers, whose errors end the server. */
+/*
+ * Returns true if this allocation should be checked against the memory limit. It is never checked where an error would
+ * stop the whole server: in a process without a database, such as the postmaster, or in a critical section. Nor is it
+ * checked while interrupts are held off.
+ */
 static inline bool is_check_due(size_t size)
 {
 	if (pending_bytes == NULL || (unchecked_bytes += size) < CHECK_STEP_BYTES)
@@ -151,8 +165,8 @@ static inline bool is_check_due(size_t size)
 }
 
 /*
- * Touches each page of a new allocation, which may be NULL, so that the kernel counts it, and then removes it from the
- * pending bytes.
+ * Writes to each page of a new allocation, so that the kernel charges it to the cgroup, and subtracts its size from
+ * `pending_bytes`. If `start` is NULL, only subtracts the size.
  */
 static void populate(volatile char *start, size_t size)
 {

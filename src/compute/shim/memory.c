@@ -23,7 +23,7 @@
 
 #include "shim.h"
 
-/* A System V segment ID that the kernel never assigns. */
+/* The fake ID of the System V segment that the shim emulates. The kernel never assigns this ID. */
 #define OUR_SEGMENT INT_MAX
 
 /* Looks up libc's implementation of the function. */
@@ -114,8 +114,8 @@ EXPORT int shmctl(int id, int command, struct shmid_ds *buffer)
 		if (command == IPC_RMID)
 			return 0;
 		/*
-		 * Any other request for this System V segment ID concerns the shared memory of an earlier server, which has
-		 * exited.
+		 * The caller is checking for an earlier server's shared memory segment. That server has exited, so report that
+		 * the segment does not exist.
 		 */
 		errno = EINVAL;
 		return -1;

@@ -32,7 +32,7 @@ CONSTANT(STATUS_ERROR, -1)
 CONSTANT(MAXPGPATH, 1024)
 CONSTANT(FUNC_MAX_ARGS, 100)
 DERIVED(POSTGRES_EPOCH_DAYS, 10957, POSTGRES_EPOCH_JDATE - UNIX_EPOCH_JDATE)
-/* session.c passes a double as a Datum. */
+/* float8 must be passed by value, because session.c stores a double directly in a Datum. */
 ASSUME(FLOAT8PASSBYVAL)
 
 STRUCT(Node,
@@ -109,7 +109,7 @@ CONSTANT(LargeObjectRelationId, 2613)
 CONSTANT(ProcedureRelationId, 1255)
 CONSTANT(PublicationRelationId, 6104)
 CONSTANT(RelationRelationId, 1259)
-/* The SQL text in owner.c and session-pins.c contains these OIDs. */
+/* These catalog OIDs are hard-coded in SQL strings in owner.c and session-pins.c. */
 ASSUME(RelationRelationId == 1259 && AuthIdRelationId == 1260 && ForeignDataWrapperRelationId == 2328)
 ASSUME(NamespaceRelationId == 2615 && ExtensionRelationId == 3079)
 
@@ -120,7 +120,7 @@ CONSTANT(F_PG_PREPARED_STATEMENT, 2510)
 CONSTANT(F_PG_CREATE_PHYSICAL_REPLICATION_SLOT, 3779)
 CONSTANT(F_PG_CREATE_LOGICAL_REPLICATION_SLOT, 3786)
 CONSTANT(F_PG_SHOW_REPLICATION_ORIGIN_STATUS, 6014)
-/* The five functions that copy a replication slot. */
+/* The OID range of the five pg_copy_physical_replication_slot and pg_copy_logical_replication_slot functions. */
 DERIVED(FIRST_COPY_SLOT, 4220, F_PG_COPY_PHYSICAL_REPLICATION_SLOT_NAME_NAME_BOOL)
 DERIVED(LAST_COPY_SLOT, 4224, F_PG_COPY_LOGICAL_REPLICATION_SLOT_NAME_NAME)
 CONSTANT(PROVOLATILE_IMMUTABLE, 'i')
@@ -213,7 +213,10 @@ STRUCT(RenameStmt,
 STRUCT(CreateExtensionStmt,
 	FIELD(int, type)
 	FIELD(const char *, extname))
-/* owner.c reads each form of ALTER EXTENSION as a CreateExtensionStmt. SET SCHEMA has NULL in place of the name. */
+/*
+ * owner.c casts every ALTER EXTENSION node to CreateExtensionStmt to read `extname`, so the offsets must agree. For SET
+ * SCHEMA, that offset holds `relation`, which is NULL.
+ */
 ASSUME(offsetof(AlterExtensionStmt, extname) == offsetof(CreateExtensionStmt, extname))
 ASSUME(offsetof(AlterExtensionContentsStmt, extname) == offsetof(CreateExtensionStmt, extname))
 ASSUME(offsetof(AlterObjectSchemaStmt, relation) == offsetof(CreateExtensionStmt, extname))
@@ -222,7 +225,7 @@ STRUCT(CreatedbStmt,
 	FIELD(int, type)
 	FIELD(const char *, dbname)
 	FIELD(List *, options))
-/* catalog.c reads DROP DATABASE and ALTER DATABASE as a CreatedbStmt. */
+/* catalog.c casts DROP DATABASE and ALTER DATABASE nodes to CreatedbStmt, so these offsets must agree. */
 ASSUME(offsetof(DropdbStmt, dbname) == offsetof(CreatedbStmt, dbname))
 ASSUME(offsetof(AlterDatabaseStmt, dbname) == offsetof(CreatedbStmt, dbname))
 ASSUME(offsetof(AlterDatabaseStmt, options) == offsetof(CreatedbStmt, options))
@@ -253,7 +256,10 @@ CALLBACK(void, ProcessUtility_hook_type, (void *planned, const char *query, bool
                                           void *parameters, void *environment, void *receiver, void *completion))
 
 CALLBACK(void, post_parse_analyze_hook_type, (void *parser, void *query, void *jumble))
-/* Before 19, the planner has no fifth parameter. The shim only passes that argument on, and the callee ignores it. */
+/*
+ * The shim declares the planner hook with the five parameters of Postgres 19. Earlier majors have four. That is safe,
+ * because the shim only forwards the fifth argument, and those majors ignore it.
+ */
 BEFORE(19, ASSUME(__builtin_types_compatible_p(planner_hook_type,
                                                PlannedStmt *(*)(Query *, const char *, int, ParamListInfo))))
 SINCE(19, CALLBACK(void *, planner_hook_type, (void *query, const char *text, int options, void *parameters,
@@ -267,7 +273,10 @@ STRUCT(QueryDesc,
 CALLBACK(void, ExecutorStart_hook_type, (void *query, int flags))
 CALLBACK(void, ExecutorFinish_hook_type, (void *query))
 
-/* shard-guard.c reads the tables of a plan, and recognizes the queries of foreign keys. */
+/*
+ * The entries that shard-guard.c needs to list a plan's tables, and to recognize the internal queries that enforce
+ * foreign keys.
+ */
 CONSTANT(RTE_RELATION, 0)
 OFFSET(RangeTblEntry, int, rtekind, BY_MAJOR(4, 4, 24, 24, 24))
 OFFSET(RangeTblEntry, Oid, relid, BY_MAJOR(8, 8, 28, 28, 28))
@@ -280,13 +289,13 @@ OFFSET(DestReceiver, int, mydest, 32)
 CONSTANT(DestSPI, 5)
 CONSTANT(SESSION_REPLICATION_ROLE_REPLICA, 1)
 
-/* shard-keys.c reads the conditions of a scan, and the row of a trigger. */
+/* The entries that shard-keys.c needs to read a scan's WHERE conditions and a trigger's row. */
 CALLBACK(void, set_rel_pathlist_hook_type, (void *root, void *scan, unsigned index, void *entry))
 OFFSET(RelOptInfo, List *, baserestrictinfo, BY_MAJOR(280, 288, 296, 296, 320))
 STRUCT(RestrictInfo,
 	FIELD(int, type)
 	FIELD(void *, clause))
-/* These Postgres nodes begin with an Expr, which contains only the node type. */
+/* The first field of these expression nodes is an Expr, which holds only the 4-byte node tag. */
 OFFSET(OpExpr, Oid, opno, 4)
 OFFSET(OpExpr, Oid, inputcollid, 24)
 OFFSET(OpExpr, List *, args, 32)
@@ -315,7 +324,7 @@ CONSTANT(TRIGGER_EVENT_BEFORE, 8)
 OFFSET(RelationData, void *, rd_att, 64)
 OFFSET(RelationData, Oid, rd_id, 72)
 
-/* session-caches.c finds the indexes whose expressions are cached. */
+/* The entries that session-caches.c needs to find the indexes whose expressions are in the relation cache. */
 PRIVATE_NAME(RELATION_TABLE, "Relcache by OID")
 UNCHECKED(STRUCT(RelIdCacheEnt,
 	FIELD(Oid, reloid)
@@ -376,8 +385,8 @@ STRUCT(TupleTableSlot,
 	FIELD(bool *, tts_isnull))
 
 /*
- * Compiled functions: plpgsql.h, utils/funccache.h. Postgres' two types of function cache entries are private, but
- * their key types are public.
+ * The caches of compiled functions: plpgsql.h, utils/funccache.h. The headers declare the types of the hash keys, but
+ * not those of the hash entries.
  */
 BEFORE(18,
 	PRIVATE_NAME(PLPGSQL_FUNCTION_TABLE, "PLpgSQL function hash")
@@ -405,14 +414,20 @@ CONSTANT(XACT_EVENT_COMMIT, 0)
 CONSTANT(XACT_EVENT_ABORT, 2)
 CONSTANT(XACT_EVENT_PRE_COMMIT, 5)
 CONSTANT(XACT_EVENT_PRE_PREPARE, 7)
-/* disk.c treats every event below XACT_EVENT_PRE_COMMIT as the end of a transaction. */
+/*
+ * disk.c relies on these values: it treats every event numbered below XACT_EVENT_PRE_COMMIT as the end of a
+ * transaction.
+ */
 ASSUME(XACT_EVENT_PARALLEL_COMMIT == 1 && XACT_EVENT_PARALLEL_ABORT == 3 && XACT_EVENT_PREPARE == 4)
 CONSTANT(SUBXACT_EVENT_COMMIT_SUB, 1)
 CONSTANT(SUBXACT_EVENT_ABORT_SUB, 2)
 CALLBACK(void, XactCallback, (int event, void *argument))
 CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *argument))
 
-/* RESOURCE_RELEASE_AFTER_LOCKS before 17, RESOURCE_RELEASE_LOCKS since. Both follow the cache invalidations. */
+/*
+ * A resource release phase that runs after the transaction's cache invalidations. The value 2 is
+ * RESOURCE_RELEASE_AFTER_LOCKS before Postgres 17, and RESOURCE_RELEASE_LOCKS from 17 on.
+ */
 DERIVED(AFTER_INVALIDATIONS, 2, server_major() < 17 ? RESOURCE_RELEASE_AFTER_LOCKS : RESOURCE_RELEASE_LOCKS)
 CALLBACK(void, ResourceReleaseCallback, (int phase, bool is_commit, bool is_top_level, void *argument))
 CONSTANT(USER_LOCKMETHOD, 2)
@@ -444,7 +459,10 @@ STORAGE(HASHCTL, 96)
 OFFSET(HASHCTL, size_t, keysize, BY_MAJOR(32, 32, 32, 32, 8))
 OFFSET(HASHCTL, size_t, entrysize, BY_MAJOR(40, 40, 40, 40, 16))
 
-/* The name of a hash table's memory context, and the names of Postgres' private hash tables that session.c looks up. */
+/*
+ * The name that Postgres gives to every hash table's memory context, and the names of its internal hash tables that
+ * session.c looks up.
+ */
 PRIVATE_NAME(HASH_TABLE_CONTEXT, "dynahash")
 PRIVATE_NAME(LOCK_TABLE, "LOCALLOCK hash")
 PRIVATE_NAME(PORTAL_TABLE, "Portal hash")
@@ -452,7 +470,7 @@ PRIVATE_NAME(STATEMENT_TABLE, "Prepared Queries")
 PRIVATE_NAME(SEQUENCE_TABLE, "Sequence values")
 SINCE(16, PRIVATE_NAME(SETTING_TABLE, "GUC hash table"))
 
-/* SeqTableData is private to Postgres' commands/sequence.c. */
+/* SeqTableData cannot be checked against a header, because Postgres defines it in commands/sequence.c. */
 UNCHECKED(WHOLE_STRUCT(SeqTableData,
 	FIELD(Oid, relid)
 	FIELD(Oid, filenumber)
@@ -467,7 +485,7 @@ UNCHECKED(WHOLE_STRUCT(SeqTableData,
 CONSTANT(PGC_REAL, 2)
 CONSTANT(PGC_INTERNAL, 0)
 CONSTANT(PGC_SUSET, 5)
-/* session-settings.c takes every context from PGC_SUSET on as one that a session can set. */
+/* session-settings.c relies on this order: a session can change a setting if its context is PGC_SUSET or higher. */
 CONSTANT(PGC_USERSET, 6)
 ASSUME(PGC_BACKEND == 4)
 CONSTANT(PGC_S_DEFAULT, 0)
@@ -502,25 +520,25 @@ STRUCT(config_generic,
 	FIELD(void *, stack))
 /* The field that links a setting into Postgres' list of settings with a non-default source. */
 SINCE(16, OFFSET(config_generic, dlist_node, nondef_link, BY_MAJOR(0, 88, 88, 88, 96)))
-/* These offsets count from the start of the setting's config_generic. */
+/* The offsets of config_bool and config_real fields are relative to the start of the setting's config_generic. */
 OFFSET(config_bool, GucBoolCheckHook, check_hook, BY_MAJOR(128, 160, 160, 160, 168))
 OFFSET(config_real, double *, variable, BY_MAJOR(112, 144, 144, 144, 152))
 OFFSET(config_real, GucRealCheckHook, check_hook, BY_MAJOR(144, 176, 176, 176, 184))
 
-/* GUCHashEntry exists from Postgres 16 on, and is private to utils/misc/guc.c. */
+/* GUCHashEntry (Postgres 16 and later) cannot be checked against a header, because utils/misc/guc.c defines it. */
 UNCHECKED(STRUCT(GUCHashEntry,
 	FIELD(const char *, gucname)
 	FIELD(config_generic *, gucvar)))
 
 /* --- Processes and connections: miscadmin.h, storage/ipc.h, libpq/ --- */
 
-/* Results of GetBackendTypeDesc. */
+/* The strings that GetBackendTypeDesc returns for these process types. */
 PRIVATE_NAME(BACKGROUND_WORKER, "background worker")
 PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
 VARYING(IDLE_SESSION_TIMEOUT, BY_MAJOR(8, 8, 9, 9, 9))
 CALLBACK(void, shmem_startup_hook_type, (void))
 CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
-/* A shard's fence file, which records the buckets that transactions use, has a slot for each backend (shard.c). */
+/* Sizes a shard's fence file, in which each backend has a slot for the buckets that its transaction uses (shard.c). */
 CONSTANT(MAX_BACKENDS, (1 << 18) - 1)
 CONSTANT(POSTMASTER_FD_WATCH, 0)
 
@@ -548,7 +566,10 @@ CONSTANT(SizeOfXLogLongPHD, 40)
 CONSTANT(RM_XACT_ID, 1)
 CONSTANT(RM_LOGICALMSG_ID, 21)
 CONSTANT(XLOG_LOGICAL_MESSAGE, 0)
-/* WAL records with this flag do not by themselves cause a checkpoint or another snapshot. */
+/*
+ * decoding.c sets this flag on its WAL record, so that the record alone triggers no checkpoint and no
+ * running-transactions snapshot.
+ */
 CONSTANT(XLOG_MARK_UNIMPORTANT, 2)
 WHOLE_STRUCT(RmgrData,
 	FIELD(const char *, rm_name)
@@ -565,23 +586,31 @@ WHOLE_STRUCT(xl_logical_message,
 	FIELD(size_t, prefix_size)
 	FIELD(size_t, message_size))
 
-/* For each kind of wait (write, flush, apply), the position of the synchronous standby. */
+/*
+ * `WalSndCtlData.lsn` holds the LSN that the synchronous standby has confirmed, indexed by wait mode (write, flush,
+ * apply).
+ */
 CONSTANT(SYNC_REP_WAIT_FLUSH, 1)
 OFFSET(WalSndCtlData, volatile uint64_t[3], lsn, 48)
 
-/* The state file of a slot. ReplicationSlotOnDisk is private, but its `slotdata` is not. */
+/*
+ * Offsets in a replication slot's state file. Postgres' headers do not declare its struct, ReplicationSlotOnDisk, but
+ * they do declare the type of its `slotdata` field.
+ */
 DERIVED(SLOT_DATABASE_OFFSET, 80, offsetof(ReplicationSlotOnDisk, slotdata.database))
 DERIVED(SLOT_PERSISTENCY_OFFSET, 84, offsetof(ReplicationSlotOnDisk, slotdata.persistency))
 DERIVED(SLOT_BYTES_LEAST, 104, offsetof(ReplicationSlotOnDisk, slotdata.restart_lsn) + sizeof(XLogRecPtr))
 CONSTANT(RS_PERSISTENT, 0)
-/* An ephemeral slot becomes persistent when its creation completes. */
+/*
+ * The state of a replication slot that is still being created. It changes to RS_PERSISTENT when the creation completes.
+ */
 CONSTANT(RS_EPHEMERAL, 1)
 SINCE(19, STRUCT(ReplOriginXactState,
 	FIELD(uint16_t, origin)))
 
 /* --- Shared buffers and files: storage/buf_internals.h, common/relpath.h, access/slru.h --- */
 
-/* Strata's own formats use the same block size and fork numbers (format.h). */
+/* Strata's own formats (format.h) hard-code this block size and these fork numbers. */
 ASSUME(BLCKSZ == 8192 && MAIN_FORKNUM == 0 && FSM_FORKNUM == 1 && VISIBILITYMAP_FORKNUM == 2 && INIT_FORKNUM == 3)
 CONSTANT(SLRU_PAGES_PER_SEGMENT, 32)
 
@@ -598,7 +627,7 @@ CONSTANT(BM_TAG_VALID, 1 << 25)
 
 /* --- Pages, for hints.c: bufpage.h, htup_details.h, nbtree.h, hash.h, gist.h --- */
 
-/* page_lsn() in pages/pages.h reads the LSN. */
+/* page_lsn() in pages/pages.h assumes that the LSN is at the start of the page. */
 ASSUME(offsetof(PageHeaderData, pd_lsn) == 0)
 DERIVED(PD_CHECKSUM, 8, offsetof(PageHeaderData, pd_checksum))
 DERIVED(PD_FLAGS, 10, offsetof(PageHeaderData, pd_flags))
@@ -619,7 +648,9 @@ DERIVED(TUPLE_HEADER_BYTES, 23, SizeofHeapTupleHeader)
 DERIVED(XMIN_HINTS, 0x0300, HEAP_XMIN_COMMITTED | HEAP_XMIN_INVALID)
 DERIVED(XMAX_HINTS, 0x0c00, HEAP_XMAX_COMMITTED | HEAP_XMAX_INVALID)
 
-/* The special space of all three index types has 16 bytes, and ends with the flags and a page ID. */
+/*
+ * B-tree, hash and GiST pages all have a 16-byte special space, which ends with 2 bytes of flags and a 2-byte page ID.
+ */
 DERIVED(INDEX_SPECIAL, 8192 - 16, BLCKSZ - sizeof(BTPageOpaqueData))
 DERIVED(INDEX_FLAGS, 8192 - 4, BLCKSZ - 16 + offsetof(BTPageOpaqueData, btpo_flags))
 DERIVED(INDEX_PAGE_ID, 8192 - 2, BLCKSZ - 16 + offsetof(BTPageOpaqueData, btpo_cycleid))

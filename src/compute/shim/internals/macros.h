@@ -1,4 +1,4 @@
-/* The majors that layouts.h and symbols.h describe, and the macros that they use in values. */
+/* The range of supported Postgres majors, and the helper macros for the entries of layouts.h and symbols.h. */
 #ifndef STRATA_INTERNALS_MACROS_H
 #define STRATA_INTERNALS_MACROS_H
 

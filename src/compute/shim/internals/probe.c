@@ -59,7 +59,7 @@ static bool probe_planned_statement(void)
 	const char *query = ";LOAD 'l';";
 	List *statements = pg_parse_query(query);
 	RawStmt *raw = list_nth(statements, 0);
-	/* For a utility statement, neither analysis nor planning reads a catalog. */
+	/* Analyzing and planning are safe in this startup check, because for a utility statement they read no catalog. */
 	statements->elements[0].ptr_value = transformTopLevelStmt(make_parsestate(NULL), raw);
 	struct planned_utility utility = utility_of(list_nth(pg_plan_queries(statements, query, 0, NULL), 0));
 	return utility.statement == raw->stmt && utility.location == 1 && utility.length == 8;
@@ -145,7 +145,10 @@ static config_generic *find_setting(const char *name)
 	return NULL;
 }
 
-/* Checks the layout of settings, including the two check hooks that session-settings.c overwrites. */
+/*
+ * Checks the shim's layout of Postgres' GUC structures, including the two check hooks that session-settings.c
+ * overwrites.
+ */
 static bool probe_settings(void)
 {
 	const config_generic *seed = find_setting("seed");
@@ -154,7 +157,10 @@ static bool probe_settings(void)
 	       (find_setting("data_directory")->flags & GUC_SUPERUSER_ONLY()) != 0;
 }
 
-/* Checks the function table's entry for pg_prepared_statement, which session-statements.c overwrites. */
+/*
+ * Checks that the shim finds pg_prepared_statement in Postgres' table of built-in functions. session-statements.c
+ * overwrites that entry.
+ */
 static bool probe_builtins(void)
 {
 	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT);

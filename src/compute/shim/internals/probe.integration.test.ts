@@ -1,4 +1,7 @@
-/** Starts a real Postgres with shims whose tables are wrong. To the shim, that is a Postgres that it does not know. */
+/**
+ * Tests the shim's startup checks. A real Postgres is started with shims built from deliberately wrong layouts.h or
+ * symbols.h entries, which simulates a Postgres with different internals.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

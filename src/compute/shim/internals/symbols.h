@@ -255,7 +255,7 @@ BEFORE(16,
 	FUNCTION(void, MarkGUCPrefixReserved, (const char *prefix))
 	VARIABLE(int, log_min_messages))
 
-/* --- Other state of a session --- */
+/* --- Session state: prepared statements, caches, locks, portals and more --- */
 
 FUNCTION(PreparedStatement *, FetchPreparedStatement, (const char *name, bool must_exist))
 FUNCTION(void, DropPreparedStatement, (const char *name, bool must_exist))
@@ -303,10 +303,13 @@ FUNCTION(bool, pq_is_reading_msg, (void))
 VARIABLE(char *, Unix_socket_directories)
 VARIABLE(int, PostPortNumber)
 VARIABLE(bool, ClientAuthInProgress)
-/* Called after the password check, before the client gets the result. */
+/* Postgres calls this hook after it checks the password, and before it sends the result to the client. */
 VARIABLE(ClientAuthentication_hook_type, ClientAuthentication_hook)
 FUNCTION(void, pg_split_opts, (char **arguments, int *count, const char *options))
-/* Before Postgres 18, MyCancelKey is an int32, which the shim reads through the same declaration. */
+/*
+ * The shim declares MyCancelKey as a byte array, as Postgres 18 does. In earlier majors it is an int32, which the shim
+ * reads as four bytes.
+ */
 BEFORE(18, ASSUME(sizeof MyCancelKey == 4))
 SINCE(18,
 	ARRAY(uint8_t, MyCancelKey)

@@ -31,7 +31,9 @@
 #include "pages.h"
 
 #define LOCK_WAIT_MS 100
-/* Eviction from a base continues until this many pages below its limit, or a quarter of the limit if that is small. */
+/*
+ * Eviction stops when the base is this many pages below its limit, or a quarter of the limit below it if that is fewer.
+ */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
 
@@ -108,7 +110,10 @@ static struct base_header *map_states_file(int fd)
 	return NULL;
 }
 
-/* The postmaster keeps one descriptor open, which Postgres counts and its children inherit. */
+/*
+ * Opens the base that STRATA_BASE names. The postmaster keeps the `pages` file open, so that its children inherit the
+ * descriptor and Postgres includes it in its count of open files.
+ */
 void base_load(void)
 {
 	const char *directory = getenv("STRATA_BASE");
@@ -131,7 +136,10 @@ void base_load(void)
 	pthread_atfork(NULL, NULL, on_fork);
 }
 
-/* The kernel keeps its read-ahead state per open file, so each process opens the file again if it can. */
+/*
+ * Returns this process's descriptor for the base's `pages` file. Tries to reopen an inherited descriptor first, because
+ * the kernel tracks read-ahead per open file, and processes should not share that state.
+ */
 static int own_fd(void)
 {
 	if (is_inherited) {
@@ -220,7 +228,7 @@ static bool await_lock(uint32_t first, uint32_t count)
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages)
 {
 	uint32_t first = entry->base_first + block;
-	/* Never write past `base_blocks`, because the base's following pages belong to another file. */
+	/* Reject blocks past `base_blocks`, because they would overwrite the next relation file's pages in the base. */
 	if (base == NULL || block + count > entry->base_blocks || !await_lock(first, count))
 		return false;
 	bool stored = true;
@@ -257,8 +265,8 @@ bool base_has_spare_room(uint32_t count)
 }
 
 /*
- * Frees a range of the base, and returns the number of pages freed. Only the evicting process empties pages, so the
- * range is still filled.
+ * Evicts `count` pages from the base by punching a hole, and returns the number evicted. The page states need no second
+ * check under the lock, because only the one evicting process empties pages.
  */
 static uint32_t punch(uint32_t first, uint32_t count)
 {

@@ -162,8 +162,8 @@ void checksums_move(const struct file_key *from, const struct file_key *to)
 /* --- relation files --- */
 
 /*
- * Returns `fd` if it can read and write at any offset, and otherwise a new descriptor that can. Returns -1 with errno
- * set on failure.
+ * Returns a descriptor for the same file that allows pread and pwrite: `fd` itself if it is O_RDWR without O_APPEND,
+ * and otherwise a newly opened one. Returns -1 with errno set on failure.
  */
 static int open_for_update(int fd)
 {
@@ -239,7 +239,10 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	for (uint32_t block = first; block < end; block++) {
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
-		/* A page stays recorded as modified since the compute started, even if it is evicted and fetched again. */
+		/*
+		 * If the page was modified since the compute started, keep that record even when this write only stores it
+		 * again after an eviction.
+		 */
 		uint32_t run = is_change || run_of(slot) == current_run() ? current_run() : 0;
 		if (start >= 0 && start + PAGE_SIZE_BYTES <= (off_t)done) {
 			slot = make_slot(run, page_checksum(bytes + start));
@@ -272,7 +275,10 @@ static bool may_leave_gap(const struct open_file *file, off_t offset)
 
 ssize_t checksums_write(int fd, const struct iovec *parts, int count, off_t offset)
 {
-	/* Other processes set hint bits in a shared buffer while it is being written, so the bytes are copied first. */
+	/*
+	 * Copy the pages before checksumming and writing them, because other processes can set hint bits in a shared buffer
+	 * during the write.
+	 */
 	static uint8_t copy[WRITE_PAGES * PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
 	if (may_leave_gap(&open_files[fd], offset) && checksums_extend(fd, offset) != 0)
 		return -1;
@@ -372,7 +378,10 @@ static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn,
 	}
 }
 
-/* Replaces the corrupt page, unless its checksum slot no longer equals `seen`. Returns 0, or -1 with errno set. */
+/*
+ * Overwrites a corrupt page with `page`. Does nothing if the block's checksum slot has changed since it was read as
+ * `seen`. Returns 0, or -1 with errno set.
+ */
 static int replace_page(int fd, uint32_t block, uint64_t seen, const uint8_t *page)
 {
 	static int64_t logged_ms;
@@ -406,8 +415,8 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 		return fail_read(key, block, ", and storage has no copy of an unlogged relation: truncate or reindex it");
 	uint64_t lsn = clean_lsn() > map_use->kept_lsn ? clean_lsn() : map_use->kept_lsn;
 	/*
-	 * If the checksum slot is corrupt rather than the page, the page's LSN still shows that the page has changed since
-	 * the compute started.
+	 * Do not refetch a page that has changed since the compute started, because storage may have an older version.
+	 * Check the page's own LSN as well as the checksum slot, because the slot may be what is corrupt.
 	 */
 	if (run_of(slot) == current_run() || (found_lsn > lsn && found_lsn <= atomic_load(&map_use->written_lsn)))
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");

@@ -17,8 +17,8 @@ ssize_t checksums_write(int fd, const struct iovec *parts, int count, off_t offs
 /* Writes at most MAX_RUN pages that were fetched from the pageserver. Returns 0, or -1 with errno set. */
 int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages);
 /*
- * Call before extending the file with zeros to this length. Does nothing if the file is longer. Returns 0, or -1 with
- * errno set.
+ * Records the checksum of an all-zero page for each block that extending the file to `length` will add. Call before
+ * extending the file. Returns 0, or -1 with errno set.
  */
 int checksums_extend(int fd, off_t length);
 /* Like ftruncate, but also updates the checksums. */

@@ -41,7 +41,7 @@ bool clean_is_command(const char *path)
 	return map_use != NULL && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0;
 }
 
-/* Returns a stream that contains the number, or NULL if the number is -1. */
+/* Returns an in-memory stream that contains `pages` as decimal text, or NULL if `pages` is negative. */
 static FILE *answer_with(int64_t pages)
 {
 	static char answer[24];
@@ -78,9 +78,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until every `evict_hold` has been released, and returns false on timeout. A page that `pages_pin` pinned before
- * a hold began may be about to be marked evictable. A page pinned during a hold does not become evictable before the
- * hold ends.
+ * Waits until every `evict_hold` has been released, and returns false on timeout. This ensures that a page that
+ * `pages_pin` pinned during a hold does not become evictable before the hold ends. A hold does not protect pages that
+ * were pinned before it began.
  */
 static bool await_holds(void)
 {
@@ -93,8 +93,8 @@ static bool await_holds(void)
 }
 
 /*
- * Evicts pages until the compute's cache and its base are within their limits. The first sweep of the clock algorithm
- * may only mark pages as unused.
+ * Evicts pages until the compute's cache and its base are within their limits. Sweeps twice, because the first sweep of
+ * the clock algorithm may only mark pages as unused.
  */
 static void trim(void)
 {

@@ -22,8 +22,8 @@
 #include "pages.h"
 
 /*
- * Eviction continues until this many pages below the cache limit, or a quarter of a small cache. This is several times
- * what one process can be fetching at once.
+ * Eviction stops when the cache is this many pages below its limit, or a quarter of the limit below it if that is
+ * fewer. This leaves room for several times the pages that one process can fetch at once.
  */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024

@@ -89,13 +89,14 @@ int files_make_all(const char *directory)
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++) {
 		uint32_t name = atomic_load(map_name(entry));
 		if (entry->spc != spc || entry->db != db || name == NAME_MADE || name == NAME_GONE)
-			continue; /* `files_make` waits for a file that is still being created */
+			continue; /* Do not skip a file that another process is still creating: `files_make` waits for it. */
 		char path[PATH_MAX];
 		if (!files_path(entry, directory, path, sizeof path)) {
 			errno = ENAMETOOLONG;
 			return -1;
 		}
-		if (files_make(entry, path) != 0 && errno != ENOENT) /* ENOENT means that the directory was removed */
+		/* Ignore ENOENT, which means that the directory has been removed. */
+		if (files_make(entry, path) != 0 && errno != ENOENT)
 			return -1;
 	}
 	return 0;

@@ -38,8 +38,8 @@ static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(
 static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
 
 /*
- * Of a pair of hint bits (committed, invalid), returns the one that was added: the stored tuple must have neither, and
- * the written tuple exactly one.
+ * `pair` masks a tuple's "committed" and "invalid" hint bits. Returns the bit that was added, if `stored` has neither
+ * bit and `written` has exactly one. Otherwise returns 0.
  */
 static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
 {
@@ -61,7 +61,10 @@ static void add_heap_hints(uint8_t *page, const uint8_t *written)
 	memcpy(page + PD_PRUNE_XID, written + PD_PRUNE_XID, 4);
 }
 
-/* The flag that says that the page has LP_DEAD items, or 0 if scans mark no items on this kind of page. */
+/*
+ * Returns the index page flag that means "this page has LP_DEAD items" for the page's index type. Returns 0 for a kind
+ * of page on which scans never mark items as dead.
+ */
 static unsigned garbage_flag(const uint8_t *page)
 {
 	unsigned id = read16(page, INDEX_PAGE_ID), flags = read16(page, INDEX_FLAGS);

@@ -347,12 +347,16 @@ void map_seal(void) { ((struct map_header *)map_bytes)->crc = table_crc(map); }
 
 int map_reserve(const struct map_entry *entry, uint32_t blocks)
 {
-	if (!map_grows() || blocks == 0) /* a fixed-size page map reserved all its disk space when it was loaded */
+	/* Nothing to reserve: a fixed-size page map reserved its disk space when it was loaded. */
+	if (!map_grows() || blocks == 0)
 		return 0;
 	int fd = real.open(config.page_map, O_RDWR | O_CLOEXEC);
 	if (fd < 0)
 		return -1;
-	/* The kernel writes whole memory pages, which may be larger than disk blocks. */
+	/*
+	 * Round the range out to whole memory pages, because the kernel writes a mapped file in those units, and they may
+	 * be larger than disk blocks.
+	 */
 	uint64_t page = (uint64_t)getpagesize(), first = entry->states_offset / page * page,
 	         end = (entry->states_offset + blocks + page - 1) / page * page;
 	bool is_full = real.fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)first, (off_t)(end - first)) != 0 && errno == ENOSPC;
@@ -452,8 +456,8 @@ static const char *load_map(const char *path)
 		return "it is empty";
 	}
 	/*
-	 * Reserve disk space for the whole page map, as `map_reserve` does for one entry. For a map that can grow, the page
-	 * states are left out.
+	 * Reserve the page map's disk space, because a write through the mapping on a full disk would kill the process. For
+	 * a growable map, leave out the page states, which `map_reserve` reserves per entry.
 	 */
 	struct map_header header;
 	bool grows = real.pread(fd, &header, sizeof header, 0) == sizeof header && (header.flags & MAP_GROWS) != 0;
@@ -595,7 +599,7 @@ static void leave_preload(void)
 		setenv("LD_PRELOAD", rest, 1);
 }
 
-/* The programs that the server starts must not inherit any of the platform's variables. */
+/* Removes all STRATA_* variables from the environment, so that programs started by Postgres do not inherit them. */
 static void unset_variables(void)
 {
 	char name[256];
@@ -615,7 +619,8 @@ static void die_with_parent(void)
 	if (parent <= 0)
 		return;
 	prctl(PR_SET_PDEATHSIG, SIGQUIT);
-	if (parent > 1 && getppid() != (pid_t)parent) { /* the parent died before the death signal was requested */
+	/* The parent died before the prctl call above, so no signal will arrive. */
+	if (parent > 1 && getppid() != (pid_t)parent) {
 		shim_log("the parent process %ld has exited", parent);
 		_exit(1);
 	}

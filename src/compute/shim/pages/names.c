@@ -48,8 +48,9 @@ int truncate64(const char *path, off_t length) EXPORT_ALIAS("truncate");
 /* --- removing and renaming --- */
 
 /*
- * Unlinks a relation file of the page map, or renames another file over it. On success, no page is ever fetched for
- * that path again. On failure, the file and its page states are unchanged.
+ * Removes a relation file that the page map tracks: unlinks `path`, or renames `renamed_from` over it if that is not
+ * NULL. On success, no page is ever fetched for that path again. On failure, the file and its page states are
+ * unchanged.
  */
 static int replace_name(const struct map_entry *entry, const char *path, const char *renamed_from)
 {
@@ -103,7 +104,10 @@ EXPORT int unlinkat(int directory, const char *path, int flags)
 	return real.unlinkat(directory, path, flags);
 }
 
-/* Fetches and verifies every page of the file, and keeps the pages present. A missing file (ENOENT) is not an error. */
+/*
+ * Fetches and verifies every page of the file, and pins the pages against eviction. A missing file (ENOENT) is not an
+ * error.
+ */
 static int ensure_whole(const char *path)
 {
 	int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -128,7 +132,7 @@ static int move_name(const char *from, const char *to)
 		return -1;
 	if (source != NULL)
 		evict_hold();
-	/* The page map does not track absent pages under the new name, so fetch them first. */
+	/* Fetch all absent pages before the rename, because the page map cannot track them under the new name. */
 	int result = source == NULL ? 0 : ensure_whole(from);
 	if (result == 0)
 		result = target == NULL ? real.rename(from, to) : replace_name(target, to, from);
@@ -149,8 +153,8 @@ EXPORT int rename(const char *from, const char *to)
 	if (!is_from_relation && !is_to_relation)
 		return move_name(from, to);
 	/*
-	 * A file that is renamed to a relation file has no checksums. EXDEV makes the caller copy the file, which creates
-	 * them.
+	 * Refuse to rename a non-relation file to a relation file's name, because it has no page checksums. EXDEV makes the
+	 * caller copy the file instead, and those writes record the checksums.
 	 */
 	if (!is_from_relation) {
 		errno = EXDEV;
@@ -174,8 +178,8 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return clean_open(path);
 	if (is_relation(path)) {
 		/*
-		 * This hold is never released, because the shim cannot tell when stdio has finished reading. From now on, no
-		 * pinned or written page of any file becomes evictable.
+		 * Protect the file's pages from eviction while stdio reads them. The hold is never released, because the shim
+		 * cannot tell when stdio has finished. From now on, no pinned or written page of any file becomes evictable.
 		 */
 		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';

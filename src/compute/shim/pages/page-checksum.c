@@ -23,7 +23,7 @@
 
 static uint32_t key[WORDS] __attribute__((aligned(64)));
 
-/* gcc before 12 vectorizes no loop at -O2. */
+/* Enable vectorization explicitly, because gcc before 12 does not do it at -O2. */
 #ifndef __clang__
 __attribute__((optimize("tree-vectorize")))
 #endif

@@ -39,8 +39,8 @@
 #define SMALL_STEP 32
 #define SMALL_FILE 16
 /*
- * An aligned chunk of MAX_RUN blocks is fetched whole once it has this many separate ranges of cached pages. That costs
- * about as much as fetching twice this many single pages.
+ * A read fetches a whole aligned chunk of MAX_RUN blocks once the chunk contains this many separate ranges of cached
+ * pages. Fetching a chunk costs about as much as 2 * DENSE_RUNS single-page fetches.
  */
 #define DENSE_RUNS 6
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
@@ -138,8 +138,8 @@ static bool claim_one(_Atomic uint8_t *state)
 }
 
 /*
- * Claims, for fetching, consecutive blocks from `first` on that are all missing from the base or all missing from the
- * local file. Returns their number.
+ * Claims up to `limit` consecutive blocks from `first` on, in order to fetch them. Stops at the first block whose
+ * `pages_place` is not `missing`. Returns the number of blocks claimed.
  */
 static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place missing)
 {
@@ -331,7 +331,7 @@ static enum wire_result ask(int fd, const struct map_entry *entry, uint32_t bloc
 	return WIRE_OK;
 }
 
-/* A page's LSN cannot be later than the LSN at which it was requested. */
+/* Sanity check for a fetched page: its page LSN must not be later than the LSN at which it was requested. */
 static bool is_plausible(const uint8_t *page, uint64_t asked_lsn) { return page_lsn(page) <= asked_lsn; }
 
 static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
@@ -436,8 +436,8 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 }
 
 /*
- * Returns the number of consecutive blocks from `first` on, at most `limit`, that are all missing from the base or all
- * from the local file. Sets `*missing` to which of the two.
+ * Sets `*missing` to the `pages_place` of block `first`. If that block must be fetched, returns how many consecutive
+ * blocks, up to `limit`, must be fetched into the same destination (the base or the local file). Otherwise returns 0.
  */
 static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place *missing)
 {
@@ -475,8 +475,9 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 /* --- reading --- */
 
 /*
- * Returns the range's first block that is not cached, or else the first that a process is fetching, writing or
- * evicting, or else `end`.
+ * Returns the next block in [first, end) that a read must wait for. That is the first block that must be fetched, in
+ * which case `*absent` is set. If there is none, it is the first block that a process has claimed. Returns `end` if all
+ * blocks are readable.
  */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)
 {
@@ -495,10 +496,13 @@ static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint
 }
 
 /*
- * Returns how many pages to fetch from this miss on. The length doubles if the miss continues this descriptor's last
- * fetch, or if all blocks in between are cached or in transit (in shared buffers, or fetched by other processes). A
- * small step forward keeps the length, because parallel workers divide a scan into small pieces. After a larger step,
- * the length of the last piece predicts that of the next. Any other miss restarts with only the pages needed.
+ * Chooses the read-ahead: returns how many pages to fetch for a cache miss at `block`.
+ *
+ * - The count doubles if the miss continues this descriptor's last fetch. It also doubles if no block in between is
+ *   missing, because shared buffers or other processes then supplied those blocks.
+ * - After a small jump forward, the count stays the same, because parallel workers divide a scan into small ranges.
+ * - After a larger jump forward, the count is the length of the last sequential range that was read.
+ * - Any other miss fetches only the pages that the read needs.
  */
 static uint32_t next_run(const struct open_file *file, uint32_t block, bool continues_read)
 {
@@ -554,7 +558,8 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 {
 	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
 	if (missing == MISSING_FROM_BASE && end > entry->base_blocks)
-		end = entry->base_blocks; /* The base lacks the blocks by which the file has grown since the base was made. */
+		/* Stop at the file's last block in the base, because the file may have grown since the base was created. */
+		end = entry->base_blocks;
 	enum wire_result result = WIRE_OK;
 	while (result == WIRE_OK && ring_length == MAX_ASKED)
 		result = receive_prefetched(deadline_ms);
@@ -586,8 +591,9 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
 		/*
-		 * Fetch a whole aligned chunk of blocks only if few consecutive pages are missing and many scattered pages of
-		 * the chunk are cached. That also happens when a scan meets the scattered pages of earlier reads.
+		 * If the reads look random, fetch the whole aligned chunk around the block. They look random if many scattered
+		 * pages of the chunk are cached and only a few consecutive pages are missing here. A scan over pages that
+		 * earlier reads have partly cached also meets this condition.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {

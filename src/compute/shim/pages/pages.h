@@ -45,8 +45,8 @@ int files_make_all(const char *directory);
  */
 bool files_path(const struct map_entry *entry, const char *directory, char *path, size_t size);
 /*
- * Call before removing the relation file of a page map entry. Returns true if the file was never created, and ensures
- * that it never will be.
+ * Cancels the on-demand creation of a page map entry's relation file. Call before removing the file. Returns true if
+ * the file had not been created yet, in which case it never will be.
  */
 bool files_forgo(const struct map_entry *entry);
 
@@ -57,7 +57,7 @@ extern const struct map_entry no_entry;
 
 /* Adds new blocks and relation files to the page map. Returns the number of blocks added, or -1 with errno set. */
 int64_t grow_map(void);
-/* Prevents the page map from growing until `grow_resume`. Calls can be nested. */
+/* Prevents blocks and files from being added to the page map until `grow_resume` is called. Calls can be nested. */
 void grow_hold(void);
 void grow_resume(void);
 /* Call before writing blocks [first, end). Counts those that the page map does not cover yet. */
@@ -120,7 +120,10 @@ enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRA
  * be within the page map entry's block count.
  */
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
-/* Marks the absent blocks of [first, end), so that they are no longer read from the base. */
+/*
+ * Marks the base's copies of the absent blocks in [first, end) as invalid, so that these blocks are fetched into the
+ * compute's own file instead.
+ */
 void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
 
 /*
@@ -188,7 +191,10 @@ void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t en
 
 void base_load(void);
 bool base_owns_fd(int fd);
-/* Call before the descriptor number `fd` is reassigned to another file, in case the base is using it. */
+/*
+ * Call before descriptor number `fd` is reused for another file. If `fd` is the descriptor of the base's `pages` file,
+ * this moves that descriptor to another number.
+ */
 void base_leave_fd(int fd);
 uint64_t base_lsn(void);
 /*
@@ -205,7 +211,10 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 bool base_has_spare_room(uint32_t count);
 /* Evicts up to about `most` pages if the base exceeds its limit. Signals must be blocked. */
 void base_evict(uint32_t most);
-/* Returns true if pages from this offset on may be in the base. `base_read` and `base_advise` require this. */
+/*
+ * Returns true if the file's pages from `offset` on may be in the base. Call `base_read` and `base_advise` only if it
+ * does.
+ */
 bool base_covers(int fd, off_t offset);
 /* Like `checksums_read`, but also reads from the base. `length` is the sum of the parts' lengths, and must not be 0. */
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
@@ -235,8 +244,8 @@ void evict_surplus(void);
  */
 bool evict_has_room(uint32_t count);
 /*
- * Like `evict_has_room`, but returns false once any page has been evicted, because space that eviction has freed in the
- * cache is not spare.
+ * Returns true if `count` more pages fit within the cache limit and no page has ever been evicted. After an eviction
+ * the cache counts as full, even if it is currently below its limit.
  */
 bool evict_has_spare_room(uint32_t count);
 
@@ -272,8 +281,8 @@ enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms);
  */
 enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int64_t deadline_ms);
 /*
- * Returns whether the pageserver is downloading or rebuilding a layer, so that a read may wait beyond its time limit.
- * It replaces the connection, because only the reply to a hello has this information (api/pages.ts).
+ * Returns true if the pageserver is downloading or rebuilding a layer, in which case a read may wait beyond its usual
+ * timeout. Reconnects to find out, because the pageserver reports this only in its handshake response (api/pages.ts).
  */
 bool wire_is_repairing(int64_t deadline_ms);
 void wire_drop(void);
@@ -282,7 +291,7 @@ void wire_drop(void);
  * current connection.
  */
 uint32_t wire_hints(uint64_t lsn);
-/* Returns this process's pageserver socket, or -1. */
+/* Returns the socket of this process's connection to the pageserver, or -1 if it is not connected. */
 int wire_fd(void);
 /*
  * Returns a counter that increases when the pageserver connection is dropped, and after a fork. Requests sent under an

@@ -56,7 +56,8 @@ static bool is_marked(int fd, uint32_t *count)
 static enum wire_result fetch(uint32_t slru, uint32_t segment, uint32_t count, int64_t deadline_ms)
 {
 	struct page_request request = {.lsn = clean_lsn(), .db = slru, .rel = segment, .count = count};
-	wire_drop(); /* responses to other requests may still be in flight on the connection */
+	/* Reconnect, because responses to prefetch requests may still be in flight on the current connection. */
+	wire_drop();
 	return wire_get_pages(request, pages, deadline_ms);
 }
 

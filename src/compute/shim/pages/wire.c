@@ -208,7 +208,7 @@ static void log_refusal(const char *reason)
 
 static bool server_has_hints, server_is_repairing;
 
-/* `features` is a space-separated list. */
+/* Returns true if the space-separated list `features` contains `name`. */
 static bool has_feature(const char *features, const char *name)
 {
 	size_t length = strlen(name);
@@ -219,7 +219,8 @@ static bool has_feature(const char *features, const char *name)
 }
 
 /*
- * Chooses which hint bits the pageserver may set in fetched pages. After the compute's start LSN, a transaction whose
+ * Returns the request flags that say which hint bits the pageserver may set in pages fetched at `lsn`. All hints are
+ * allowed up to the compute's start LSN. After it, only hints for old transactions are, because a transaction whose
  * commit is in storage may still count as running in this compute, as during COMMIT PREPARED.
  */
 uint32_t wire_hints(uint64_t lsn)

@@ -525,8 +525,8 @@ EXPORT int posix_fallocate(int fd, off_t offset, off_t length)
 	if (!disk_may_write(fd, offset))
 		return errno;
 	/*
-	 * If the file system lacks fallocate, libc emulates it by reading and writing a byte of each page. Fetch the pages
-	 * first.
+	 * Fetch the range's pages first. If the file system lacks fallocate, libc emulates it by reading and rewriting a
+	 * byte of each page, which requires the real contents.
 	 */
 	if (tracked(fd) != NULL && offset >= 0 && length > 0 &&
 	    (pages_pin(fd, first_block(offset), end_block(offset, (size_t)length)) != 0 ||
@@ -566,7 +566,10 @@ EXPORT int posix_fadvise(int fd, off_t offset, off_t length, int advice)
 }
 int posix_fadvise64(int fd, off_t offset, off_t length, int advice) EXPORT_ALIAS("posix_fadvise");
 
-/* A copy inside the kernel would neither verify pages nor record their checksums. */
+/*
+ * Copies data from or to a relation file through the shim's read and write wrappers. A copy inside the kernel would
+ * neither verify pages nor record their checksums.
+ */
 static ssize_t copy_relation(int from, off_t *from_offset, int to, off_t *to_offset, size_t length)
 {
 	static uint8_t bytes[COPY_BYTES] __attribute__((aligned(4096)));

@@ -110,8 +110,8 @@ typedef struct config_bool config_bool;
 typedef struct config_real config_real;
 #else
 /*
- * In Postgres 19, the type-specific settings are members of a union at the end of config_generic. This has not yet been
- * confirmed against the headers of 19.
+ * Emulate config_bool and config_real for Postgres 19, where their fields are in a union at the end of config_generic.
+ * This has not yet been confirmed against the headers of 19.
  */
 typedef struct {
 	char generic[offsetof(config_generic, _bool.check_hook)];
@@ -125,7 +125,10 @@ typedef struct {
 } config_real;
 #endif
 
-/* Private structures that wrap public ones, from pl_comp.c, funccache.c and slot.c. */
+/*
+ * Copies of structures that Postgres defines only in pl_comp.c, funccache.c and slot.c. Their fields have types from
+ * the real headers, so their offsets can still be checked.
+ */
 #if PG_MAJORVERSION_NUM < 18
 typedef struct {
 	PLpgSQL_func_hashkey key;
@@ -146,7 +149,10 @@ typedef struct {
 
 #define CHECK(condition, name) _Static_assert(condition, "differs from Postgres: " name);
 
-/* The conditional expression is an error if the two are pointers to different types, unless one is `void *`. */
+/*
+ * Fails to compile if the shim's type differs from Postgres'. The final `?:` expression rejects pointers to different
+ * types, unless one of them is `void *`.
+ */
 #define SAME_TYPE(copy, real, name)                                                        \
 	CHECK(sizeof(copy) == sizeof(real), "size of " name)                                   \
 	CHECK(__builtin_classify_type(copy) == __builtin_classify_type(real), "type of " name) \
@@ -156,8 +162,9 @@ typedef struct {
 #define VALUE_OF(type) (*(__typeof__(type) *)NULL)
 
 /*
- * The cast is an error unless both functions have the same number of parameters, and each parameter and the result are
- * both pointers or integers of the same width. The compiler exempts void (*)(void) from this rule.
+ * SAME_SIGNATURE fails to compile if two function types differ. With this pragma, its cast is an error unless the
+ * parameter counts match, and each pair of parameters or results are both pointers or both integers of one width. The
+ * compiler accepts any cast involving void (*)(void), so that type is checked separately.
  */
 #pragma GCC diagnostic error "-Wcast-function-type"
 #define SAME_SIGNATURE(type, real, name)                                                    \
