@@ -56,7 +56,7 @@ async function effect(relation: string, ...statements: string[]): Promise<string
   return compare(FORK_MAIN, stored, await fileOf(relation));
 }
 
-test('a read changes only hint bits, whether or not the writers and lockers committed', async () => {
+test("a read changes only a page's hint bits, after committed and after aborted transactions", async () => {
   await run('CREATE TABLE t WITH (fillfactor = 50) AS SELECT g AS id FROM generate_series(1, 1000) g');
   assert.match(await effect('t', 'SELECT count(*) FROM t'), /^h+$/);
   await run('CREATE TABLE u (id int)', 'BEGIN', 'INSERT INTO u VALUES (1)', 'ROLLBACK');

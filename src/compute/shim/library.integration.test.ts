@@ -32,7 +32,7 @@ test('the shim is built in the first directory it can be loaded from, and rebuil
   assert.equal(await library.refusal(postgres), undefined);
 });
 
-test('if the shim can be loaded from no directory, the error has its path, reason and a hint', async () => {
+test('if Postgres cannot load the shim from any directory, the error says why and what to do', async () => {
   await assert.rejects(ShimLibrary.open([unusable], postgres), {
     code: 'bad-request',
     message:

@@ -62,7 +62,7 @@ test('the header check detects a wrong offset, field, value or type', { skip: no
   }
 });
 
-test('layouts.h and symbols.h have only table macros, and only known ones skip header checks', { skip: noGcc }, () => {
+test('layouts.h and symbols.h contain only entry macros, and no unexpected UNCHECKED entry', { skip: noGcc }, () => {
   const tables = TABLES.map(read).join('');
   assert.doesNotMatch(tables, /^\s*#/m);
   const containers = ['SINCE', 'BEFORE', 'STRUCT', 'WHOLE_STRUCT'];
@@ -80,7 +80,7 @@ test('layouts.h and symbols.h have only table macros, and only known ones skip h
   ]);
 });
 
-test('only layouts.h and symbols.h declare symbols, nodes or offsets of Postgres', () => {
+test("the shim's C files do not declare Postgres symbols, node structs or offsets themselves", () => {
   const patterns = {
     'a weak symbol': /^(?!#define|.*\b(SSL_|i2d_)).*__attribute__\(\(weak\)\).*/m,
     'a node': /\{\s*int type\b.*/,
