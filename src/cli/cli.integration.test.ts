@@ -150,7 +150,8 @@ test('a missing or stopped platform is reported with a hint', async () => {
   rmSync(directory, { recursive: true });
 
   await using running = await RunningTerminal.open();
-  running.writePlatformFile({ pid: 2 ** 22 + 1, httpPort: 1 }); // Above the maximum pid, so no such process exists.
+  // This pid exceeds Linux's maximum, so the process appears dead.
+  running.writePlatformFile({ pid: 2 ** 22 + 1, httpPort: 1 });
   await running.fails(1, ['not running'], 'status');
   running.writePlatformFile({ pid: process.pid, httpPort: 1 });
   await running.fails(1, ['not running'], 'status');
@@ -697,7 +698,8 @@ test('errors are printed as JSON with --output json', async () => {
 });
 
 test("stop never signals an unrelated process that reuses a killed platform's pid", async () => {
-  await using terminal = await RunningTerminal.open(); // The fixture's platform.json has the test's own process ID.
+  // The fixture's platform.json names the test process, which plays the unrelated process that reused the pid.
+  await using terminal = await RunningTerminal.open();
   const { dataDirectory } = terminal.world;
   const stopped = { state: 'stopped', was_running: false, data_directory: dataDirectory };
   assert.deepEqual(await terminal.json('stop'), stopped);

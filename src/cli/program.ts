@@ -210,7 +210,8 @@ function prepare(command: Command, context: CliContext): void {
 }
 
 function report(error: unknown, context: CliContext): number {
-  // Commander has already printed its own errors. It also throws for `--help` and `--version`, with exit code 0.
+  // Do not print errors from commander, the argument parser, which has already printed them. It also throws for
+  // `--help` and `--version`, with exit code 0.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;
   context.printError(`strata: ${error instanceof Error ? error.message : String(error)}`);
   if (error instanceof CliError) return error.exitCode;

@@ -202,8 +202,8 @@ async function merge(
 ): Promise<void> {
   if (options.ours && options.theirs) throw new CliError('--ours and --theirs cannot be used together', 2);
   const resolve = Object.fromEntries(options.resolve.map(parseResolution));
-  // Undoing a merge uses a rules file only if it is named explicitly: a rule such as `theirs` would discard later
-  // writes.
+  // When undoing a merge, ignore the default rules file and use only an explicit `--rules-file`. A rule such as
+  // `theirs` would discard writes made after the merge.
   const { rulesFile: named = 'undo' in more ? false : undefined } = options;
   const file =
     named === false || 'fast_forward' in more ? undefined : readRulesFile(context.directory ?? process.cwd(), named);

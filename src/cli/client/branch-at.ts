@@ -34,7 +34,7 @@ export async function withTemporaryBranch<T>(
   point: RequestedPoint | undefined,
   use: (branchId: string, readOnlyId: string) => Promise<T>,
 ): Promise<T> {
-  // A child branch cannot expire later than its parent.
+  // Cap the temporary branch's expiration time at its parent's, because a child cannot outlive its parent.
   const expiresMs = Math.min(context.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity);
   const created = await api.request('POST /projects/:project/branches', {
     project: project.id,

@@ -20,7 +20,7 @@ test('a running platform is found from any directory, but a nearby .strata takes
     return { path, stop: noteRunningPlatform(path, environment) };
   };
   assert.equal(find(), join(directory, '.strata'));
-  const killed = start('killed', 2 ** 22 + 1); // Above the maximum pid, so no such process exists.
+  const killed = start('killed', 2 ** 22 + 1); // This pid exceeds Linux's maximum, so the process appears dead.
   const first = start('first', process.pid);
   assert.equal(find(), first.path);
 

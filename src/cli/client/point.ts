@@ -4,7 +4,7 @@ import { formatWithOffset, formatWrittenTime, readerHere, readTime, TIME_FORMS }
 import type { CliContext } from './context.ts';
 import { CliError } from '../../base/cli-error.ts';
 
-/** Help text that lists the accepted forms of a point. */
+/** Help text that lists the ways to specify a point in a branch's history. */
 export const POINT_FORMS = `an LSN (0/16B3748) or a time (${TIME_FORMS})`;
 
 export interface RequestedPoint {

@@ -1,4 +1,7 @@
-/** The reader of standard output may stop early, as `head` does. That is not an error. */
+/**
+ * Helpers for writing to standard output when its reader may close the pipe early, as `head` does. That is not treated
+ * as an error.
+ */
 import { Writable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 

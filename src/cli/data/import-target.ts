@@ -29,7 +29,7 @@ export interface Target {
   readonly notes: readonly string[];
 }
 
-/** Finds a few user-created objects, excluding members of extensions. */
+/** Lists a few user-created objects, to find out whether a database is empty. Members of extensions do not count. */
 const CONTENT_QUERY = `
   SELECT name FROM (
     SELECT format('%I.%I', nspname, relname) AS name, 'pg_class'::regclass AS classid, c.oid FROM pg_class AS c
@@ -167,8 +167,9 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
     const names = [...new Set(different.map(({ kind, name: of }) => (kind === 'SETTING' ? of : kind)))].join(', ');
     notes.push(`not applied to the existing database: ${names}; set them with ALTER DATABASE or GRANT if needed`);
   }
-  // Apply settings before the restore, because functions that run during it may need them. Defer
-  // `default_transaction_read_only` and the other properties, which could block our connections or writes.
+  // Apply the database's settings before the restore, because functions that run during it may need them. Apply
+  // `default_transaction_read_only` and all properties that are not settings afterwards, because they could block the
+  // import's connections or writes.
   const isEarly = ({ kind, name: of }: PropertyStatement): boolean =>
     kind === 'SETTING' && !of.startsWith('default_transaction_read_only');
   await make(different.filter(isEarly));

@@ -103,7 +103,8 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
     // Redirect the setup command's output to standard error, because standard output belongs to the user's program.
     const code = await context.runProgram('/bin/sh', ['-c', `exec >&2; ${command}`], environmentFor(context, url));
     for (const signal of SIGNALS) process.off(signal, note);
-    // Some migration tools stop early at a signal, and still report success.
+    // Treat an interrupted setup as failed whatever its exit code, because some migration tools stop at a signal and
+    // still report success.
     if (interruption !== undefined) throw new CliError(`the setup command was interrupted by ${interruption}`);
     if (code !== 0) throw new CliError(`the setup command failed with exit status ${code}`);
   };

@@ -48,8 +48,9 @@ export function connectionStringCommand(context: CliContext): Command {
   command.option('--at <point>', `connect read-only to a past state of the branch: ${POINT_FORMS}`);
   return withTarget(command).action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
     const point = options.at === undefined ? undefined : parsePoint(options.at, context);
-    // A point-in-time connection uses the host that all endpoints share. An endpoint's own address routes to the
-    // current state before the proxy can read the startup options, which TLS encrypts.
+    // With `--at`, use the host name that all endpoints share. The point in time is sent in the startup options, which
+    // TLS encrypts. A connection to an endpoint's own address would be routed to the branch's current state without the
+    // proxy reading those options.
     const scope = await openProject(context, options);
     const sharedHost = async (): Promise<string> =>
       scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
@@ -85,8 +86,8 @@ export function psqlCommand(
       const runOwnShell = async (environment: NodeJS.ProcessEnv): Promise<number> => {
         const { runShell, SHELL_SCRIPT } = await import('../shell/shell.ts');
         if (options.at === undefined) return runShell(psqlArguments, environment);
-        // Run the shell in a child process. A signal or a closed pipe ends the shell's process, and this process must
-        // survive to delete the temporary branch.
+        // With `--at`, run the built-in SQL shell in a child process. A signal or a closed pipe ends the shell's
+        // process, and this process must survive to delete the temporary branch.
         const nodeArguments = [...process.execArgv, SHELL_SCRIPT, ...psqlArguments];
         return (await context.runProgram(process.execPath, nodeArguments, environment))!;
       };

@@ -240,7 +240,7 @@ function settingsOf({ enableLogicalReplication, preload }: CreateOptions): Recor
 async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
   const { api, project } = scope;
   for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
-    // A starting endpoint also needs a restart, because it has the old settings.
+    // Restart endpoints that are active or still starting, because both have the old settings.
     if (state !== 'active' && pending !== 'active') continue;
     const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', {
       project: project.id,

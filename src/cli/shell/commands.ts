@@ -105,8 +105,8 @@ const COMMANDS: Readonly<Record<string, Action>> = {
     buffer.take();
     return session.isQuiet || session.print('Query buffer reset (cleared).');
   },
-  // pg_dump wraps its output in `\restrict` and `\unrestrict` to disable backslash commands. Its own output contains
-  // none, so both are no-ops here.
+  // Accept `\restrict` and `\unrestrict` as no-ops. pg_dump wraps its output in them to disable backslash commands, but
+  // its output has no such commands in between.
   restrict: () => true,
   set: ({ session, words }) => {
     const [name, ...values] = words;

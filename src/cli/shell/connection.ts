@@ -37,7 +37,10 @@ export function targetFromEnvironment(environment: NodeJS.ProcessEnv): Connectio
   };
 }
 
-/** Applies `named`, which is a database name or a connection URL. A URL overrides the parameters that it specifies. */
+/**
+ * Returns `target` with another database. `named` is a database name or a connection URL. A URL also overrides every
+ * other connection parameter that it specifies.
+ */
 export function withDatabase(target: ConnectionTarget, named: string): ConnectionTarget {
   if (!/^postgres(?:ql)?:\/\//.test(named)) {
     if (named.includes('=')) throw new Error(`a connection string must be a URL (postgresql://…), not "${named}"`);

@@ -85,7 +85,8 @@ export class PromptedLines implements SourceLines {
     reader.on('line', take);
     reader.on('close', () => {
       this.#reader = undefined;
-      if (this.#waiting !== undefined) this.#output.write('\n'); // Ctrl-D does not print a newline.
+      // End the prompt's line, because the terminal prints no newline for Ctrl-D.
+      if (this.#waiting !== undefined) this.#output.write('\n');
       take(undefined);
     });
     reader.on('history', (lines) => this.#writeHistory(lines));

@@ -161,7 +161,7 @@ class Statement implements Submittable {
     const { stream } = connection;
     try {
       for await (const data of this.#handlers.copyIn(isBinary)) {
-        // The server has rejected a row, so read and discard the remaining data.
+        // After a server error, consume the remaining COPY input without sending it.
         if (this.#error !== undefined) continue;
         connection.sendCopyFromChunk(data);
         if (stream.writableNeedDrain) await drained(stream);
@@ -173,8 +173,8 @@ class Statement implements Submittable {
   }
 
   /**
-   * `pg` also calls this for server errors, which `#take` handles. If the connection was already lost, `pg` calls it
-   * without ever calling `submit`.
+   * Called by `pg` when the query fails. Handles only a connection that was lost before the query was sent, in which
+   * case `pg` never calls `submit`. `#take` handles errors from the server.
    */
   handleError(): void {
     if (!this.#isSubmitted) this.#resolve({ transaction: undefined });
