@@ -168,7 +168,7 @@ test('a rejected API key is reported without printing the key', async () => {
   await terminal.fails(1, ['no api-key'], 'projects', 'list');
 });
 
-test('API keys can be created, listed and revoked, and the CLI survives revoking its own', async () => {
+test('api-keys creates, lists and revokes keys, including the key that the CLI itself uses', async () => {
   await using terminal = await RunningTerminal.open();
   const { code, out: key, error } = await terminal.run('api-keys', 'create', '--name', 'deploy');
   assert.deepEqual([code, /^strata_\w+$/.test(key), error.includes(key)], [0, true, false], error);
@@ -361,7 +361,7 @@ test('the data directory is found from a subdirectory', async (context) => {
   assert.match(await terminal.ok('status'), new RegExp(`^data +${directory}/.strata$`, 'm'));
 });
 
-test('a branch is restored from its history, from its backup and from its parent', async () => {
+test('a branch can be restored to a past LSN, to its backup branch or to its parent', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const text = await terminal.ok('branches', 'restore', 'main', '--at', '0/1500000');
@@ -471,7 +471,7 @@ test('read-only endpoints can be created, listed with their lag, addressed by ID
   await terminal.fails(1, [made.id], 'endpoints', 'delete', made.id);
 });
 
-test('branches changes covers one or two branches, and shows file numbers if suspended', async () => {
+test('"branches changes" reports changes for one branch or between two, even when suspended', async () => {
   await using terminal = await RunningTerminal.open();
   await terminal.ok('projects', 'create');
   const timelineOf = async (name: string): Promise<string> =>

@@ -12,7 +12,7 @@ async function clientOf(context: TestContext, listener: RequestListener): Promis
   return new PlatformClient(`http://127.0.0.1:${(server.address() as AddressInfo).port}`, 'key', undefined);
 }
 
-test('a slow request reports its own progress', async (context) => {
+test('the API client polls and reports the progress of a slow request', async (context) => {
   const shown = Promise.withResolvers<string>();
   let progressPath: string | undefined;
   const api = await clientOf(context, ({ method, url, headers }, response) => {
