@@ -179,7 +179,7 @@ describe(`crash safety of the object store, with and without the local disk (see
     });
   }
 
-  test('the crash tests together wrote more than 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('crash tests wrote over 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
 /** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */

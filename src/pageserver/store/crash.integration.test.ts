@@ -63,5 +63,5 @@ describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
     });
   }
 
-  test('the crash tests together wrote more than 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('crash tests wrote over 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
