@@ -50,7 +50,7 @@ export interface BackupContent {
 const TIMELINES_AT_A_TIME = 16;
 /**
  * How many times a backup looks for a branch that is in the metadata but not in storage. The branch may be in the
- * middle of being deleted. If it is still in the metadata after these attempts, it counts as lost.
+ * middle of being deleted. If it is still in the metadata after these attempts, the backup fails.
  */
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
