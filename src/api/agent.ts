@@ -86,10 +86,14 @@ export interface ComputeFiles {
   cacheBytes(endpointId: string): Promise<number>;
   /** Returns the disk use of all endpoints' caches together. */
   cacheUse(): Promise<HostCaches>;
-  /** Discards commits that only a compute's disk has. Use only for a timeline whose branch is permanently deleted. */
+  /**
+   * Discards the timeline's commits that are only on a compute's disk and have not reached the safekeepers. Use only if
+   * the timeline's branch is permanently deleted.
+   */
   discardWal(timelineId: string): Promise<void>;
   /**
-   * Removes files that no start can use. Resolves to false if it had to skip a deleted endpoint that is still stopping.
+   * Removes the compute files that no future compute start can use. Resolves to false if it had to skip a deleted
+   * endpoint whose compute is still stopping.
    */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
   /** Removes the shared page caches of a timeline that is being deleted and has no descendants. */
@@ -118,8 +122,9 @@ export interface ComputeAdmin {
   /** Inspects a running primary for anything that prevents a major upgrade or does not survive it. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
   /**
-   * Gives a newly upgraded cluster the platform's objects and the owner privileges of its new version. Returns the old
-   * cluster's extensions to their owners.
+   * Completes a major upgrade on the new cluster's compute. Installs the platform's SQL objects, and grants project
+   * owners their privileges for the new Postgres version. Also gives each of `extensions` the owner that it had in the
+   * old cluster.
    */
   finishUpgrade(endpointId: string, fromPgVersion: number, extensions: UpgradeInventory['extensions']): Promise<void>;
   /** Runs ANALYZE on the tables that lack planner statistics. Resolves to a message for each failure. */
@@ -174,7 +179,7 @@ export interface ComputeMerger {
   copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean): Promise<ClusterCatalog>;
 }
 
-/** A schema comparison of two clusters that no client uses. */
+/** Options for comparing the schemas of two computes. No client may be using either compute. */
 export interface SchemaComparison {
   /** The database to compare. Undefined means all databases. */
   readonly database?: string | undefined;
@@ -193,11 +198,14 @@ export interface EndpointMerge extends RowMerge {
 /** The parts of a Postgres cluster that a diff of rows and schemas does not show. A fast-forward must not lose them. */
 export interface ClusterInventory {
   /**
-   * Roles, memberships, databases, settings and the objects that are not merged. Each key is a description for users,
-   * and each value is a hash. Passwords and the LOGIN attribute are omitted.
+   * Hashes of the definitions that a merge does not carry over: roles, memberships, databases, settings and some kinds
+   * of objects. Each key describes one definition for users. Passwords and the LOGIN attribute are omitted.
    */
   readonly definitions: Readonly<Record<string, string>>;
-  /** The databases that can be compared. */
+  /**
+   * The databases whose contents a diff can compare. Databases that accept no connections or use the SQL_ASCII encoding
+   * are omitted.
+   */
   readonly databases: readonly {
     readonly name: string;
     readonly unloggedTables: readonly { readonly schema: string; readonly name: string }[];
@@ -219,9 +227,12 @@ export interface UpgradeInventory extends Pick<
   readonly closedDatabases: readonly string[];
   readonly extensions: readonly { readonly name: string; readonly database: string; readonly owner: string }[];
   readonly unloggedTables: readonly string[];
-  /** The settings of roles and databases. An agent of an earlier release omits this field and the following ones. */
+  /**
+   * The Postgres settings that are set on roles and databases. An agent of an earlier release omits this field,
+   * `membersOfOwners` and `otherRoleManagers`.
+   */
   readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
-  /** Memberships in project owner roles, each formatted as `member in owner`. */
+  /** The memberships in project owner roles, each as the text `MEMBER in OWNER` with the two role names. */
   readonly membersOfOwners?: readonly string[];
   /** Roles that are not project owners, but have CREATEROLE, or ADMIN on a role that has other members. */
   readonly otherRoleManagers?: readonly string[];

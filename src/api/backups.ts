@@ -37,7 +37,8 @@ export interface TimelineRange {
 }
 
 /**
- * Runs `work` while the branch with this timeline keeps its layout and decides no two-phase commit. `work` gets the
- * timelines of the branch's other shards, and may be retried. Throws `not-found`.
+ * Runs `work` while shard layout changes and two-phase commit decisions are blocked on the branch whose home shard has
+ * the timeline `homeTimelineId`. `work` receives the timeline IDs of the branch's other shards, and may be called more
+ * than once. Throws `not-found` for an unknown timeline.
  */
 export type HoldShards = <T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>) => Promise<T>;

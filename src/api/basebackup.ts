@@ -51,8 +51,8 @@ interface BasebackupPosition {
   readonly prevRecordLsn: Lsn;
   readonly pgVersion: number;
   /**
-   * The contents of a shutdown checkpoint at `lsn`. Its redo LSN, timelines, time and oldestActiveXid are those of the
-   * last checkpoint.
+   * The contents for a shutdown checkpoint record at `lsn`. The fields for the redo LSN, the Postgres timeline IDs, the
+   * time and oldestActiveXid still have the values of the last real checkpoint.
    */
   readonly checkPoint: CheckPoint;
   /** The settings that are recorded in pg_control. */
@@ -66,7 +66,7 @@ interface BasebackupPosition {
   readonly shutdownLsn: Lsn;
   /** The databases whose directories exist, including `global` (1664, 0). */
   readonly databases: readonly { readonly spc: number; readonly db: number }[];
-  /** The SLRU segments that Postgres does not read at startup. */
+  /** The SLRU segment files whose contents the basebackup omits, because Postgres does not read them at startup. */
   readonly absentFiles: readonly AbsentFile[];
 }
 

@@ -6,12 +6,15 @@ import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BasePoint {
   /**
-   * The timeline that wrote the record which ends at `lsn`. A branch without records of its own uses its parent's
-   * point.
+   * The timeline that wrote the WAL record which ends at `lsn`. For a branch that has written no WAL yet, that is an
+   * ancestor's timeline.
    */
   readonly timelineId: string;
   readonly lsn: Lsn;
-  /** Identifies the history up to `lsn`. After lost WAL or a restored backup, the same LSN can have other pages. */
+  /**
+   * A fingerprint of the timeline's history up to `lsn`. The LSN alone is not enough: after WAL was lost or a backup
+   * restored, the same LSN can have different pages.
+   */
   readonly stamp: string;
 }
 
@@ -41,5 +44,8 @@ export interface BaseChoice {
 
 export const CHANGED_RANGE_WORDS = 6;
 
-/** The prefix of the holder's name in a lease on a base's LSN. */
+/**
+ * A lease on the pageserver keeps an LSN readable, and names its holder. For the lease on the LSN of a base (a shared
+ * page cache), the holder's name starts with this prefix.
+ */
 export const BASE_LEASE_KIND = 'base';

@@ -14,7 +14,7 @@ export interface ChangedFiles {
   readonly indexBlocksRead: number;
 }
 
-/** The changes to all forks of one file number. */
+/** The changes to one relation file (relfilenode), summed over all its forks. */
 export interface FileChange {
   readonly tablespaceOid: number;
   readonly databaseOid: number;
@@ -68,8 +68,9 @@ export async function readChangedFiles(
 }
 
 /**
- * Returns the relation files that the branch has dropped. Another branch's catalogs may still have their names. Files
- * created within the change window are excluded, because their numbers may identify other relations in that branch.
+ * Returns the changed relation files that the branch has dropped, so that the caller can look up their names in another
+ * branch's catalogs. Files that were created within the change window are excluded, because their file numbers may
+ * identify different relations in the other branch.
  */
 export function goneFiles(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): FileChange[] {
   return files.filter((file) => file.before !== null && names?.find(file) === undefined);
@@ -93,8 +94,8 @@ export function withOldNames(
 }
 
 /**
- * Makes a connection string read the branch's state at an LSN, whose catalogs still name the files that were dropped
- * later.
+ * Returns a connection string for the branch's past state at `lsn`. The catalogs of that state still have the names of
+ * relations that were dropped later.
  */
 export function uriAtLsn(uri: string, lsn: string | undefined): string {
   if (lsn === undefined) return uri;
@@ -137,7 +138,10 @@ export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileC
   return [...tables.values()].sort((a, b) => b.pages - a.pages || a.name.localeCompare(b.name));
 }
 
-/** Returns the table's own notes if it has any, because its indexes and TOAST data are created and dropped with it. */
+/**
+ * Returns the remarks to show for a changed table, such as `dropped`. Remarks on its indexes and TOAST data are shown
+ * only if the table itself has none, because they are created and dropped with the table.
+ */
 export function notesOf({ notes, partNotes }: TableChange): string[] {
   // A table rewrite, such as VACUUM FULL, drops the table's previous file.
   return [...(notes.size > 0 ? notes : partNotes)].filter((note) => note !== 'dropped' || !notes.has('rewritten'));

@@ -27,7 +27,7 @@ export interface RoleRunOptions extends ServiceAddress {
 
 /** Options for a control plane that runs in a pod of the Helm chart. */
 export interface KubernetesOptions {
-  /** The prefix of the names of the chart's objects. */
+  /** The name prefix of the Kubernetes objects that the Helm chart creates. */
   readonly name: string;
   readonly podName: string;
   /** The object store for the first start, which initializes the cluster. */
@@ -44,7 +44,7 @@ export interface ControlRunOptions extends RoleRunOptions {
   /** The certificate for the API and the proxies. If undefined, the cluster issues their certificates. */
   readonly tls?: { readonly certFile: string; readonly keyFile: string } | undefined;
   readonly suspendTimeoutSeconds: number;
-  /** How long a safekeeper may be down before a spare replaces it. */
+  /** How long a safekeeper may be down before the control plane replaces it with an unused safekeeper node. */
   readonly replaceAfterSeconds: number;
   /** Overrides the domain that was given to `strata cluster init`. */
   readonly domain?: string | undefined;

@@ -89,16 +89,16 @@ export interface LogFault {
 /** All timelines on the storage services that responded. */
 export interface StoredTimelines {
   readonly timelines: readonly StoredTimeline[];
-  /** The error of each service that did not respond, by its name. */
+  /** The error message of each storage service that did not respond, by service name. */
   readonly silent: ReadonlyMap<string, string>;
   readonly safekeeperCount: number;
 }
 
-/** Safekeepers and pageserver as the control plane sees them. */
+/** The control plane's interface to storage: the safekeepers and the pageserver. */
 export interface Storage {
   /**
-   * Major upgrades of timelines. Absent in a cluster, where no host that holds storage credentials runs a project's
-   * Postgres.
+   * Major version upgrades of timelines. Absent in a multi-host cluster. An upgrade would run a project's Postgres on a
+   * host with storage credentials, which a cluster never does.
    */
   readonly upgrades?: TimelineUpgrades | undefined;
   /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
@@ -172,21 +172,27 @@ export interface Storage {
   changes(request: ChangesRequest): Promise<ChangesPage>;
   /** Returns the rows of a table that differ between two LSNs. */
   changedRows(request: ChangedRowsRequest): Promise<ChangedRows>;
-  /** Returns the end of the last commit at or before `lsn`, or `lsn` itself if no commit is near. */
+  /**
+   * Returns the end of the last commit at or before `lsn`. The search goes back only a limited distance in the WAL, and
+   * returns `lsn` itself if it finds no commit.
+   */
   lastCommitLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
   /** Returns the LSN at which the histories of two points diverge. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * Returns an LSN that precedes every write of the transactions that were open at the given point in history and may
-   * commit later in the timeline. Throws `history-gone` if that LSN is no longer retained.
+   * Considers the transactions that were open at `point` and may commit later in its timeline. Returns an LSN that
+   * precedes all their writes. Throws `history-gone` if that LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
   /**
-   * Finds the commit records of the given transactions in the timeline's WAL after the given LSN, excluding inherited
-   * WAL. Returns all of them or none.
+   * Finds the commit records of the transactions `xids` in the timeline's own WAL, after the LSN of `point`. Returns an
+   * empty map unless it finds all of them.
    */
   findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
-  /** Frees the project's history that can no longer be read. Throws `unavailable` for a while after a start. */
+  /**
+   * Garbage-collects the project's history that can no longer be read. Throws `unavailable` shortly after the
+   * pageserver has restarted or the project has moved, until readers have had time to renew their leases.
+   */
   collectGarbage(tenantId: string): Promise<void>;
   /**
    * Sets the retention period for all branches of a project. An unsupported period is rounded to the nearest supported
@@ -204,8 +210,9 @@ export interface RoleSpec {
 }
 
 /**
- * The changes to roles and databases that the control plane has accepted and the Postgres cluster may still lack.
- * Everything else stays as SQL left it, and dropped objects are not recreated.
+ * The changes to roles and databases that the control plane has accepted, but that may not have been applied in
+ * Postgres yet. Applying them does not touch other roles and databases, and does not recreate those that a user has
+ * dropped.
  */
 export interface CatalogSpec {
   /**
@@ -215,7 +222,7 @@ export interface CatalogSpec {
   readonly first?: { readonly role: RoleSpec; readonly databaseName: string };
   /** New passwords. Those of roles that no longer exist are skipped. */
   readonly passwords: readonly RoleSpec[];
-  /** For a point-in-time state: the only roles that may still log in. */
+  /** Present for a compute of a past state of a branch: the only roles that may log in to it. */
   readonly logins?: readonly string[];
 }
 
@@ -253,7 +260,10 @@ export interface ComputeSpec {
   readonly endpointId: string;
   /** The endpoint's own address on this machine, if it has one. */
   readonly address?: string;
-  /** The load-balanced endpoint that this compute serves. Clients also connect under that endpoint's names. */
+  /**
+   * Present if this compute is an additional replica of another, load-balanced endpoint, which this field identifies.
+   * Clients also reach the compute under that endpoint's names.
+   */
   readonly replicaOf?: Pick<ComputeSpec, 'endpointId' | 'address'>;
   readonly projectId: string;
   readonly branchId: string;
@@ -276,8 +286,8 @@ export interface ComputeSpec {
   /** Present if the project has logical replication enabled. */
   readonly hasLogicalReplication?: true;
   /**
-   * Catalog changes to apply before `start` resolves. Present if the cluster may lack them, or if its catalog has never
-   * been read.
+   * Changes to roles and databases to apply before `start` resolves. Present if Postgres may not have these changes
+   * yet, or if the control plane has never read its roles and databases.
    */
   readonly catalog?: CatalogSpec;
   /**
@@ -286,13 +296,13 @@ export interface ComputeSpec {
    */
   readonly adoption?: { readonly owner: RoleSpec };
   /**
-   * Present if the cluster is a copy that has never run. Its subscriptions must be disabled before anything can
-   * connect, because the original still uses them.
+   * Present at the first start of a Postgres cluster that was copied from another. The copy's logical replication
+   * subscriptions must be disabled before anything can connect, because the original cluster still uses them.
    */
   readonly disableSubscriptions?: true;
   /**
-   * Present if the sequences must not repeat the values of the cluster that this one was copied from. They advance by
-   * this many steps (postgres/sequence-steps.ts).
+   * Present if this Postgres cluster is a copy whose sequences must not repeat the original's values. Each sequence is
+   * advanced by this many steps, where a step is a fixed range of values (postgres/sequence-steps.ts).
    */
   readonly sequenceSteps?: number;
   /**
@@ -300,16 +310,19 @@ export interface ComputeSpec {
    * (postgres/joint-commit.ts).
    */
   readonly undoesJointCommits?: true;
-  /** Present if no client will connect, so that the cache is not prewarmed (compute/pgdata/warm-pages.ts). */
+  /**
+   * Present if no client will connect to this compute. Prewarming its cache is then skipped
+   * (compute/pgdata/warm-pages.ts).
+   */
   readonly hasNoClients?: true;
   /**
-   * Present for a hot standby, which follows the branch's primary. The fields above that modify the cluster do not
-   * apply to it.
+   * Present for a hot standby, which follows the branch's primary. The fields of this spec that modify the Postgres
+   * cluster, such as `catalog`, do not apply to a standby.
    */
   readonly readOnly?: true;
   /**
-   * Present for a hot standby of a past state. No transaction ends on such a standby, so it does not need the locks of
-   * prepared transactions.
+   * Present for a hot standby that serves a fixed past state of the branch. No prepared transaction ever finishes on
+   * such a standby, so it need not acquire their locks.
    */
   readonly isPointInTime?: true;
   /** Present for a primary or a replica of a sharded branch, including its home shard. */
@@ -331,7 +344,10 @@ export interface StartedCompute extends RunningCompute {
   readonly catalog?: ClusterCatalog;
   /** Present if the ComputeSpec requested adoption. */
   readonly adoption?: AdoptionReport;
-  /** The names of the subscriptions that this start disabled. Present if the ComputeSpec requested that. */
+  /**
+   * The names of the subscriptions that were disabled when the compute started. Present if the ComputeSpec had
+   * `disableSubscriptions`.
+   */
   readonly disabledSubscriptions?: readonly string[];
 }
 
@@ -348,8 +364,8 @@ export interface ActivitySample {
   /** A primary's flush LSN, or a replica's replay LSN. */
   readonly lsn?: string;
   /**
-   * When a client was last detected that connected and disconnected between two samples, in milliseconds since 1970.
-   * Absent if there was none.
+   * Some clients connect and disconnect between two activity samples. This is the last time that such a client was
+   * detected, in milliseconds since 1970. Absent if there was none.
    */
   readonly lastVisitMs?: number;
 }
@@ -376,8 +392,9 @@ export interface ComputeNode {
 export const PRIVILEGES_REVISION = 5;
 
 /**
- * A request from an SQL function about its endpoint's project (compute/admin/branch-functions.ts). Functions installed
- * by earlier releases still send their older requests.
+ * A request that one of Strata's SQL functions sends from inside a compute, to compare branches of its project
+ * (compute/admin/branch-functions.ts). Functions that an earlier release installed still send that release's form of
+ * the request.
  */
 export interface SqlQuestion {
   readonly kind: 'tables' | 'rows' | 'schema';
@@ -420,7 +437,7 @@ export interface SafekeeperListing {
     readonly state: 'up' | 'down';
     readonly role: 'member' | 'joining' | 'leaving';
     readonly timelineCount: number;
-    /** The number of timelines that this safekeeper lacks, or on which it is behind another. */
+    /** The number of timelines that this safekeeper lacks, or for which it has less WAL than another safekeeper. */
     readonly behindCount: number;
     readonly behindBytes: number;
   }[];
@@ -428,7 +445,10 @@ export interface SafekeeperListing {
   readonly change?: {
     readonly members: readonly number[];
     readonly movedTimelines: number;
-    /** The number of timelines to move, or 0 if it is not known yet. */
+    /**
+     * The number of timelines that the membership change must move to the new set of safekeepers, or 0 if it is not
+     * known yet.
+     */
     readonly timelineCount: number;
     /** The error that is blocking the safekeeper membership change. */
     readonly lastError?: string;
@@ -451,7 +471,7 @@ export interface SafekeeperRebuild {
     /** The time of the last commit that the WAL rebuild preserves, if known. */
     readonly lastCommitMs: number | undefined;
     /**
-     * The highest LSN that was acknowledged according to the pageserver, or may have been according to the remaining
+     * The highest LSN up to which commits may have been acknowledged, judging by the pageserver and the remaining
      * safekeepers. WAL between `keptLsn` and this LSN is lost.
      */
     readonly heardLsn: Lsn | undefined;

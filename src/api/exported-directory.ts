@@ -6,7 +6,10 @@ export interface ExportedDirectory {
   readonly systemId: string;
   readonly relationBytes: number;
   readonly fileCount: number;
-  /** The system users that own the directory and may log in as the superuser. */
+  /**
+   * The operating system users that may log in to the exported cluster as its superuser. They include the owner of the
+   * directory.
+   */
   readonly systemUsers: readonly string[];
   /** The names of the subscriptions that are disabled in the export, because the branch still uses them. */
   readonly disabledSubscriptions: readonly string[];

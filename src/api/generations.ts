@@ -9,8 +9,8 @@ export interface Generations {
   /** Issues a new generation, higher than all earlier ones and than `above`. */
   next(above: number): Promise<number>;
   /**
-   * Returns whether no later generation has been issued. The result is valid only now, and must not be cached. A
-   * cluster also checks that the generation belongs to the project.
+   * Returns whether `generation` is still the latest pageserver generation that has been issued. The result must not be
+   * cached. In a multi-host cluster, the generation must also belong to the project `tenantId`.
    */
   isLatest(generation: number, tenantId?: string): Promise<boolean>;
 }

@@ -71,8 +71,9 @@ export interface PageRange extends RelationForkKey {
   readonly blk: number;
   readonly count: number;
   /**
-   * Selects the transactions for which the pages get hint bits (pageserver/serve/hint-bits.ts). If absent, no hints are
-   * added.
+   * Asks the pageserver to set hint bits on the returned heap pages (pageserver/serve/hint-bits.ts). `all` covers every
+   * transaction that has ended. `old` covers only those older than the oldest running transaction. If absent, no hint
+   * bits are added.
    */
   readonly hints?: 'old' | 'all';
 }

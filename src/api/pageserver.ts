@@ -34,8 +34,9 @@ export interface ImportTimelineRequest {
 
 export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
   /**
-   * For a major upgrade: the data directory with the ancestor timeline's state, which `pg_upgrade --link` has read. Its
-   * relation files have the modification time 0.
+   * The data directory from before the major upgrade, with the ancestor timeline's state. `pg_upgrade --link` has used
+   * it as its input. Its relation files must have had the modification time 0 before that, so that the pageserver can
+   * detect any that pg_upgrade changed.
    */
   readonly oldDirectory: string;
   readonly newDirectory: string;
@@ -77,7 +78,7 @@ export interface PageserverTimelineStatus {
   readonly diskConsistentLsn: Lsn;
   /**
    * WAL before this LSN is durably in layers in the object store, so no pageserver will need it again. Equals
-   * `startLsn` until anything is known to be there.
+   * `startLsn` until some of the timeline's layers are known to be in the object store.
    */
   readonly remoteConsistentLsn: Lsn;
   /** The highest commit LSN that a safekeeper has reported, if any. */
@@ -148,7 +149,10 @@ export interface TimelineSizes {
   readonly oldestLsn: Lsn;
   /** The time that corresponds to `oldestLsn`, in milliseconds since 1970. Absent until garbage has been collected. */
   readonly oldestTimeMs?: number;
-  /** The number of LSNs that child timelines and leases retain, before or after `oldestLsn`. */
+  /**
+   * The number of individual LSNs that garbage collection must keep readable, because a child timeline starts there or
+   * a reader has leased them. They may lie before or after `oldestLsn`.
+   */
   readonly retainedLsns: number;
 }
 
@@ -163,7 +167,8 @@ export interface ObjectStoreStatus {
   readonly store: string;
   readonly generation: number;
   /**
-   * Indexes of generations before this one may belong to another pageserver, so this pageserver does not rely on them.
+   * The first generation since which every pageserver has used this pageserver's disk. Timeline indexes of earlier
+   * generations may have been written by a pageserver with another disk, so this pageserver does not rely on them.
    */
   readonly since: number;
   /** True if a later pageserver has taken over, so that this one no longer writes. */
@@ -180,8 +185,8 @@ export interface ObjectStoreStatus {
 }
 
 /**
- * Combines the object store upload statuses of several projects or pageservers. The resulting generations are bounds,
- * because each project has its own.
+ * Combines the object store upload statuses of several projects or pageservers into one. Each project has its own
+ * generations, so the result has the lowest `generation` and the highest `since`.
  */
 export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
   if (first === undefined) return undefined;
@@ -212,7 +217,10 @@ export interface ChangesRequest {
 
 export interface BlockPosition {
   readonly fork: RelationForkKey;
-  /** The block at which a paginated list of changes continues. If absent, the list continues after the whole fork. */
+  /**
+   * The block at which the next page of a paginated list of changes starts. If absent, `fork` has been listed
+   * completely, and the next page starts with the following fork.
+   */
   readonly blk?: number;
 }
 
@@ -250,8 +258,8 @@ export interface ChangedRowsRequest {
   /** The ranges of a table's blocks to compare between the two LSNs. */
   readonly ranges: readonly (readonly [start: number, end: number])[];
   /**
-   * If true, also includes the rows of transactions that were open at `fromLsn` and committed later without another
-   * write.
+   * If true, the result also has the rows whose transaction was open at `fromLsn` and committed afterwards. Such rows
+   * become visible within the window even if they were not written in it.
    */
   readonly withOpen: boolean;
 }
@@ -281,7 +289,10 @@ const REPAIR_TIMEOUT_MS = 35 * 60_000;
 
 /** The identity with which a timeline's WAL is created on the safekeepers. */
 export interface LogIdentity extends TimelineIdentity {
-  /** True if the pageserver has ingested some of the timeline's WAL, which proves that the WAL has been used. */
+  /**
+   * True if the pageserver has ingested some of the timeline's own WAL. That proves that the timeline has been written
+   * to.
+   */
   readonly hasWal: boolean;
 }
 
@@ -406,8 +417,9 @@ export class PageserverClient {
   }
 
   /**
-   * Returns the checkpoint at which a hot standby starts, or undefined if the timeline has no checkpoint of its own
-   * whose state can still be read. A primary must then start, or run a checkpoint.
+   * Returns the checkpoint from which a hot standby can start. Returns undefined if the timeline's own WAL has no
+   * checkpoint within the retained history. In that case, a primary must first start on the timeline or, if one is
+   * running, run a checkpoint.
    */
   async standbyStart(timelineId: string, signal?: AbortSignal): Promise<StandbyStart | undefined> {
     const options = signal === undefined ? {} : { signal };
@@ -416,8 +428,9 @@ export class PageserverClient {
   }
 
   /**
-   * Returns a basebackup at `lsn`, which must be the end of a record, after waiting for its ingest. An undefined `lsn`
-   * means the last ingested record. `isWhole` includes all files, for callers that cannot fetch absent ones later.
+   * Waits until the pageserver has ingested `lsn`, and returns a basebackup at that LSN. `lsn` must be the end of a
+   * record, or undefined for the last ingested record. A basebackup normally omits files that a compute fetches on
+   * demand. With `isWhole`, it includes them, for callers that cannot fetch them later.
    */
   async basebackup(
     timelineId: string,
@@ -490,8 +503,8 @@ export class PageserverClient {
   }
 
   /**
-   * Returns an LSN that precedes every write of the transactions that are open at `lsn` and may commit later. Rejects
-   * with `history-gone` if that LSN is no longer retained.
+   * Considers the transactions that are open at `lsn` and may commit later. Returns an LSN that precedes all their
+   * writes. Rejects with `history-gone` if that LSN is no longer retained.
    */
   async openSince(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('openSince', { timelineId, lsn })).result as { lsn: Lsn }).lsn;

@@ -36,7 +36,10 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
   readonly objectStore?: string;
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
-  /** The supervisor's address, which verifies the WAL passwords of earlier releases. */
+  /**
+   * The supervisor's address. The safekeeper asks the supervisor to verify WAL reader passwords that earlier releases
+   * issued.
+   */
   readonly supervisor?: ServiceAddress;
 }
 
@@ -44,7 +47,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   readonly dataDir: string;
   readonly rpcPort: number;
   readonly pagePort: number;
-  /** Directories that may hold a native library. */
+  /** The directories, tried in order, in which the pageserver builds or finds its native library. */
   readonly libraryDirs: readonly string[];
   readonly safekeepers: readonly ServiceAddress[];
   readonly objectStore: {
@@ -57,7 +60,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
 
 export interface ProxyProcessConfig extends ProcessConfig {
   readonly port: number;
-  /** The port on which all sessions are pooled, if any. */
+  /** An optional second port. Every client that connects to it uses the connection pool. */
   readonly pooledPort?: number;
   /**
    * Directories that may hold the proxy's native library. If undefined, 127.0.0.1 is the only loopback address that the
@@ -73,7 +76,7 @@ export interface ProxyProcessConfig extends ProcessConfig {
 }
 
 export interface OffloadLimits {
-  /** A timeline is quiet when its commit LSN has not moved for this long. */
+  /** A timeline's incomplete last WAL segment is offloaded once its commit LSN has not moved for this long. */
   readonly quietMs: number;
   /** If a timeline's commits never pause, its incomplete last WAL segment is offloaded at this interval. */
   readonly busyMs: number;
@@ -81,7 +84,10 @@ export interface OffloadLimits {
   readonly turnMs: number;
   /** The number of complete segments that stay on disk for readers, even after they are offloaded. */
   readonly keptSegments: number;
-  /** How far behind the commit LSN a reader may retain WAL on disk. */
+  /**
+   * A safekeeper keeps WAL on disk for a reader only while the reader lags behind the commit LSN by at most this many
+   * bytes.
+   */
   readonly readerBytesMax: number;
   readonly lookMs: number;
 }

@@ -65,14 +65,15 @@ export function fileKey(databaseOid: number | string, relfilenode: number | stri
   return `${databaseOid}/${relfilenode}`;
 }
 
-/** The table under whose name large objects are compared and merged. */
+/** Diffs and merges report large objects as rows of this table. */
 export const LARGE_OBJECTS = { schema: 'pg_catalog', name: 'pg_largeobject' } as const;
 
 export interface RowComparison {
   /** The pages that changed since the compared branches diverged, or a string that explains why they are unknown. */
   readonly changed: ChangedPages | string;
   /**
-   * True if one side is an earlier state of the other, so that objects with the same OID are the same even if renamed.
+   * True if one of the two compared states is an earlier state of the other. Objects can then be matched by OID, even
+   * if they were renamed.
    */
   readonly isBase: boolean;
   readonly databases?: readonly string[] | undefined;
@@ -83,8 +84,8 @@ export interface RowComparison {
 }
 
 /**
- * Receives a comparison's results in order: each table that can differ, followed by its changes. Returned promises are
- * awaited.
+ * Receives the results of a row comparison in order: each table that may differ, followed by its changed rows. If a
+ * method returns a promise, the comparison waits for it.
  */
 export interface ComparisonReader {
   /** Cancels the comparison. */
@@ -99,8 +100,8 @@ export interface ComparisonReader {
 export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ours', 'theirs'] as const;
 export type ColumnRule = (typeof COLUMN_RULES)[number];
 /**
- * Adds the rules for rows that both sides have inserted: `renumber` for a key from a sequence, and `once` for a table
- * without a key.
+ * All merge rules: those for cells, and two for rows that both sides have inserted. `renumber` applies to a table whose
+ * key comes from a sequence, and `once` to a table without a key.
  */
 export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
 export type MergeRule = (typeof MERGE_RULES)[number];
@@ -138,7 +139,10 @@ export interface MergeConflict {
   readonly schema: string;
   readonly table: string;
   readonly key?: Readonly<Record<string, string | null>>;
-  /** The column of a cell conflict. Without it, the conflict concerns a whole row, and the values are JSON. */
+  /**
+   * The column of a conflict in a single cell. If absent, the conflict is about the row as a unit, and `base`, `ours`
+   * and `theirs` are entire rows as JSON.
+   */
   readonly column?: string;
   readonly base?: string | null;
   readonly ours?: string | null;
@@ -152,7 +156,7 @@ export const LISTED_CONFLICTS_MAX = 1000;
 
 export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
   readonly resolution: Settlement;
-  /** True if the preferred side resolved the conflict, which had no resolution of its own. */
+  /** True if the user supplied no resolution for this conflict, and the merge's `prefer` option resolved it. */
   readonly isPreferred: boolean;
 }
 
@@ -166,8 +170,8 @@ export interface CherryPickedRows {
 }
 
 /**
- * Maps the ID of each object in a merge's source (merge/diff/align-names.ts) to its ID in the target, or to null if the
- * target lacks it.
+ * Maps the ID of each schema object in a merge's source branch (merge/diff/align-names.ts) to the ID of the same object
+ * in the target branch. The value is null if the target lacks the object.
  */
 export type Counterparts = Readonly<Record<string, string | null>>;
 
@@ -188,8 +192,8 @@ export interface RememberedTable {
 }
 
 /**
- * The cells that a cherry-pick recorded. Records of an earlier release have only `key`, and fields that are no longer
- * read.
+ * The stored record of the cell values that a cherry-pick wrote to one table. In a record stored by an earlier release,
+ * only `key` is present; its other fields are obsolete and ignored.
  */
 export interface CherryPickedCells {
   readonly key: readonly number[];
@@ -198,66 +202,77 @@ export interface CherryPickedCells {
   readonly timeZone?: string;
   readonly columns?: readonly number[];
   /**
-   * The cherry-picked rows. Each has its key, and either its cells for `columns` or null if the row was deleted. A cell
-   * is 0 if the cherry-pick did not change it. Numbers are stored as values, and other non-null cells as hashes
-   * (merge/rows/earlier-cherry-picks.ts). The whole list is null if the table has no key or too many rows were picked.
+   * The cherry-picked rows, each as its key and its cells for `columns`. The cells of a deleted row are null. A cell
+   * that the cherry-pick did not change is 0. Numbers are stored as values, and other non-null cells as hashes
+   * (merge/rows/earlier-cherry-picks.ts). The field itself is null if the table has no key, or if too many rows were
+   * picked.
    */
   readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
 
 export interface Renumbered {
   readonly column: number;
-  /** The corresponding table and column in the merge's source branch. */
+  /** The table and column in the merge's source branch that correspond to the renumbered column. */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
 }
 
 export interface EarlierTable extends RememberedTable {
-  /** The side that received rows in an earlier merge, from the current merge's point of view. */
+  /** The side of the current merge (ours or theirs) that has the rows written by the earlier merge. */
   readonly side: MergeSide;
   /**
-   * True if this side of the merge received the earlier merge's rows through a third branch, in which `oid` identifies
-   * the table.
+   * True if the earlier merge wrote to a third branch, and its rows reached `side` from there. `oid` is then the
+   * table's OID in that third branch.
    */
   readonly isOfOthers?: boolean;
   /**
-   * Applies only to rows whose IDs an earlier merge renumbered. True if that merge's source state is not an ancestor of
-   * the branch that still has the old IDs. Only the IDs that exist in the merge base are then translated.
+   * Relevant only if the earlier merge renumbered row IDs, so that one side of the current merge has the new IDs and
+   * the other still has the old ones. True if the side with the old IDs does not descend from the state that the
+   * earlier merge used as its source. In that case, only IDs that exist in the merge base are translated from old to
+   * new.
    */
   readonly isOfLater?: boolean;
 }
 
 export interface RowMerge {
   readonly database: string;
-  /** True if the merge covers other databases too, which may have the same conflicts. */
+  /**
+   * True if the target branch has several databases, whether or not the merge covers all of them. Conflicts must then
+   * be told apart by database.
+   */
   readonly isOneOfSeveral?: boolean;
   readonly comparison: RowComparison;
   /**
-   * True if the target descends directly from the merge base, instead of having received it through a merge. Objects
-   * then have the same OIDs in both.
+   * True if the merge base is an ancestor of the target branch. Objects then have the same OIDs in both. False if the
+   * target received the merge base's changes only through an earlier merge.
    */
   readonly isTargetOfBase: boolean;
   /**
-   * For each side that received the merge base through merges: the object mappings of those merges, oldest first.
-   * Undefined for a side that descends directly from the merge base, or if one of the mappings is not stored.
+   * A side may have received the merge base's changes through a chain of earlier merges. For such a side, this lists
+   * how each of those merges mapped source objects to target objects, oldest first. Undefined for a side that descends
+   * directly from the merge base, or if one of the mappings is not stored.
    */
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
-  /** True if another merge may have applied some of the changes since the merge base. */
+  /** True if an earlier merge may already have applied some of the changes that were made since the merge base. */
   readonly hasPartlyCome?: boolean;
   /** The maximum number of changed rows to merge. Defaults to 500,000. */
   readonly changesMax?: number;
   /**
-   * True if the branches share changes made after the merge base that the records of earlier merges (`earlier`) do not
-   * describe.
+   * True if the merge base may be too old: both branches have some of the same later changes, and the records of
+   * earlier merges (`earlier`) do not describe those changes.
    */
   readonly isBaseUnsure?: boolean;
-  /** True when undoing a merge: "theirs" is the target before that merge, and the base is the target after it. */
+  /**
+   * True if this merge undoes an earlier merge. The source is then the target's state before the earlier merge, and the
+   * merge base is the target's state after it.
+   */
   readonly isUndo?: boolean;
-  /** What earlier merges recorded about the tables that received rows, oldest first. */
+  /** The stored records of earlier merges, one for each table to which a merge wrote rows, oldest first. */
   readonly earlier?: readonly EarlierTable[];
   /**
-   * If undefined, each sequence continues from the side that is further ahead. Otherwise, the sides use disjoint
-   * sequences, and ours are this many steps (postgres/sequence-steps.ts) ahead of theirs.
+   * Set if the two branches use disjoint sequences: the number of steps by which the target's sequences are ahead of
+   * the source's. A step is a fixed range of values (postgres/sequence-steps.ts). If undefined, each merged sequence
+   * continues from whichever side is further ahead.
    */
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
@@ -272,13 +287,13 @@ export interface RowMerge {
   /** How many of the rows that the merge writes are listed in its outcome, per table. */
   readonly listedRows?: number | undefined;
   /**
-   * Schema statements whose result was verified on a copy of the merge's target. A merge with the same statements skips
-   * its own verification.
+   * DDL statements that have already been run and verified on a copy of the merge's target. If the merge generates the
+   * same statements, it does not verify their result again.
    */
   readonly verifiedStatements?: readonly string[];
 }
 
-/** The lowest limit that a merge can guarantee on how long clients wait for its locks (`maxWaitMs`). */
+/** The minimum value of `maxWaitMs`. A merge cannot guarantee that clients wait for its locks for less than this. */
 export const MERGE_WAIT_MS_MIN = 50;
 
 export interface MergeEnd {
@@ -287,8 +302,8 @@ export interface MergeEnd {
   /** The longest time that a client may wait for the merge's locks (merge/lock-yielding.ts). */
   readonly maxWaitMs?: number | undefined;
   /**
-   * Called just before the commit. It gets the ID of the transaction that decides the whole merge, the outcomes, and
-   * the current end of the WAL.
+   * Called just before the merge commits. `xid` is the transaction whose commit decides the merge in all databases.
+   * `startLsn` is the current end of the WAL.
    */
   readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
@@ -317,12 +332,12 @@ export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock';
 /** A step of a merge that destroys data or blocks clients. */
 export interface MergeWarning {
   readonly kind: MergeWarningKind;
-  /** The affected table. Absent if the step concerns no relation. */
+  /** The table that the warning is about. Absent if the merge step concerns no relation. */
   readonly table?: { readonly schema: string; readonly name: string };
   readonly message: string;
 }
 
-/** The states of a cluster just before and just after one transaction. */
+/** The LSNs just before and just after a transaction's commit record. */
 export interface CommitPoint {
   readonly beforeLsn: Lsn;
   readonly afterLsn: Lsn;
@@ -341,12 +356,12 @@ export interface MergeOutcome {
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
   /**
-   * The number of merged rows that differed from their intended values when the merge read them back. Absent if there
-   * are none.
+   * The merge reads back the rows that it has written. This is the number of rows that did not have the intended
+   * values. Absent if there are none.
    */
   readonly remaining?: number;
   readonly remembered?: readonly RememberedTable[];
-  /** The IDs of the conflicts that occurred and had individual resolutions. */
+  /** The IDs of the conflicts that occurred in this merge and for which the user had supplied a resolution. */
   readonly settledIds?: readonly string[];
   /** The merge conflicts that a resolution or the preferred side resolved, up to the listing limit. */
   readonly resolved?: readonly ResolvedConflict[];

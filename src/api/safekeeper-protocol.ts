@@ -90,14 +90,14 @@ export const FRAME = {
 
 /** The largest frame that a safekeeper accepts. */
 export const MAX_FRAME_BYTES = 4 * 1024 * 1024;
-/** The maximum number of WAL bytes in one append or wal frame. */
+/** The maximum number of WAL bytes in one frame of type `append` or `wal`. */
 export const MAX_WAL_BYTES = 512 * 1024;
 
 const HELLO_FIXED_BYTES = 6;
 /** The size of an append's payload before its WAL bytes. */
 export const APPEND_FIXED_BYTES = 24;
 const APPEND_REPLY_BYTES = 40;
-/** The size of a greeting-reply, excluding its configuration. */
+/** The size of a `greeting-reply` frame's payload, excluding the safekeeper configuration at its end. */
 const GREETING_REPLY_BYTES = 25;
 const VOTE_BYTES = 12;
 const FLAG_ABSENT = 1;
@@ -111,8 +111,8 @@ const FEEDBACK_ENTRY_BYTES = 48;
 const VOTE_REPLY_FIXED_BYTES = 29;
 
 /**
- * Identifies a timeline's WAL on a safekeeper, and its format. The first proposer greeting that is followed by `create`
- * defines this identity, and later greetings must match.
+ * A proposer's first message to a safekeeper. It identifies a timeline's WAL and describes its format. The safekeeper
+ * stores these values when it creates the WAL, and later greetings must match them.
  */
 export interface Greeting {
   readonly tenantId: string;
@@ -126,8 +126,8 @@ export interface Greeting {
 
 export type GreetingReply =
   /**
-   * The safekeeper has no WAL for the timeline. A client may create it by naming this incarnation, 16 hex digits that
-   * change at each safekeeper start.
+   * The safekeeper has no WAL for the timeline. A client may ask it to create the WAL, and must then send back
+   * `incarnation`. That is an ID of 16 hex digits, which changes at each safekeeper start.
    */
   | { readonly kind: 'absent'; readonly nodeId: number; readonly incarnation: string }
   | {
@@ -147,8 +147,9 @@ export interface CreateRequest {
 }
 
 /**
- * Creates a timeline's empty WAL on a new safekeeper, beginning at the given state's commit LSN. The incarnation, an ID
- * of the safekeeper's start, must be the one that reported the WAL as absent.
+ * A request to create an empty WAL for a timeline on a new safekeeper. The WAL begins at the commit LSN of `state`.
+ * `incarnation` is an ID that changes at each safekeeper start. It must equal the ID that the safekeeper sent when it
+ * reported that it has no WAL for the timeline.
  */
 export interface GiveRequest extends CreateRequest {
   readonly timeline: Greeting;
@@ -159,14 +160,14 @@ export interface ReadRequest {
   readonly timelineId: string;
   readonly fromLsn: Lsn;
   /**
-   * The term of a leader that reads WAL to catch up a lagging safekeeper. It gets WAL up to the flush LSN, as long as
-   * this safekeeper's WAL belongs to the leader of this term. If absent, the reader gets committed WAL and follows it
-   * indefinitely.
+   * Set by a leading proposer that reads WAL to catch up a lagging safekeeper: the proposer's election term. The read
+   * then goes up to the flush LSN, but only while this safekeeper's WAL is that of the term's leader. If absent, the
+   * read returns only committed WAL, and follows it indefinitely.
    */
   readonly term?: number;
   /**
-   * For rebuilding WAL that a quorum of safekeepers has lost: reads up to the flush LSN, regardless of the term that
-   * wrote the WAL.
+   * If true, the read goes up to the flush LSN, whichever election term wrote the WAL. Used to rebuild WAL that a
+   * majority of the safekeepers has lost.
    */
   readonly isRebuild?: boolean;
 }
@@ -174,8 +175,8 @@ export interface ReadRequest {
 export interface WalChunk {
   readonly lsn: Lsn;
   /**
-   * The WAL bytes. They end at or before the commit LSN, unless the request had a term. They share memory with the
-   * connection's input.
+   * The WAL bytes. They end at or before the commit LSN, unless the `ReadRequest` asked for uncommitted WAL with
+   * `term`. The buffer is a view of the connection's receive buffer, not a copy.
    */
   readonly bytes: Buffer;
   readonly commitLsn: Lsn;
@@ -185,7 +186,10 @@ export interface TimelineProgress {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly commitLsn: Lsn;
-  /** The safekeeper's flush LSN. It is only a lower bound if no proposer has connected since the safekeeper started. */
+  /**
+   * The LSN up to which the safekeeper has flushed the timeline's WAL. If no proposer has connected since the
+   * safekeeper started, the true LSN may be higher.
+   */
   readonly flushLsn: Lsn;
 }
 
@@ -202,7 +206,7 @@ export interface TimelineWalStatus extends TimelineProgress {
   readonly failure?: string;
   /**
    * Describes corruption in this safekeeper's copy of the timeline's WAL. The copy does not count towards a quorum
-   * until it is repaired from other safekeepers. Its LSNs are 0 if they are unknown.
+   * until it is repaired from other safekeepers. The LSNs in this status are 0 if the corruption has left them unknown.
    */
   readonly damage?: string;
 }

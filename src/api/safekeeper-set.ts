@@ -16,8 +16,8 @@ export interface SafekeeperDirectory {
   /** Calls `callback` whenever the set changes. Returns a function that unsubscribes. */
   watch(callback: () => void): () => void;
   /**
-   * Called when a leader of the timeline has settled this configuration version, so that a membership change can
-   * proceed (consensus/proposer.ts).
+   * Reports that the timeline's leading proposer has settled this version of the safekeeper configuration: the final
+   * set of safekeepers can now safely take over. A membership change waits for this report (consensus/proposer.ts).
    */
   settled(timelineId: string, version: number): void;
 }
@@ -32,7 +32,7 @@ export function oneGroup(directory: SafekeeperDirectory): SafekeeperGroups {
   return { all: () => [directory], of: () => directory };
 }
 
-/** A `SafekeeperDirectory`, the current safekeepers and their addresses, that its creator can update. */
+/** A `SafekeeperDirectory` whose set of safekeepers and addresses can be updated at run time. */
 export class ChangingSafekeepers implements SafekeeperDirectory {
   readonly #watchers = new Set<() => void>();
   readonly #settledVersions = new Map<string, number>();
@@ -72,8 +72,9 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * Returns whether a membership change may still wait for this configuration version. That includes future versions,
-   * which a proposer can learn from the safekeepers before this directory does.
+   * Returns whether a safekeeper membership change may still be waiting for proposers to settle this configuration
+   * version. Versions newer than the current one count too, because a proposer can learn them from the safekeepers
+   * before this object does.
    */
   #isAwaited(version: number): boolean {
     const { configuration } = this.#current;

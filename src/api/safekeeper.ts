@@ -46,7 +46,10 @@ export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk 
 const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
 const RECEIVE_BYTES = 16 * 1024;
-/** Socket writes below this size are concatenated, which is cheaper than a write with several buffers. */
+/**
+ * If the buffers of one socket write total less than this, they are concatenated first. That is cheaper than writing
+ * several small buffers.
+ */
 const JOINED_BYTES_MAX = 4 * 1024;
 /** The socket is paused when this many frames are waiting for the stream's consumer. */
 const MAX_QUEUED_FRAMES = 16;
@@ -57,7 +60,10 @@ export interface SafekeeperAddress {
   readonly port: number;
   /** A Unix socket for clients on the same machine. It needs half the CPU time of TCP. */
   readonly socketPath?: string;
-  /** If present, a safekeeper with another node ID is rejected. In a cluster, a new disk can take over an address. */
+  /**
+   * If present, the connection fails when the safekeeper reports a different node ID. In a cluster, a safekeeper with a
+   * new disk can reuse the address of an old one.
+   */
   readonly nodeId?: number;
 }
 
@@ -121,14 +127,14 @@ export interface RebuildRequest {
   /** The LSN of the rebuilt WAL's first byte: the timeline's start, or later if the earlier WAL no longer exists. */
   readonly logStartLsn: Lsn;
   /**
-   * The safekeeper's consensus state after the WAL rebuild. Its commitLsn is the end of a record and, unless `copy` is
-   * set, the end of the rebuilt WAL.
+   * The consensus state that the safekeeper has after the WAL rebuild. Its `commitLsn` must be the end of a record. If
+   * `copy` is not set, the rebuilt WAL also ends at that LSN.
    */
   readonly state: AcceptorState;
   /**
-   * Copies the WAL from `logStartLsn` to `endLsn`, both ends of records. It tries the source with the most WAL first.
-   * Corrupt parts come from the other sources and the object store. A source may be the safekeeper itself. Without
-   * `copy`, the log's last segment must be in the object store.
+   * If present, the safekeeper copies the WAL from `logStartLsn` to `endLsn`, which must both be ends of records. It
+   * tries the source with the most WAL first, and replaces corrupt parts from the other sources and the object store.
+   * The safekeeper itself may be a source. If absent, the last segment of the rebuilt WAL must be in the object store.
    */
   readonly copy?: { readonly endLsn: Lsn; readonly sources: readonly WalSource[] };
   /**
@@ -214,8 +220,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Returns the LSN at which a timeline's WAL may begin when it is recreated on a safekeeper. It is the end of a
-   * record, and no reader needs earlier WAL from that safekeeper.
+   * Returns the LSN at which a new copy of the timeline's WAL, on a safekeeper that lacks one, may begin. The LSN is
+   * the end of a record. No reader needs earlier WAL from that copy.
    */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
@@ -256,8 +262,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Durably creates the empty WAL of a timeline that was never used. Idempotent for the same identity. Proposers create
-   * the WAL of their timelines themselves.
+   * Durably creates an empty WAL on the safekeeper, for a timeline that has never been written to. Idempotent for the
+   * same `TimelineIdentity`. A proposer does not need this call, because it creates a missing WAL itself.
    */
   async createTimeline(timeline: TimelineIdentity): Promise<void> {
     await this.#call('createTimeline', timeline);
@@ -293,8 +299,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * `hasOwnLimit` marks an RPC call that the safekeeper itself aborts if it makes no progress. Pings detect a
-   * safekeeper that hangs.
+   * Calls an RPC method of the safekeeper. With `hasOwnLimit`, the client applies no timeout, because the safekeeper
+   * itself aborts the call if it makes no progress. Pings still detect a safekeeper that hangs.
    */
   #call(method: string, params: unknown, { hasOwnLimit = false } = {}): Promise<unknown> {
     this.#connection ??= this.#connect();
@@ -351,8 +357,8 @@ export class SafekeeperClient {
 export interface ConnectionHandlers {
   onFrame(frame: Frame): void;
   /**
-   * If false, a frame is valid only until `onFrame` returns. All frames are then received into one buffer, which is
-   * cheaper.
+   * Set this if the handler keeps a frame after `onFrame` returns. Otherwise, all frames are received into one reused
+   * buffer, which is cheaper.
    */
   readonly keepsFrames?: boolean;
   /** Called once when the connection closes, whichever side closed it. */
@@ -483,7 +489,10 @@ export class SafekeeperConnection {
   }
 }
 
-/** Returns `onread` options for net.connect that receive all data into this one buffer. */
+/**
+ * Returns an `onread` option for net.connect. The socket then reads every chunk into the same `buffer`, and passes the
+ * filled part to `receive`.
+ */
 function receiveInto(buffer: Buffer, receive: (chunk: Buffer) => void): OnReadOpts {
   const callback = (bytes: number): boolean => {
     receive(buffer.subarray(0, bytes));
@@ -545,7 +554,7 @@ function toError(body: ErrorBody): StrataError {
   return new StrataError(code, body.message);
 }
 
-/** Returns a proposer's greeting for this timeline. */
+/** Returns the `Greeting` message with which a proposer identifies this timeline to a safekeeper. */
 export function greetingOf(timeline: TimelineIdentity): Greeting {
   const { tenantId, timelineId, startLsn, pgVersion, systemId } = timeline;
   return { tenantId, timelineId, startLsn, pgVersion, systemId };

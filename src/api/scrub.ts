@@ -6,7 +6,7 @@ import type { RelationForkKey } from '../postgres/relation.ts';
 export interface ScrubRequest {
   /** The timelines whose layers and objects are checked. Undefined means all timelines, including templates. */
   readonly timelineIds: readonly string[] | undefined;
-  /** The branches whose pages are compared with an independent WAL replay. */
+  /** The branches for which the scrub rebuilds pages by replaying WAL, and compares them with the stored pages. */
   readonly branches: readonly { readonly name: string; readonly timelineId: string }[];
   /** The number of pages per branch that the scrub compares with an independent WAL replay. 0 skips the comparison. */
   readonly sample: number;
@@ -24,7 +24,7 @@ export interface ScrubReport {
   readonly objectStore: string | undefined;
   readonly timelines: number;
   readonly local: LayerTotals;
-  /** The layers that were checked in the object store. */
+  /** The number and size of the layers that the scrub checked in the object store. */
   readonly remote: LayerTotals;
   /** The WAL objects that were checked in the object store. */
   readonly wal: { readonly objects: number; readonly bytes: number };
@@ -35,7 +35,7 @@ export interface ScrubReport {
   readonly repaired: readonly Finding[];
   readonly orphans: readonly { readonly name: string; readonly sizeBytes: number }[];
   readonly orphansDeleted: number;
-  /** The number of leftovers of incomplete uploads that were removed. */
+  /** The number of incomplete uploads whose remains the scrub removed from the object store. */
   readonly unfinishedRemoved: number;
   readonly replays: readonly BranchReplay[];
   readonly differences: readonly PageDifference[];
@@ -47,7 +47,7 @@ export interface LayerTotals {
   readonly bytes: number;
 }
 
-/** A problem that the scrub found in a file or an object. */
+/** A problem that the scrub found in a local file or in an object of the object store. */
 export interface Finding {
   readonly timelineId: string;
   readonly where: 'local' | 'object store';
@@ -68,13 +68,16 @@ export interface BranchReplay {
   readonly walBytes: number;
   readonly records: number;
   readonly compared: number;
-  /** The number of compared pages that were rebuilt from WAL alone. The others started from a stored page image. */
+  /**
+   * How many of the compared pages the scrub rebuilt from WAL alone. It rebuilt the rest by replaying WAL on a stored
+   * page image.
+   */
   readonly fromWalAlone: number;
   /** The number of pages that were not compared because the replay could not rebuild them. */
   readonly refused: number;
   /**
-   * The number of files (SLRUs, filenode maps, prepared transactions) and fork sizes that the scrub compared with its
-   * WAL replay.
+   * The number of items other than relation pages that the scrub compared with its WAL replay. Each file (SLRU,
+   * filenode map or prepared transaction) and each relation fork's size counts as one.
    */
   readonly files: number;
   /** The reason why the scrub did not compare the branch's pages with a WAL replay. */
@@ -95,7 +98,7 @@ export interface PageDifference {
   readonly reason: string;
 }
 
-/** Like `PageDifference`, but for data other than relation pages. */
+/** A difference that the scrub found between stored data and its own WAL replay, in data other than relation pages. */
 export interface FileDifference {
   readonly branch: string;
   readonly timelineId: string;
@@ -103,8 +106,8 @@ export interface FileDifference {
   readonly file: string;
   readonly lsn: Lsn;
   /**
-   * Offset of the first byte at which the stored file differs from the scrub's replay. Undefined if the difference
-   * concerns the whole file.
+   * Offset of the first byte at which the stored file differs from the copy that the scrub rebuilt by replaying WAL.
+   * Undefined if the difference has no single position in the file.
    */
   readonly offset: number | undefined;
   readonly reason: string;

@@ -1,7 +1,8 @@
 /** The validated options of `strata start`, which the CLI passes to the platform. */
 
 /**
- * On a `test` platform, commits are not flushed and owners can be superusers. A data directory never changes its kind.
+ * A `test` platform does not flush commits to disk, and lets project owners be superusers. The kind is fixed for the
+ * life of a data directory.
  */
 export type PlatformKind = 'standard' | 'test';
 

@@ -15,7 +15,10 @@ const REQUEST: EndpointRequest = {
   clientAddress: '127.0.0.1',
 };
 
-/** A fake `WakeService` that responds on demand and counts the clients that are still connecting. */
+/**
+ * A fake `WakeService` whose wakes complete only when the test answers them. It counts the clients that are still
+ * connecting.
+ */
 class SlowService implements WakeService {
   readonly sent: string[] = [];
   entering = 0;
@@ -135,7 +138,7 @@ test('a client stops counting as connecting when it aborts or its proxy disconne
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  service.answer(); // Lets the fake wake service respond to the request that the client has already aborted.
+  service.answer(); // The first answer goes to the earlier wake request, which the client has already aborted.
   service.answer();
   await inside;
   await client.close();

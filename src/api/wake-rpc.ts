@@ -92,7 +92,10 @@ interface Client {
 export function wakeMethods(
   service: Promise<WakeService>,
 ): Readonly<Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'shardState' | 'computeOf' | 'sendWal', RpcMethod>> {
-  /** The clients of each RPC connection, keyed by the connection's abort signal. */
+  /**
+   * The Postgres clients for which each proxy has requested a wake, keyed by the abort signal of that proxy's RPC
+   * connection.
+   */
   const connections = new WeakMap<AbortSignal, Map<string, Client>>();
   const clientsOf = ({ signal }: RpcContext): Map<string, Client> => {
     const known = connections.get(signal);

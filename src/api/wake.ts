@@ -52,8 +52,8 @@ export function namesEndpoint(request: Pick<EndpointRequest, 'endpointId' | 'ser
 }
 
 /**
- * The clients for which Postgres may terminate TLS itself. `local` applies if its OpenSSL no longer receives security
- * fixes.
+ * The clients for which Postgres may terminate TLS itself, instead of the proxy. `local` allows only local clients, and
+ * is used if Postgres' OpenSSL version no longer receives security fixes.
  */
 export type TlsClients = 'none' | 'local' | 'all';
 
@@ -76,8 +76,8 @@ export interface Admission extends RunningCompute {
    */
   settled(): void;
   /**
-   * Prevents idle suspension until `settled()`. Used when the compute carries a connection that is not one of its
-   * sessions.
+   * Keeps the compute from being suspended as idle until `settled()` is called. Used when the compute only relays a
+   * client's TLS connection to another compute, and so has no session for that client.
    */
   readonly keepAwake?: () => void;
 }
@@ -90,7 +90,7 @@ export interface RoleLogin {
   readonly isAdmitted: boolean;
   /** A token that changes whenever the role's or the database's default session settings change. */
   readonly settingsId: string;
-  /** Each OID is undefined if the role or the database does not exist. */
+  /** The OIDs of the role and of the database. Each is undefined if that object does not exist. */
   readonly roleOid?: number | undefined;
   readonly databaseOid?: number | undefined;
   /** The CONNECTION LIMIT of the role and of the database. */
@@ -100,15 +100,18 @@ export interface RoleLogin {
   /** The password expires within seconds, so this result must not be cached. */
   readonly expiresSoon?: boolean;
   /**
-   * The compute's catalog version from before this login data was read. Set by an agent's gateway, because its caller
-   * cannot read the version directly.
+   * The version of the compute's catalogs, read just before this login data. An agent's gateway sets it for the proxy,
+   * which is on another host and cannot read the version itself.
    */
   readonly catalogVersion?: string;
   /** The compute's limit on the total number of sessions. */
   readonly maxConnections: number;
   /** True for a read-only endpoint that forwards the writes of pooled clients to the branch's primary. */
   readonly forwardsWrites?: boolean;
-  /** True for the sharded database of a home shard, and false for all databases of another shard. Otherwise absent. */
+  /**
+   * Tells the proxy whether the login is to a shard. True on the home shard, if the database is the sharded one. False
+   * on any other shard, for every database. Absent in all other cases.
+   */
   readonly isHomeShard?: boolean;
 }
 

@@ -51,7 +51,7 @@ test("importing the API client does not load the API's JSON schemas", () => {
   assert.doesNotMatch(source, /^import (?!type )[^;]*'\.\.\/v2\//m);
 });
 
-// Only the type check evaluates this function.
+// This function is never called. It exists so that the TypeScript compiler checks the API client's types.
 void async function (api: ApiClient, project: string): Promise<void> {
   const { branches } = await api.request('GET /projects/:project/branches', { project });
   branches[0]!.current_state satisfies 'init' | 'ready';

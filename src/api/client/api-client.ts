@@ -34,7 +34,10 @@ export type RequestArguments<Name extends RouteName, Options = unknown> = NoInfe
   Empty extends RequestInput<Name> ? [input?: RequestInput<Name> & Options] : [input: RequestInput<Name> & Options]
 >;
 
-/** The schemas describe query values as text. Callers pass flags as booleans, and may pass numbers. */
+/**
+ * The query parameters of a route, as callers pass them. The route's schema declares every value as text, but this type
+ * has booleans for flags and also allows numbers.
+ */
 export type Query<Name extends RouteName> = TypedValues<QueryOf<Name>>;
 
 export interface EncodedRequest {

@@ -36,11 +36,14 @@ export interface AttachRequest extends Attachment {
 
 /** The RPC service `tenants`, through which the control plane attaches projects to a pageserver and detaches them. */
 export interface TenantService {
-  /** Lists the attached projects. Generation 0 stands for files that an earlier process has left. */
+  /**
+   * Lists the projects that are attached to this pageserver. A project whose files were only left on disk by an earlier
+   * pageserver process is listed with generation 0.
+   */
   list(): Attachment[];
   /**
-   * Attaches a project. If the object store has this generation or a later one, attaches nothing and returns the latest
-   * generation.
+   * Attaches a project to this pageserver under the requested generation. If the object store already has that
+   * generation or a later one for the project, attaches nothing and returns the latest stored generation.
    */
   attach(request: AttachRequest): Promise<{ readonly storedGeneration: number } | undefined>;
   /** Uploads the project's in-memory data, and pauses garbage collection. The project stays attached. */

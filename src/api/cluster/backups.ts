@@ -1,4 +1,7 @@
-/** The backup of a cluster. The control plane serves the parts, and the command line writes them to a directory. */
+/**
+ * The interfaces for backing up a multi-host cluster. The control plane serves the backup's contents through the API,
+ * and the CLI writes them to a directory.
+ */
 import type { BackupAdmin } from '../backups.ts';
 import type { ApiClient, RequestArguments, RequestTimeout } from '../client/api-client.ts';
 import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse, BackupShards } from '../v2/backups.ts';

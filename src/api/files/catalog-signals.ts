@@ -18,8 +18,8 @@ export interface CatalogSignals {
 }
 
 /**
- * Returns undefined if the file cannot be read. The read is synchronous, because Postgres keeps the file's only page in
- * memory.
+ * Reads the catalog signal file of the Postgres at `socketPath`. Returns undefined if the file cannot be read. A
+ * synchronous read does not block for long, because Postgres keeps the file's only page in memory.
  */
 export function readCatalogSignals(socketPath: string): CatalogSignals | undefined {
   let fd: number | undefined;

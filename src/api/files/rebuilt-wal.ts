@@ -22,8 +22,8 @@ export interface RebuiltLog {
   /** The IDs of the safekeepers that received the rebuilt WAL, because they had lost it or their copy was corrupt. */
   readonly safekeepers: readonly number[];
   /**
-   * The highest LSN that was or may have been acknowledged, according to the remaining sources. Absent if nothing up to
-   * that LSN was lost.
+   * The end of the lost WAL: the highest LSN up to which commits may have been acknowledged, judging by the surviving
+   * sources. Absent if the rebuild recovered all WAL up to that LSN.
    */
   readonly lostLsn?: Lsn;
   readonly damage?: readonly RebuildCorruption[];
@@ -58,8 +58,8 @@ export function readRebuiltLogs(dataDir: string): readonly RebuiltLog[] {
 }
 
 /**
- * Adds entries to the record of rebuilt WAL. Entries from a backup are never dropped, because they show that a
- * timeline's WAL begins later than its history.
+ * Appends entries to the file that records WAL rebuilds, and drops the oldest ones beyond a limit. Entries for a start
+ * from a backup are never dropped, because they show that the timeline has no WAL for the earlier part of its history.
  */
 export function noteRebuiltLog(dataDir: string, ...rebuilt: readonly RebuiltLog[]): void {
   const known = [...readRebuiltLogs(dataDir), ...rebuilt];

@@ -10,8 +10,8 @@ import { encodeLogicalMessage, logicalMessageOf } from '../../postgres/logical-m
 export const STATISTICS_PATH = 'pg_stat/pgstat.stat';
 
 /**
- * The size limit for saving Postgres' statistics file in the WAL. Statistics that cannot be read back must not prevent
- * a branch from starting.
+ * Postgres' statistics file is saved in the WAL only up to this size. Reading it back has the same limit, so saving a
+ * larger file could prevent the branch from starting.
  */
 export const STATISTICS_BYTES_MAX = 256 * 1024 * 1024;
 

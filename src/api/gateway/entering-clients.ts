@@ -21,7 +21,7 @@ interface Entering {
 }
 
 export class EnteringClients {
-  /** By endpoint: clients sent to its compute whose sessions are not ready yet. */
+  /** The clients that were sent to a compute and have not finished logging in, by endpoint ID. */
   readonly #entering = new Map<string, Set<Entering>>();
   /** Endpoints that are being suspended. */
   readonly #leaving = new Set<string>();
@@ -51,7 +51,8 @@ export class EnteringClients {
     };
     const keepAwake = (): void => {
       entering.keepsAwake = true;
-      // A suspend waits only for clients that are logging in, not for one that only keeps the endpoint awake.
+      // The client now only keeps the endpoint awake, and is no longer logging in. Release any suspend that is waiting
+      // for it.
       left();
     };
     return { settled, keepAwake };

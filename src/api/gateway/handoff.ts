@@ -6,7 +6,10 @@
 /** The maximum number of already-read bytes that can accompany a socket. */
 export const READ_BYTES_MAX = 16 * 1024;
 
-/** The reports that the shim sends on the handoff connection after it has accepted the socket. */
+/**
+ * The codes of the messages that the shim sends on the handoff connection, after Postgres has accepted the client's
+ * socket.
+ */
 export const HANDOFF_REPORT = { wrongPassword: 1, returned: 2, cancelKey: 3 } as const;
 
 export interface SocketHandoff {
@@ -23,8 +26,8 @@ const HAS_ORIGIN = 0x8000_0000;
 const ADDRESS_BYTES = 46;
 
 /**
- * Builds the last two arguments of `handOver`, the socket handoff to Postgres, for a socket whose peer is a proxy
- * instead of the client.
+ * Builds the last two arguments of `handOver` so that they also tell Postgres the client's address and port. Needed
+ * when the handed-off socket is connected to a proxy instead of the client.
  */
 export function withOrigin(answeredBytes: number, read: Buffer, address: string, port: number): [number, Buffer] {
   const origin = Buffer.alloc(2 + ADDRESS_BYTES);

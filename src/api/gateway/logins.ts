@@ -60,7 +60,10 @@ export class Logins {
   }
 }
 
-/** Returns a key that is equal for two logins if a session that began under one can serve a client of the other. */
+/**
+ * Returns a fingerprint of a role's login data. A pooled session may serve a client only if the fingerprint is still
+ * the same as when the session began.
+ */
 export function loginId(login: RoleLogin): string {
   const { roleOid, databaseOid, verifier, isAdmitted, settingsId, connectionLimits, hasLoginTriggers } = login;
   return JSON.stringify([roleOid, databaseOid, verifier, isAdmitted, settingsId, connectionLimits, hasLoginTriggers]);

@@ -35,7 +35,10 @@ export interface AgentContact extends GatewayAddress {
   readonly token: string;
 }
 
-/** An enabled endpoint on a branch with at least one awake endpoint. */
+/**
+ * Tells a proxy how to reach one endpoint. There is a route for each enabled endpoint of a branch that has at least one
+ * awake endpoint.
+ */
 export interface Route {
   readonly endpointId: string;
   /** The name of the agent that runs the endpoint's compute. Absent while the endpoint is suspended. */
@@ -53,11 +56,14 @@ export interface Route {
 
 export interface RouteUpdate {
   /**
-   * Present in the first route update on a proxy's connection to the control plane, which replaces all routes and
-   * agents, and when the certificate is renewed.
+   * The proxy's TLS settings. Present when the certificate has been renewed, and in the first update after a proxy
+   * connects to the control plane. That first update also replaces all routes and agents.
    */
   readonly tls?: {
-    /** One certificate for all clients, because the proxy cannot request one while the control plane is down. */
+    /**
+     * The TLS certificate that the proxy presents to all clients. It does not request one per host name, because that
+     * would fail while the control plane is down.
+     */
     readonly certificate: Certificate;
     /** Whether computes have certificates that clients accept. */
     readonly maySplice: boolean;

@@ -66,7 +66,9 @@ function listOf(ips: readonly string[]): BlockList {
   let list = lists.get(key);
   if (list !== undefined) return list;
   list = new BlockList();
-  for (const text of ips) add(list, text); // A malformed entry, stored before validation existed, matches no address.
+  // Skip malformed entries, so that they match no address. They may have been stored before the allowlist was
+  // validated.
+  for (const text of ips) add(list, text);
   if (lists.size >= CACHED_LISTS_MAX) lists.delete(lists.keys().next().value!);
   lists.set(key, list);
   return list;
@@ -83,7 +85,7 @@ function add(list: BlockList, text: string): boolean {
     else return false;
     return true;
   } catch {
-    return false; // BlockList throws for an invalid entry, such as a range whose end precedes its start.
+    return false; // BlockList has thrown because the entry is invalid, such as a range whose end precedes its start.
   }
 }
 

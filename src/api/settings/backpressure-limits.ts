@@ -21,8 +21,8 @@ const SOFT_SHARE = 1 / 4;
 
 export const DEFAULT_WAL_LIMIT_BYTES = 16_384 * MB;
 /**
- * With a lower WAL retention limit, a branch's commits would be throttled by WAL that is only waiting for the next
- * periodic upload.
+ * The lowest allowed limit on the WAL that safekeepers retain for one branch. With a lower limit, WAL that is merely
+ * waiting for the next periodic upload would already throttle the branch's commits.
  */
 export const MIN_WAL_LIMIT_BYTES = 1024 * MB;
 

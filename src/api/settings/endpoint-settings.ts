@@ -58,8 +58,8 @@ export const ENDPOINT_SETTINGS: ReadonlySet<string> = new Set(
 );
 
 /**
- * Allowed ranges: from the minimum that a compute needs to start, to the maximum that fits in its memory. Postgres
- * would accept larger values and then fail to start.
+ * The allowed ranges of the Postgres settings that size a compute's resources. Each minimum is what a compute needs to
+ * start, and each maximum is what fits in its memory. Postgres would accept larger values and then fail to start.
  */
 export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, most: number]>> = {
   autovacuum_max_workers: [1, 64],
@@ -73,7 +73,7 @@ export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, mo
 /** Setting values by name. Numbers and booleans are stored as text, as in postgresql.conf. */
 export type PgSettings = Readonly<Record<string, string>>;
 
-/** The first major that has each setting, if that is later than 15. */
+/** The Postgres major version that introduced each setting. Settings that exist in Postgres 15 are not listed. */
 const FIRST_VERSIONS: Readonly<Record<string, number>> = {
   enable_presorted_aggregate: 16,
   vacuum_buffer_usage_limit: 16,
@@ -97,8 +97,8 @@ const FIRST_VERSIONS: Readonly<Record<string, number>> = {
 };
 
 /**
- * Omits the settings that would prevent an older major from starting. Project defaults and restores can introduce such
- * settings.
+ * Omits the settings that this Postgres major version does not support, because they would prevent it from starting. An
+ * endpoint can get such settings from its project's defaults, or through a restore.
  */
 export function settingsForVersion(settings: PgSettings, pgVersion: number): PgSettings {
   const firstVersionOf = (name: string, value: string): number =>

@@ -14,7 +14,7 @@ export interface HostMemory {
   readonly computes: readonly ComputeMemory[];
   /** Present when the other memory figures are totals over the hosts of a cluster. */
   readonly hosts?: readonly HostMemory[];
-  /** Each compute gets a pod with memory of its own, so no wake waits for memory. */
+  /** True if each compute runs in a Kubernetes pod with memory of its own. A wake then never waits for memory. */
   readonly isElastic?: boolean;
 }
 

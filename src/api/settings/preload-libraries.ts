@@ -5,7 +5,7 @@
  */
 
 export interface PreloadLibrary {
-  /** The name of both the library and its extension. */
+  /** The library's name, which is also the name of its Postgres extension. */
   readonly name: string;
   readonly description: string;
   readonly version: string;

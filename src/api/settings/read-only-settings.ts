@@ -20,16 +20,16 @@ export const REPLICAS = 'strata.replicas';
 const MAX_REPLICAS = 16;
 
 /**
- * The settings of a point-in-time endpoint. They override the project's defaults, so that its sessions never reach a
- * primary.
+ * The settings of a point-in-time endpoint. They override the project's defaults, so that its sessions are never
+ * forwarded or rerouted to the branch's primary.
  */
 export const POINT_IN_TIME_SETTINGS = {
   pg_settings: { [FORWARD_WRITES]: 'off', [FALL_BACK]: 'off', [REPLICAS]: '1' },
 } as const;
 
 /**
- * Command-line options for the sessions of a point-in-time endpoint. A hot standby rejects sessions that default to
- * SERIALIZABLE, and REPEATABLE READ is equivalent on data that never changes.
+ * Postgres options that make the sessions of a point-in-time endpoint default to REPEATABLE READ. A hot standby rejects
+ * sessions that default to SERIALIZABLE. The two levels are equivalent on data that never changes.
  */
 export const POINT_IN_TIME_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
 

@@ -18,7 +18,7 @@ export interface ShardRoute extends BucketRange {
   readonly readerId?: string | undefined;
 }
 
-/** The role of one compute in a sharded branch. */
+/** Describes the shard that a compute serves: the sharded database, the layout version and the shard's buckets. */
 export interface ShardSpec {
   /** The sharded database has the same OID on all shards. */
   readonly database: { readonly name: string; readonly oid: number };
@@ -32,17 +32,21 @@ export interface ShardSpec {
 
 export interface ShardState {
   readonly spec: ShardSpec;
-  /** The JSON of a stored schema (sharding/schema/stored-schema.ts). Absent if the caller has the current one. */
+  /**
+   * The description of the sharded database's schema, as JSON (sharding/schema/stored-schema.ts). Absent if the caller
+   * already has the current description.
+   */
   readonly schema?: string | undefined;
 }
 
 /** Declares how a database's tables are sharded. Names are `name` or `schema.name`, as stored and without quotes. */
 export interface Declaration {
   /**
-   * The shard key column. Every table with this column is sharded by it, unless the table is listed in another field.
+   * The name of the default shard key column. Every table with this column is sharded by it, unless the table is listed
+   * in `sharded`, `reference` or `unsharded`.
    */
   readonly key: string;
-  /** Sharded tables whose key column has a different name. */
+  /** The tables that are sharded by a column other than the default `key`, each with that column. */
   readonly sharded: readonly { readonly table: string; readonly key: string }[];
   readonly reference: readonly string[];
   readonly unsharded: readonly string[];

@@ -20,13 +20,14 @@ export interface ComputeShards {
   /** Removes the sharding declaration and the schema description that `install` stored in the database. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
   /**
-   * Each shard number has its own range of sequence values. Returns the lowest shard number whose range and all later
-   * ranges are unused.
+   * Shards are numbered, and each number has its own range of sequence values. Returns the lowest shard number N such
+   * that the database's sequences have used no range of number N or higher.
    */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
-   * Runs on a primary without prepared transactions, before its first client connects. Upgrades the sharding objects
-   * that an earlier release installed, and completes the undo of a split into this shard.
+   * Finishes the start of a shard's primary. Upgrades the sharding SQL objects that an earlier release installed. Also
+   * continues the sequences, which completes the undo of a split into this shard. Call it before the first client
+   * connects, and only when the primary has no prepared transactions.
    */
   finishStart(endpointId: string): Promise<void>;
   /** Reads the checksums of a primary's reference tables, after the two-phase commits in progress have finished. */
@@ -37,10 +38,12 @@ export interface ComputeShards {
    */
   assign(endpointId: string, spec: ShardSpec): Promise<void>;
   /**
-   * Stops admitting transactions to the buckets from `first` on, and waits until the running ones and all prepared
-   * transactions have ended. Every commit for these buckets is then flushed. Single reads continue if `allowsReads`.
-   * Resolves to an empty list, or after the timeout to descriptions of the blocking transactions. The buckets stay
-   * closed in both cases, until `assign` or a restart.
+   * Stops admitting transactions to the buckets numbered `first` or higher. Then waits until the running transactions
+   * on them, and all prepared transactions, have ended. Every commit for these buckets is then flushed. With
+   * `allowsReads`, single read statements are still admitted.
+   *
+   * Resolves to an empty list on success. On timeout, resolves to descriptions of the blocking transactions. In both
+   * cases, the buckets stay closed until `assign` is called or the compute restarts.
    */
   drain(endpointId: string, version: number, drain: Drain): Promise<readonly string[]>;
   /**
@@ -61,14 +64,14 @@ export interface ComputeShards {
   /** On the home shard: returns the outcome of the two-phase commit `name`. */
   decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'>;
   /**
-   * Commits or rolls back a prepared transaction, and succeeds if it has already ended. Waits until the shard's clock
-   * is past `afterUs`.
+   * Commits or rolls back a prepared transaction, and succeeds if it has already ended. First waits until the shard's
+   * clock is past `afterUs`, so that the commit timestamp is later than that time.
    */
   finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
   /**
-   * On the home shard: makes a catalog change in the transaction that decides the two-phase commit `name`.
-   * `prepareOthers` prepares the change on the other shards, and resolves to the latest of their clocks. Resolves to
-   * the home shard's clock after the commit, in microseconds.
+   * On the home shard: makes a catalog change, in the transaction whose commit decides the two-phase commit `name`. The
+   * callback `prepareOthers` must prepare the same change on the other shards, and resolve to the latest time on their
+   * clocks. This method resolves to the time on the home shard's clock after the commit. Times are in microseconds.
    */
   commitChange(
     endpointId: string,
@@ -77,11 +80,11 @@ export interface ComputeShards {
     prepareOthers: () => Promise<number>,
   ): Promise<number>;
   /**
-   * On a shard other than the home shard: makes a catalog change in a prepared transaction. Resolves to the shard's
-   * clock time afterwards.
+   * On a shard other than the home shard: makes a catalog change in a transaction, and prepares it for the two-phase
+   * commit `name`. Resolves to the time on the shard's clock after the PREPARE.
    */
   prepareChange(endpointId: string, name: string, change: SharedChange): Promise<number>;
-  /** On the home shard: no two-phase commit is decided while `work` runs. */
+  /** On the home shard: runs `work` while all two-phase commits are blocked from reaching their commit decision. */
   holdingCommits(endpointId: string, work: () => Promise<void>): Promise<void>;
   /** Returns the usage statistics of a shard's primary or replica. The call does not count as compute activity. */
   usage(endpointId: string): Promise<ShardUsage>;
@@ -92,7 +95,10 @@ export interface ComputeShards {
   state(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
 }
 
-/** The catalog changes (api/control.ts) that all shards make. Each can run in a transaction block. */
+/**
+ * The changes to roles and databases (api/control.ts) that must be applied on every shard. Each can run in a
+ * transaction block.
+ */
 export type SharedChange =
   | {
       readonly kind: 'create-role';
@@ -109,7 +115,8 @@ export interface Drain {
 
 export interface ReferenceCopies {
   /**
-   * A token that changes with each transaction that may have written a reference table. It is read before the tables.
+   * A value that changes with each transaction that may have written a reference table. It is read before the
+   * checksums, so reading it again later shows whether a write may have affected them.
    */
   readonly turn: string;
   /** The checksum of each reference table, by qualified name. */
@@ -146,8 +153,9 @@ export interface ShardSteps {
    */
   clean(): boolean;
   /**
-   * On a bucket move's target shard, which must have no rows that it does not own: prepares to receive the rows of
-   * `buckets`, which follow its own range. Returns the move's token.
+   * On the target shard of a bucket move: prepares to receive the rows of `buckets`, which must directly follow the
+   * shard's own bucket range. The shard must have no leftover rows outside its own range. Returns a token that
+   * identifies the move to `writeMoved`.
    */
   expectMove(buckets: BucketRange): string;
   /**
@@ -160,7 +168,8 @@ export interface ShardSteps {
    */
   readMoved(): MovedRows;
   /**
-   * On the target shard: writes rows from `readMoved`. Throws `conflict` if DDL or a cleanup has interrupted the move.
+   * On the target shard of a bucket move: writes the rows that `readMoved` returned on the source shard. Throws
+   * `conflict` if DDL or a shard cleanup has interrupted the move.
    */
   writeMoved(token: string, rows: string): void;
   /**
@@ -175,8 +184,8 @@ export interface ShardSteps {
    */
   listDecisions(): readonly string[];
   /**
-   * On a shard other than the home shard: lists its prepared transactions. Any unlisted one that was prepared earlier
-   * ended durably before the returned time `clockUs`.
+   * On a shard other than the home shard: lists its prepared transactions, and returns its current time as `clockUs`. A
+   * transaction that was prepared before this call and is not listed had durably ended by `clockUs`.
    */
   listUnfinished(): { readonly names: readonly string[]; readonly clockUs: number };
   /**

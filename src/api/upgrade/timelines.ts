@@ -23,7 +23,8 @@ export interface UpgradeReport {
 
 export interface UpgradedTimeline extends UpgradeReport {
   /**
-   * The LSN at which the new major starts. It lies beyond the ancestor's LSN, and no WAL record ends between the two.
+   * The LSN at which the upgraded timeline's WAL starts. It is later than the branch point in the ancestor timeline,
+   * and no WAL record ends between the two.
    */
   readonly startLsn: Lsn;
 }
@@ -36,8 +37,8 @@ export interface TimelineUpgrades {
   /** Runs the whole upgrade and discards the result. Throws `bad-request` with the findings of pg_upgrade. */
   check(request: UpgradeRequest): Promise<UpgradeReport>;
   /**
-   * Creates a child timeline with upgraded catalogs. Atomic, idempotent, and durable when it resolves. Throws the same
-   * errors as `check`.
+   * Upgrades a timeline to a new Postgres major version, and stores the result as a child timeline. Atomic, idempotent,
+   * and durable when it resolves. Throws the same errors as `check`.
    */
   createTimeline(timeline: NewUpgradedTimeline): Promise<UpgradedTimeline>;
 }

@@ -52,7 +52,10 @@ export type BackupIndexes = Static<typeof indexes>;
 
 const head = record({ lsn });
 
-/** Objects are downloaded in parts of this size. A shorter part is the last one of its object. */
+/**
+ * A cluster backup downloads each object of the object store in parts of this size. A shorter part marks the end of the
+ * object.
+ */
 export const OBJECT_PART_BYTES = 8 * 1024 * 1024;
 
 const matching = (pattern: string, description: string) => ({ type: 'string', pattern, description }) as const;

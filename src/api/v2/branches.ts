@@ -53,7 +53,10 @@ export const branch = record(
     restore_status: enumOf('restored', 'finalized'),
     restored_from: nullable(text),
     restored_as: nullable(text),
-    /** Subscriptions that are disabled here because the parent still runs them. Not in Neon's API. */
+    /**
+     * The logical replication subscriptions that are disabled on this branch, because its parent branch still uses
+     * them. Not in Neon's API.
+     */
     disabled_subscriptions: list(text),
   },
 );
@@ -101,7 +104,10 @@ const branchChanged = record({ branch, operations });
 
 const branchRecovered = record({ branch, endpoints: list(endpoint) });
 
-/** `backup` holds the branch's state before the restore. It is not in Neon's API. */
+/**
+ * The response to a branch restore. Its field `backup`, which is not in Neon's API, is the branch that preserves the
+ * state from before the restore.
+ */
 const branchRestored = record({ branch, operations, backup: branch });
 
 const point = record(
@@ -122,7 +128,10 @@ const createRequest = object({
   /** Gives the branch sequence ranges that are disjoint from those of all other branches. Not in Neon's API. */
   disjoint_sequences: flag,
   ids_apart: formerNameOf('disjoint_sequences', flag),
-  /** A later major than the parent's upgrades the new branch. Not in Neon's API. */
+  /**
+   * The new branch's Postgres major version. If it is later than the parent's, the new branch is upgraded to it. Not in
+   * Neon's API.
+   */
   pg_version: integer,
   upgrade_method: upgradeMethod,
 });

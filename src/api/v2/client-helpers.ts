@@ -20,8 +20,9 @@ export function countRows(counts: RowCounts): number {
 }
 
 /**
- * Returns the display name of an operation's branch. `names` has the current names of the visible branches, by ID.
- * Operations of earlier releases have no label.
+ * Returns the display name of an operation's branch. It prefers the branch's current name from `names`, which is keyed
+ * by branch ID. It falls back to the label stored with the operation, and then to the branch ID, because earlier
+ * releases stored no label.
  */
 export function describeBranch(
   { branch_id: id, branch_label: label }: Operation,

@@ -1,4 +1,4 @@
-/** Consumption: the usage history of projects and branches. */
+/** Schemas and routes of the consumption API, which reports the past resource usage of projects and branches. */
 import type { Static } from 'typebox';
 import { anyOf, enumOf, list, object, record } from './json-schema.ts';
 import { limitUpTo1000 } from './request-values.ts';

@@ -11,7 +11,7 @@ export const database = record({
   branch_id: text,
   name: text,
   owner_name: text,
-  /** The default role for connections. Not in Neon's API. */
+  /** The role that connection strings for this database use by default. Not in Neon's API. */
   login_role: text,
   created_at: time,
   updated_at: time,

@@ -54,7 +54,10 @@ const objectDifference = record(
     change: enumOf('added', 'removed', 'changed', 'renamed'),
     /** For example `table`, `column`, `materialized_view` or `grant`. */
     kind: text,
-    /** A function's name includes its argument types. A grant's name is the grantee. */
+    /**
+     * The schema object's name. For a function, it includes the argument types. For a grant, it is the name of the
+     * grantee.
+     */
     name: text,
   },
   {
@@ -94,7 +97,9 @@ const forkChange = record(
   { tablespace_oid: count, database_oid: count, relfilenode: count, fork: text, changed_blocks: count },
   {
     ranges: described(list(list(count)), 'Ranges of changed blocks as [start, end], where end is exclusive'),
-    /** Both block counts are absent if the fork's size is unchanged. */
+    /**
+     * The relation fork's size in blocks before and after the changes. Both fields are absent if the size is unchanged.
+     */
     blocks_before: orNull(count),
     blocks_after: orNull(count),
   },

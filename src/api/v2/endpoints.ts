@@ -1,4 +1,4 @@
-/** Endpoints, and the connection strings that lead to them. */
+/** Schemas and routes of the API for endpoints and their connection strings. */
 import type { Static } from 'typebox';
 import { MAX_CU, MIN_CU } from '../settings/compute-sizes.ts';
 import { enumOf, list, map, nullable, object, record } from './json-schema.ts';
@@ -47,7 +47,9 @@ export const endpoint = record(
     replica_of: text,
     /** Present if the endpoint serves a shard other than the home shard. `branch_id` is that of the sharded branch. */
     shard: record({ name: text, branch_id: text }),
-    /** Present while a read-only endpoint runs. */
+    /**
+     * How many bytes of WAL the replica has not replayed yet. Present while a read-only endpoint's compute is running.
+     */
     replication_lag_bytes: bytes,
     /** The compute's current size, within the autoscaling limits. Absent if the compute may use the whole machine. */
     size_cu: amount,
@@ -125,7 +127,9 @@ export const endpointRoutes = {
         database_name: shortText,
         role_name: shortText,
         pooled: flagText,
-        /** The name under which remote clients reach this machine. Not in Neon's API. */
+        /**
+         * The host name to put in the connection string, by which remote clients reach this machine. Not in Neon's API.
+         */
         host,
       },
       ['database_name', 'role_name'],

@@ -45,7 +45,7 @@ const dataImportRequest = object(
     name: displayName,
     /** The role that owns the project. If the imported cluster already has this role, it gets a new password. */
     role_name: identifier,
-    /** Keep the project if the imported cluster does not start. */
+    /** If true, the new project is not deleted when the imported Postgres cluster fails to start. */
     keep: flag,
   },
   ['data_directory'],

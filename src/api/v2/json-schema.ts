@@ -87,8 +87,8 @@ export function orNull<Schema extends TSchema>(schema: Schema): TUnion<[Schema, 
 }
 
 /**
- * A nullable value in a request. Unlike `orNull`, it reports an invalid value with a single error that names both
- * types.
+ * Makes a request schema accept null too. An invalid value then yields one validation error that names both allowed
+ * types. `orNull` would yield several errors.
  */
 export function nullable<Schema extends { readonly type: string }>(schema: Schema): TUnion<[Schema, TNull]> {
   return declared({ ...schema, type: [schema.type, 'null'] });
@@ -103,7 +103,10 @@ export function formerNameOf<Schema extends TSchema>(currentName: string, schema
   return { ...schema, deprecated: true, description: `The former name of ${currentName}` };
 }
 
-/** Gives a schema a more precise TypeScript type than its keywords state. */
+/**
+ * Declares a TypeScript type for a JSON schema that is more precise than the type derived from the schema. Validation
+ * is unchanged.
+ */
 export function typed<Type>(schema: TSchema): TUnsafe<Type> {
   return declared(schema);
 }

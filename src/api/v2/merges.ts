@@ -181,7 +181,7 @@ const mergeRequest = exactObject(
       { type: 'integer', minimum: 1, maximum: 1000 } as const,
       'The number of written rows to list per table',
     ),
-    /** The side that wins where both changed a value. */
+    /** The side of the merge whose value is used when both branches have changed the same value. */
     prefer: side,
     /** Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */
     rules: map(enumOf(...MERGE_RULES)),

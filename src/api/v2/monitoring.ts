@@ -5,7 +5,10 @@ import { flagText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { amount, bytes, count, flag, text, time } from './values.ts';
 
-/** The `status` of `GET /health`. On a full disk the API still serves reads and deletions. */
+/**
+ * The `status` field in the response to `GET /health`. In the state `disk-full`, the API still serves reads and
+ * deletions.
+ */
 export type Health = 'starting' | 'ready' | 'disk-full';
 
 const period = enumOf('hour', 'day', 'week');

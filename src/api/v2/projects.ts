@@ -110,7 +110,10 @@ const extensionList = record({
 });
 
 const defaultFields = object({ ...sizeLimitFields, suspend_timeout_seconds: suspendTimeout });
-/** The control plane validates `pg_settings`. */
+/**
+ * A project's default endpoint settings. This schema does not check `pg_settings`, because the control plane validates
+ * them.
+ */
 const defaultEndpointSettings = typed<Static<typeof defaultFields> & EndpointSettings>(defaultFields);
 const retentionSeconds = {
   type: 'integer',

@@ -44,7 +44,10 @@ export const annotations = map(shortText, { maxProperties: 50 });
 /** A settings object whose contents the control plane validates. */
 export const uncheckedSettings = typed<Readonly<Record<string, unknown>>>({ type: 'object' });
 
-/** The maximum `limit` differs between routes, so each handler checks it. */
+/**
+ * The query parameters of a paginated list. The schema sets no maximum for `limit`, because that differs between
+ * routes. Each handler checks it.
+ */
 export const pageQuery = object({
   cursor: shortText,
   limit: digits,

@@ -14,7 +14,10 @@ import { anyObject, count, flag, lsn, text, timelineId } from './values.ts';
 const storageReply = record({ result: anyObject }, { attachment: text });
 export type StorageReply = Static<typeof storageReply>;
 
-/** An entry of an upload: a directory or, if `data` (base64) is present, a part of a file. */
+/**
+ * One entry of a directory tree that is uploaded for an import. With `data` (base64), it is a part of a file. Without,
+ * it is a directory.
+ */
 const uploadEntry = exactObject({ path: text, offset: count, data: text }, ['path']);
 export type UploadEntry = Static<typeof uploadEntry>;
 
