@@ -18,7 +18,7 @@ function status(more: Partial<TimelineWalStatus>): TimelineWalStatus {
   };
 }
 
-test('WAL lag uses the furthest progress and the largest retained size of any safekeeper', () => {
+test('walLags reports the highest LSNs and the most retained WAL among the safekeepers', () => {
   const feedback = { timelineId: ID, ingestedLsn: 900, flushedLsn: 500, remoteLsn: 400, oldestLsn: 0 };
   const unknown = { commitLsn: 0, flushLsn: 0, isOffloadFailing: true, damage: 'a wrong CRC' };
   const [lag] = walLags(
@@ -41,7 +41,7 @@ test('WAL lag uses the furthest progress and the largest retained size of any sa
   });
 });
 
-test('ingest lag is absent without pageserver feedback', () => {
+test('walLags reports no ingest lag if the pageserver has not reported its progress', () => {
   const [lag] = walLags(new Map([[1, [status({})]]]));
   assert.equal(lag?.notInPagesBytes, undefined);
   assert.deepEqual(walLags(new Map([[1, []]])), []);
