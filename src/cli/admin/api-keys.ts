@@ -59,7 +59,7 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
       }
       const { api } = openPlatform(context, options);
       const asked = options.yes ? undefined : ask();
-      // An unknown ID skips the confirmation, and the DELETE request reports the error.
+      // If no API key has this ID, skip the confirmation prompt, and let the DELETE request report the error.
       const key = asked && (await api.request('GET /api_keys')).find((each) => String(each.id) === id);
       if (key) await confirm(`Revoke key ${id} (${key.name}) permanently?`, [key.name, id], asked, 'revoked');
       const revoked = await api.request('DELETE /api_keys/:key', { key: id });

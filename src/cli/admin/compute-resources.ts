@@ -6,7 +6,10 @@ import type { PlatformClient } from '../client/platform.ts';
 
 const TIMEOUT_MS = 3_000;
 
-/** Returns undefined if the platform does not respond, or runs an earlier version without this route. */
+/**
+ * Fetches the computes' memory and disk usage from the API. Returns undefined if the platform does not respond, or runs
+ * an earlier release that lacks this route.
+ */
 export async function readComputeResources(api: PlatformClient): Promise<ComputeResources | undefined> {
   try {
     return await api.request('GET /compute_resources', { timeoutMs: TIMEOUT_MS });

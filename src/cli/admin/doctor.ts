@@ -20,7 +20,8 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
       const platform = openPlatform(context, options);
       const { findings, notes } = await examine(platform, options.fix === true);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
-      // Ignore errors here: an unresponsive control plane is already among the findings.
+      // Ignore a failure to list the projects. If the control plane is not responding, the findings already report
+      // that.
       const { api, file } = platform;
       const versions =
         file === undefined ? [] : await postgresVersions(api, file, await listProjects(api).catch(() => []));

@@ -73,7 +73,8 @@ async function stopPlatform(directory: string, timeoutSeconds: number): Promise<
         { code: 'FORBIDDEN' },
       );
     }
-    // The platform is starting, and has not written its process ID yet; or it is already stopping.
+    // The lock is held, but there is no process to signal. The platform is either starting and has not written its
+    // process ID yet, or is already stopping. Wait and check again.
     await pause();
   }
   return wasRunning;
@@ -128,7 +129,10 @@ function startTimeOf(pid: number): string | undefined {
   return fields?.[0] === 'Z' ? undefined : fields?.[19];
 }
 
-/** An entry of /proc can disappear at any time, or belong to another user. */
+/**
+ * Runs a read of /proc, and returns undefined if it fails. An entry of /proc can disappear at any time, or belong to
+ * another user.
+ */
 function ifVisible<T>(read: () => T): T | undefined {
   try {
     return read();

@@ -248,8 +248,8 @@ async function findPlace(context: CliContext, place: string | undefined, options
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
   const { params, ...found } = await findBranchPlace(context, place, options);
-  // Requesting the branch's head flushes all committed WAL to the safekeepers. A failure is only a warning, because WAL
-  // must also be readable on a broken platform.
+  // Request the branch's head, because that flushes all its committed WAL to the safekeepers. If the request fails,
+  // only print a warning, because this command must also read WAL when the platform is broken.
   await found.platform.api.request('GET /projects/:project/branches/:branch/point', params).catch((error: Error) => {
     context.printError(`the latest commits of the branch may be missing: ${error.message}`);
   });
@@ -401,7 +401,7 @@ function recordLine(record: DumpedRecord): string {
   return line;
 }
 
-/** pg_waldump prints all 8 digits of the low half. */
+/** Formats an LSN as pg_waldump does, with the part after the slash padded to 8 digits. */
 function paddedLsn(value: Lsn): string {
   const [high, low] = formatLsn(value).split('/');
   return `${high}/${low!.padStart(8, '0')}`;

@@ -74,14 +74,16 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
           upgrade_method: options.upgradeMethod,
           expires_at: expiresAt(options, context),
           ...(options.schemaOnly ? { init_source: 'schema-only' } : {}),
-          // A platform before 0.4.0 would silently ignore this request field under its current name.
+          // Also send the option under its former name, `ids_apart`. A platform before 0.4.0 silently ignores
+          // `disjoint_sequences`.
           ...(options.disjointSequences ? { disjoint_sequences: true, ids_apart: true } : {}),
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],
       };
       const created = await api.request('POST /projects/:project/branches', { project: project.id, body });
       const { branch } = created;
-      // If the requested point precedes the parent's branch point, the actual parent is an ancestor.
+      // Show the parent that the API reports. If the requested point in history is older than the requested parent
+      // branch, the new branch is created from an ancestor of that branch instead.
       const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;
       show(context, options, created, () =>
         formatFields([

@@ -154,8 +154,9 @@ async function namesFor(
 ): Promise<CatalogNames<FileChange> | undefined> {
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
-  // Without a point-in-time compute, the table names of dropped relation files can only come from the other compared
-  // branch, if it is active.
+  // Dropped relation files have no names in the branch's current catalogs. If computes may be started, look them up in
+  // the branch's state at the start of the change window. Otherwise, look them up in the other compared branch, if it
+  // is active.
   const others =
     own !== undefined && mayWake
       ? await namesOf(context, scope, branch, gone, true, fromLsn)

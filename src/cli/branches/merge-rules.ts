@@ -74,7 +74,10 @@ function ruleOf(name: string | undefined, text: string | undefined): [string, Me
   return name !== undefined && rule !== undefined && (rule === 'once' || /.\../.test(name)) ? [name, rule] : undefined;
 }
 
-/** Windows PowerShell writes UTF-16. Without a byte order mark, the zero byte of an ASCII character shows the order. */
+/**
+ * Decodes a rules file as UTF-8 or UTF-16, which Windows PowerShell writes. UTF-16 is recognized by its byte order
+ * mark, or else by the position of the zero byte in the first character, which is assumed to be ASCII.
+ */
 function decode(bytes: Buffer): string {
   const [first, second] = bytes;
   if ((first === 0xff && second === 0xfe) || second === 0) return new TextDecoder('utf-16le').decode(bytes);
