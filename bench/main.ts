@@ -63,7 +63,7 @@ const QUESTIONS: Readonly<Record<string, (contenders: Contenders) => Promise<Row
   'sql-over-http': sqlOverHttp,
 };
 
-/** Benchmarks that do not use the shared platform. */
+/** The benchmarks that set up what they need themselves, instead of running on the platform that the others share. */
 const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolean }) => Promise<Row[]>>> = {
   append,
   'compute-cache': computeCache,
@@ -158,7 +158,8 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
     await load(strata.connectionString, scale);
     for (const name of platformNames) {
       console.error(`${name} …`);
-      // Finish the previous benchmark's background work, as plain Postgres has after its checkpoint.
+      // Wait until Strata's storage has finished the background work left by the previous benchmark. Plain Postgres has
+      // no such work left after its checkpoint.
       await strata.caughtUp();
       rows.push(...(await QUESTIONS[name]!({ vanilla, strata, env, ...size })));
     }
@@ -167,7 +168,10 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
   }
 }
 
-/** Returns the names in their declared order, because some benchmarks suspend the compute that others need. */
+/**
+ * Parses a comma-separated list of benchmark names. Returns them in the order of `KNOWN`, not in the given order,
+ * because some benchmarks suspend a compute that others need.
+ */
 function parseNames(text: string): string[] {
   const given = text.split(',').map((name) => FORMER_NAMES.get(name) ?? name);
   const unknown = given.find((name) => !KNOWN.includes(name));

@@ -1,6 +1,6 @@
 /**
- * Workers that grow a tree of branches. Each step branches from a node, runs a workload there, and sometimes deletes
- * the result.
+ * Benchmark workers that grow a tree of branches. In each step, a worker creates a child of an existing branch, runs a
+ * workload on the child, and sometimes deletes it again.
  */
 import type { Client } from 'pg';
 import { type Lineage, type OrderEntry, ROOT } from './order-entry.ts';

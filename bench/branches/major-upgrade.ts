@@ -28,7 +28,7 @@ export async function majorUpgrade({ quick }: { readonly quick: boolean }): Prom
   try {
     const largePath = await createProject(platform, gigabytes);
     const smallPath = await createProject(platform, SMALL_GB);
-    await upgradeBranch(platform, smallPath); // The first upgrade downloads pg_upgrade.
+    await upgradeBranch(platform, smallPath); // Run one untimed upgrade, because the first one downloads pg_upgrade.
     const [small, large]: [Sample[], Sample[]] = [[], []];
     while (small.length < (quick ? 1 : 5)) {
       small.push(await upgradeBranch(platform, smallPath));
@@ -95,8 +95,8 @@ async function upgradeBranch(platform: TestPlatform, projectId: string): Promise
 }
 
 /**
- * Commits in a loop until the first commit after `signal` aborts, and returns the longest gap. A failed connection is
- * an error.
+ * Commits in a loop, and returns the longest gap between two commits. Reconnects after a failed query, but throws if
+ * connecting fails. Stops at the first commit after `signal` is aborted.
  */
 async function longestPauseMs(platform: TestPlatform, uri: string, signal: AbortSignal): Promise<number> {
   let [lastMs, longestMs] = [performance.now(), 0];

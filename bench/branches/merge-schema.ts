@@ -81,7 +81,9 @@ async function createProject(platform: TestPlatform, tableCount: number): Promis
   return created;
 }
 
-/** Times a cold merge, which has to start its worker and the computes of the base and the source. */
+/**
+ * Times a merge that must first start a merge worker process, and computes for the merge base and the source branch.
+ */
 async function measureMerge(platform: TestPlatform, { project, branch }: Created, round: number): Promise<Sample> {
   const branches = `/projects/${project.id}/branches`;
   const source = await call<Created>(platform, 'POST', branches, { endpoints: [{ type: 'read_write' }] });

@@ -61,8 +61,8 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
       await onBoth(`VACUUM of_${size}`);
     }
     /**
-     * Times `ask` on a new branch, alternating between the table sizes. `main` is written before and after each branch
-     * is created, so that no cached comparison compute is reused.
+     * Times `ask` on new branches, alternating between the table sizes. The branch `main` gets a write before and after
+     * each new branch is created. That keeps a diff or merge from reusing a compute that an earlier one started.
      */
     const ofNewBranches = async (question: string, ask: (source: string) => Promise<number>): Promise<void> => {
       const ofSize = (size: number) => async (): Promise<number> => {

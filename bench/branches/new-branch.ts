@@ -121,7 +121,8 @@ class Comparison {
   }
 
   /**
-   * Runs a measurement in a cold branch that must fetch at least `fetchedBytesMin`, and then removes the shared pages.
+   * Runs `measure` on a new branch that finds no cached pages on the host, and asserts that it fetched at least
+   * `fetchedBytesMin` from the pageserver. Then deletes the branch and the shared page caches.
    */
   async #inFirstBranch<T>(
     fetchedBytesMin: number,
@@ -162,8 +163,8 @@ class Comparison {
   }
 
   /**
-   * Measures the latency of random page reads from the pageserver, on the parent's timeline, while `scanning` runs its
-   * first scan.
+   * Measures the latency of random single-page reads from the pageserver, while the branch `scanning` scans a table for
+   * the first time. The reads use the timeline of the parent branch.
    */
   async #singleReadsMs(scanning: BenchedBranch, tableBytes: number): Promise<number[]> {
     const oidOf = async (sql: string): Promise<number> => Number(await this.#platform.value(this.#parent, sql));

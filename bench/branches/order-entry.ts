@@ -9,7 +9,10 @@ const ITEMS = 10_000;
 /** Number of orders that take about 1 MB, with their lines, customers and indexes. */
 const ORDERS_PER_MB = 640;
 const ORDERS_PER_CUSTOMER = 4;
-/** Fraction of the orders, with their lines, that is read by the query that checks a benchmark step's result. */
+/**
+ * Each benchmark step ends with a query that checks its result. That query reads this fraction of the orders and their
+ * order lines.
+ */
 const EVALUATED_SHARE = 0.01;
 
 /** The changes that a branch should contain: its own and those of its ancestors. */
@@ -57,8 +60,8 @@ export class OrderEntry {
   }
 
   /**
-   * Changes the schema, enters orders with `writeCount` statements in total, and checks the result. Throws unless the
-   * branch has exactly the changes of its lineage.
+   * Runs one benchmark step on a branch: changes the schema, and inserts orders with `writeCount` statements in total.
+   * Then throws unless the branch contains exactly its own changes and those of its ancestors.
    */
   async step(client: Client, parent: Lineage, writeCount: number, random: () => number): Promise<Lineage> {
     const depth = parent.depth + 1;

@@ -34,7 +34,7 @@ const endpointId = created.endpoints[0]!.id;
 const project = `/projects/${created.project.id}`;
 let tableCount = 0;
 try {
-  // Restart the control plane, because it was first started with a long heartbeat timeout.
+  // Restart the control plane to drop the long heartbeat timeout with which it was first started.
   await cluster.kill('control');
   await cluster.start('control');
   cluster.addStandby();

@@ -21,7 +21,8 @@ export async function computeCache({ quick }: { readonly quick: boolean }): Prom
       await load(platform.connectionString, scale);
       await platform.caughtUp();
       await platform.suspend();
-      // The small compute cache was over its size limit, so the suspend has already discarded it.
+      // Only the unlimited cache must be deleted here. The size-limited cache exceeded its limit, so the suspend has
+      // already discarded it.
       if (share === 1) platform.forgetCache();
       await platform.value(platform.connectionString, 'SELECT count(abalance) FROM pgbench_accounts');
       for (const [name, args] of Object.entries(LOADS)) {

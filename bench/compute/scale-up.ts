@@ -14,7 +14,10 @@ interface Endpoint {
 }
 
 const BUSY = 'SELECT count(*) FROM generate_series(1, 20000)';
-/** Number of clients that triggers scaling out: more than two fifths of a compute's capacity. */
+/**
+ * The number of connections that makes a read-only endpoint add a compute. It is more than two fifths of one compute's
+ * connection limit.
+ */
 const CROWD = 42;
 const TIMEOUT_MS = 90_000;
 

@@ -31,9 +31,11 @@ export function percentile(values: readonly number[], fraction: number): number 
 }
 
 /**
- * Runs the contenders alternately for `rounds` rounds, and returns a result for each. A shared machine's speed can
- * double from one minute to the next. Each result is therefore the median of its per-round ratio to the first
- * contender, times that contender's median.
+ * Runs the `contenders`, the measurements to compare, in turn for `rounds` rounds. Returns one result for each.
+ *
+ * A shared machine's speed can double from one minute to the next. Each value is therefore divided by the first
+ * contender's value in the same round. A contender's result is the median of these ratios, times the first contender's
+ * median value.
  */
 export async function inTurns(rounds: number, ...contenders: readonly (() => Promise<number>)[]): Promise<number[]> {
   const results: number[][] = contenders.map(() => []);

@@ -26,7 +26,10 @@
 
 struct shim_config config;
 const struct map_header *map;
-/* No shim is loaded here, so the "real" calls are libc's own. */
+/*
+ * The shim's connection code calls libc through this table. This program intercepts nothing, so the table points
+ * directly to libc's functions.
+ */
 struct real_calls real = {.open = open, .close = close, .fcntl = fcntl, .read = read, .send = send, .recv = recv};
 
 static uint8_t pages[256 * PAGE_SIZE_BYTES];

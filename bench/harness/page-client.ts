@@ -18,7 +18,8 @@ export interface PageWork {
   readonly lsn: number;
   readonly singles: number;
   /**
-   * The range of the table to read, as fractions. Single pages come from its first half, and batches from the second.
+   * The part of the table to read, as fractions of its size. Single-page requests read the first half of that part, and
+   * batched requests the second half.
    */
   readonly from: number;
   readonly to: number;

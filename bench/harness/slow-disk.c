@@ -50,8 +50,9 @@ static ssize_t written(int file, ssize_t result)
 	real = (typeof(name) *)dlsym(RTLD_NEXT, #name)
 
 /*
- * Adds this library to LD_PRELOAD, after the shim, in every program that Node starts. The platform gives each compute a
- * fresh environment, and it is the compute's Postgres that flushes.
+ * Intercepts execvp to append this library to the LD_PRELOAD of every program that Node starts, after the shim. The
+ * library must be loaded into each compute's Postgres, which does the flushing. Postgres would not inherit it, because
+ * the platform gives each compute a fresh environment.
  */
 int execvp(const char *file, char *const arguments[])
 {

@@ -11,7 +11,9 @@ import { join } from 'node:path';
 export function slowDisk(delayMs: number): Readonly<Record<string, string>> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-slow-disk-'));
   process.once('exit', () => rmSync(directory, { recursive: true, force: true }));
-  chmodSync(directory, 0o755); // Postgres runs as another user, and must be able to load the library.
+  // Make the directory accessible to all users, because Postgres runs as another user and must load the library from
+  // it.
+  chmodSync(directory, 0o755);
   const library = join(directory, 'slow-disk.so');
   const source = join(import.meta.dirname, 'slow-disk.c');
   execFileSync(process.env['CC'] ?? 'cc', ['-shared', '-fPIC', '-O1', '-o', library, source, '-ldl']);

@@ -251,7 +251,9 @@ export class BenchedPlatform {
     return { id: branch.id, uri: uris[0]!.connection_uri, startLsn: parseLsn(branch.parent_lsn!) };
   }
 
-  /** Deletes the branch and all pages that computes share, so that the next branch finds none. */
+  /**
+   * Deletes the branch and the host's shared page caches (bases), so that the next branch starts with no cached pages.
+   */
   async removeBranch({ id }: BenchedBranch): Promise<void> {
     const { status, body } = await this.#platform.api('DELETE', `/projects/${this.#projectId}/branches/${id}`);
     if (status !== 200) throw new Error(`deleting ${id}: ${status} ${JSON.stringify(body)}`);

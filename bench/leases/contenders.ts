@@ -1,4 +1,7 @@
-/** Ways to give a test its own copy of a seeded database, and the test that they run. */
+/**
+ * The alternatives that the lease benchmark compares: Strata, plain Postgres and PGlite. Each gives a test its own copy
+ * of a seeded database. This file also has the simulated test that runs on each copy.
+ */
 import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { createRequire } from 'node:module';

@@ -22,7 +22,10 @@ const PGLITE = '@electric-sql/pglite@0.6.4';
 const STRATEGIES = ['wal_log', 'file_copy'];
 const WORKER_COUNT = 4;
 const SMALL_MB = 10;
-/** Pause between two latency samples, in which the pool refills and the last database is deleted. */
+/**
+ * The pause between two latency samples. It gives Strata time to refill its pool of prepared test databases, and to
+ * delete the database of the previous sample.
+ */
 const PAUSE_MS = 250;
 /** Time after which Strata's idle processes have returned their free memory. */
 const REST_MS = 23_000;

@@ -18,7 +18,10 @@ import { withVanilla } from '../harness/vanilla.ts';
 
 const MANY = 10_000;
 const IDLE = 1_000;
-/** Clients that connect before the measurement, to exclude the proxy's one-time memory costs. */
+/**
+ * The number of clients that connect before the proxy's memory is measured, so that its one-time allocations are
+ * excluded.
+ */
 const WARM_UP = 500;
 const run = promisify(execFile);
 
@@ -106,7 +109,9 @@ async function manyClients(uri: string, transactions: number): Promise<Row> {
   try {
     const log = ['-l', '--log-prefix', join(directory, 'log')];
     await run('pgbench', ['-n', '-S', '-c', String(MANY), '-j', '2', '-t', String(transactions), ...log, uri], {
-      maxBuffer: 1 << 28, // Each pooled client that waits long for a server connection prints a notice.
+      // pgbench's output can be large, because it prints a notice for each pooled client that waits long for a server
+      // connection.
+      maxBuffer: 1 << 28,
     });
     // pgbench log columns: client, transaction, latency in microseconds, script, time.
     const lines = readdirSync(directory).flatMap((name) =>

@@ -11,7 +11,7 @@ import { load, tps, tpsWithConnecting } from '../harness/pgbench.ts';
 import { startProxyProcess } from './proxy-process.ts';
 import { withVanilla } from '../harness/vanilla.ts';
 
-/** A per-endpoint loopback address (control/endpoints/endpoint-addresses.ts). */
+/** An example of the loopback addresses that identify an endpoint (control/endpoints/endpoint-addresses.ts). */
 const ENDPOINT_ADDRESS = '127.16.0.1';
 
 export async function proxyOverhead({ quick }: { readonly quick: boolean }): Promise<Row[]> {

@@ -40,7 +40,9 @@ if (import.meta.main) {
   process.once('message', async (postgres: ProxiedPostgres) => {
     const { connectionString, socketPath, certificate, libraryDirs } = postgres;
     const admin = new Client({ connectionString });
-    admin.on('error', () => {}); // Ignore connection errors, because Postgres stops before this process does.
+    // Ignore errors on this connection. It breaks at the end of the benchmark, because Postgres stops before this
+    // process does.
+    admin.on('error', () => {});
     await admin.connect();
     const compute = { endpointId: 'ep-bench', socketPath, tlsClients: 'all' } as const;
     const { port } = await startProxy({

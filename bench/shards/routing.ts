@@ -1,6 +1,6 @@
 /**
- * Measures the router's overhead and the gain from more shards. The `vanilla` column is the unsharded pool, or one
- * shard.
+ * Measures the shard router's overhead, and the throughput gained from more shards. The baseline, in the `vanilla`
+ * column, is either the connection pool without sharding or a branch with one shard.
  */
 import { execFileSync } from 'node:child_process';
 import { TestPlatform } from '../../test/harness/platform.ts';

@@ -1,4 +1,4 @@
-/** How long do a split and an undo take, and what do the clients notice? */
+/** Measures how long it takes to split a shard and to undo the split, and how both affect the latency of clients. */
 import { execFile } from 'node:child_process';
 import { readdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -13,7 +13,7 @@ import { READ, scriptFile, TENANT_COUNT, Tenants, WRITE } from './tenants.ts';
 
 const WARM_UP_MS = 1500;
 const LOAD_SECONDS = 5;
-/** A rate that leaves CPU time for starting the new shard, even on two cores. */
+/** A transaction rate that leaves enough CPU time to start the new shard during a split, even on two cores. */
 const MODERATE_TPS = 300;
 const CLIENT_COUNT = 32;
 /**
@@ -31,8 +31,8 @@ interface Sample {
   /** How long a shard split blocked the statements on the buckets that it moved. */
   readonly pauseMs: number;
   /**
-   * For each workload, each client's longest transaction during the shard layout change, and during an equally long
-   * period before it.
+   * The duration of each client's longest transaction, grouped by workload. `during` covers the shard layout change,
+   * and `before` an equally long period before it.
    */
   readonly longest: readonly { readonly during: number[]; readonly before: number[] }[];
 }
@@ -63,7 +63,10 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
   }
 }
 
-/** Times shard splits alternately in two idle projects. The baseline project has a tenth of the data. */
+/**
+ * Measures whether the time of a shard split depends on the data size. It alternates between two idle projects, of
+ * which the baseline has a tenth of the data.
+ */
 export async function shardSizes({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = gigabytesOf(quick);
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });

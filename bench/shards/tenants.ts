@@ -94,7 +94,7 @@ export class Tenants {
     await this.#call('POST', `${this.#branch}/shards/cleanup`);
   }
 
-  /** Returns the bytes of history and private cache of all shards except the home shard. */
+  /** Returns the disk space of all shards except the home shard: their stored history plus their computes' caches. */
   async shardBytes(): Promise<number> {
     const { branches } = await this.#call<ProjectStorage>('GET', `${this.#project}/storage`);
     const shards = branches.filter(({ kind }) => kind === 'shard');

@@ -37,9 +37,12 @@ import type { RecordedTable } from './page-store.ts';
 
 const SECRET = Buffer.alloc(32, 1);
 const HOST = '127.0.0.1';
-/** Size of the block cache. Three quarters of the cache hold values, which is room for a tenth of the large table. */
+/**
+ * The size of the pageserver's block cache. Three quarters of it are available for page data, which is room for a tenth
+ * of the benchmark's large table.
+ */
 const BLOCK_CACHE_BYTES = 16 * 1024 * 1024;
-/** Size of the table whose images all fit in the cache. */
+/** The size in blocks of the small table, all of whose page images fit in the pageserver's block cache. */
 const SMALL_TABLE_BLOCKS = 1500;
 
 export async function getPage({ quick }: { readonly quick: boolean }): Promise<Row[]> {
@@ -164,7 +167,8 @@ function rate(what: string, times: PageTimes, floor: PageTimes): Row {
 }
 
 async function startFloor(): Promise<{ port: number; close: () => void }> {
-  // Allocate more response buffers than the client has requests in flight.
+  // Use more response buffers than the client has requests in flight, so that no buffer is reused while it is still
+  // being sent.
   const memories = [1, 2, 3, 4].map((fill) =>
     Buffer.alloc(PAGE_RESPONSE_HEADER_BYTES + MAX_PAGES_PER_REQUEST * BLOCK_SIZE, fill),
   );

@@ -31,7 +31,10 @@ export interface RecordedCluster {
   readonly recordCount: number;
   /** The table that the workload changed. */
   readonly table: RecordedTable;
-  /** A table whose pages each took about ten WAL records. Present only if the workload requested it. */
+  /**
+   * An additional table in which each page was written by about ten WAL records. Present only if the workload has
+   * `pagesOfTenRecords`.
+   */
   readonly tenRecords: RecordedTable | undefined;
   /** Closes the pageserver's store, and opens it again with the given limits. */
   readonly reopen: (limits: Partial<StoreLimits>) => Promise<{ store: Timelines; timeline: Timeline }>;
@@ -47,7 +50,7 @@ export interface RecordedTable {
 
 export interface Workload {
   readonly rows: number;
-  /** Number of pages for an extra table with ten rows per page. */
+  /** The size in pages of an additional table that has ten rows per page. */
   readonly pagesOfTenRecords?: number;
 }
 

@@ -86,7 +86,8 @@ function changesByPage({ startLsn, version, bytes }: BenchedWal): readonly (read
       }
     }
   } catch (error) {
-    if (!(error instanceof WalError)) throw error; // The zeroes after the last record end the WAL.
+    // A WalError is expected here: it is raised by the zeroes after the last record, and marks the end of the WAL.
+    if (!(error instanceof WalError)) throw error;
   }
   return [...pages.values()];
 }

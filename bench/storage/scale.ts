@@ -79,7 +79,10 @@ async function withStore<T>(use: (store: Timelines, root: Timeline) => Promise<T
   }
 }
 
-/** Loads `gb` gigabytes of pages as ingest would, and measures. The pages compress to about half their size. */
+/**
+ * Writes `gb` gigabytes of pages into a new pageserver store, as WAL ingest would, and runs the measurements at that
+ * size. The pages compress to about half their size.
+ */
 async function atSize(gb: number): Promise<AtSize> {
   return withStore(async (store, root) => {
     const blocks = Math.floor((gb * 1e9) / BLOCK_BYTES);

@@ -1,9 +1,10 @@
 /**
- * Measures the disk space of history, as layer bytes per WAL byte of a pgbench load, within the retention period and
- * after it. The baseline is a plain data directory plus an archive of the WAL that plain Postgres writes for the same
- * transactions, with full-page writes.
+ * Measures the disk space that a branch's history takes, as bytes of layers per byte of WAL from a pgbench load. It is
+ * measured both within the retention period and after it has passed. The baseline is a plain data directory plus a WAL
+ * archive, which plain Postgres writes for the same transactions with full-page writes on.
  *
- * Transactions stand in for time: the default count is one hour at 20 per second.
+ * The benchmark simulates elapsed time by a number of transactions. The default corresponds to one hour at 20
+ * transactions per second.
  */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, rmSync, statSync } from 'node:fs';
