@@ -1,14 +1,19 @@
 /** Tells a program that is slow from one that hangs, by the states of its processes in /proc (proc(5)). */
 import { readFileSync } from 'node:fs';
 
-/** USER_HZ is 100 on all architectures that Strata supports. */
+/**
+ * The length of the clock ticks in which /proc reports CPU time. USER_HZ is 100 on all architectures that Strata
+ * supports.
+ */
 const TICK_MS = 10;
 
 /** Whether the process or a descendant is running, or is waiting for a CPU or a disk. */
 export function isBusy(pid: number | undefined): boolean {
   if (pid === undefined) return false;
   const status = readProc(`${pid}/stat`);
-  const state = status[status.lastIndexOf(')') + 2]; // The process name before the state may contain any character.
+  // The state field follows the parenthesized process name. That name may contain any character, so search for the last
+  // parenthesis.
+  const state = status[status.lastIndexOf(')') + 2];
   return state === 'R' || state === 'D' || childrenOf(pid).some(isBusy);
 }
 
@@ -18,8 +23,9 @@ export function childrenOf(pid: number): readonly number[] {
 }
 
 /**
- * For `isProgressing`: whether the main thread is busy, but has had less than `cpuMs` of CPU time since this call.
- * A process on an overloaded machine passes this check, and one in an endless loop does not for long.
+ * Returns a check for a time limit's `isProgressing` option. The check is true while the process's main thread is
+ * runnable or waiting for a disk, and has used less than `cpuMs` of CPU time since `isStarved` was called. A process on
+ * an overloaded machine therefore gets more time, but one in an endless loop soon does not.
  */
 export function isStarved(pid: number | undefined, cpuMs: number): () => boolean {
   const read = (): { readonly state: string | undefined; readonly usedMs: number } => {

@@ -14,7 +14,7 @@ test('log lines that do not fit on the disk are dropped and counted', async () =
     writer.write('line\n');
     if (lostCount >= 3) break;
   }
-  writer.flushSync(); // The descriptor stays open, because a write may still be in progress.
+  writer.flushSync(); // Do not close the log's file descriptor, because a background write may still be in progress.
 });
 
 test('log lines that overflow the write queue are dropped, and their number is logged', async (context) => {

@@ -22,7 +22,7 @@ export class LogWriter {
   /** True if a failed write left an incomplete line. */
   #isInsideLine = false;
 
-  /** `describeLoss` returns the line that reports dropped lines. */
+  /** `describeLoss` builds the log line that reports how many lines were dropped. */
   constructor(file: number, describeLoss: (lineCount: number) => string) {
     this.#file = file;
     this.#describeLoss = describeLoss;

@@ -22,7 +22,7 @@ export interface Metric {
   readonly samples: readonly Sample[];
 }
 
-/** A numeric `value` becomes one sample without labels. */
+/** Builds a gauge metric from a list of samples, or from a number, which becomes one sample without labels. */
 export function gauge(name: string, help: string, value: number | readonly Sample[]): Metric {
   return { name, help, type: 'gauge', samples: typeof value === 'number' ? [{ labels: {}, value }] : value };
 }

@@ -53,7 +53,8 @@ export async function buildNativeLibrary(sources: NativeSources, directory: stri
 
   const present = findIntact(directory, prefix);
   if (present !== undefined) return present;
-  // bin/node sets this variable to a cache of compiled libraries that all data directories share.
+  // bin/node sets NODE_COMPILE_CACHE to a directory that all data directories share. Compiled native libraries are
+  // cached there too.
   const shared = process.env['NODE_COMPILE_CACHE'];
   const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
     .map((each) => (each === undefined ? undefined : findIntact(each, prefix)))

@@ -2,8 +2,8 @@
 export type Range = readonly [start: number, end: number];
 
 /**
- * Sorts the ranges, and merges those that are at most `gap` apart. If more than `most` remain, also merges the closest
- * ones, including the numbers between them.
+ * Sorts the ranges, and merges those that are at most `gap` apart. While more than `most` ranges remain, repeats that
+ * with a larger gap. A merged range also covers the numbers between its parts.
  */
 export function joinRanges(ranges: readonly Range[], most = Infinity, gap = 0): Range[] {
   let joined = joinNear(

@@ -1,9 +1,9 @@
 /**
- * Time limits for steps that a user may be waiting for. The error names the step, the limit and what has become of the
- * operation, and a step that is making progress has no limit.
+ * Time limits for steps that a user may be waiting for. The timeout error names the step and the limit, and says
+ * whether the operation continues. A step that is making progress does not time out.
  *
- * A limit is counted in checks, not on the clock. A timer fires only once after a pause of this process or machine, so
- * a pause costs the step at most one check.
+ * Elapsed time is measured by counting the ticks of a periodic timer, not by reading the clock. The timer fires only
+ * once after a pause of this process or machine, so a pause of any length counts as at most one tick.
  */
 import timers from 'node:timers';
 import { StrataError } from './errors.ts';

@@ -116,7 +116,8 @@ test('an ambiguous time is rejected, and the error lists both meanings', () => {
   refuses('2026-10-25 02:30', ['2026-10-25 02:30:00+02:00', '2026-10-25 02:30:00+01:00']);
   reads({ '2026-10-25 02:30 CEST': '2026-10-25 02:30:00+02:00 (CEST)' });
   refuses('2026-03-29 02:30', ['2026-03-29 01:30:00+01:00', '2026-03-29 03:30:00+02:00']);
-  // In Berlin, it is already Saturday.
+  // At this time, it is still Friday in UTC but already Saturday in Berlin, the user's zone. "Yesterday" is therefore
+  // ambiguous.
   const late = at('2026-12-18T23:30:00Z');
   refuses('yesterday 14:00 UTC', ['2026-12-17 14:00:00+00:00', '2026-12-18 14:00:00+00:00'], late);
 });

@@ -51,7 +51,7 @@ const SECOND_US = 1_000_000;
 const HOUR_US = 3600 * SECOND_US;
 const DAY_US = 24 * HOUR_US;
 const LENGTH_MAX = 100;
-/** RFC 3339 cannot represent times from the year 10000 on. */
+/** Times from the year 10000 on are rejected, because RFC 3339 cannot represent them. */
 const YEAR_10000_US = Date.UTC(10_000, 0) * 1000;
 
 const MONTHS = ['jan', 'feb', 'mar', 'apr', 'may', 'jun', 'jul', 'aug', 'sep', 'oct', 'nov', 'dec'];
@@ -74,7 +74,8 @@ const AMOUNT = `${COUNT} ?${UNIT}`;
 type Groups = readonly (string | undefined)[];
 
 /**
- * The token patterns. The first match applies, unless it ends inside a word or number. A meaning of undefined marks an
+ * The patterns for the words of a time text, each with a function that converts a match to time components. The first
+ * matching pattern is used, unless its match ends inside a word or number. The function returns undefined for an
  * invalid time of day.
  */
 const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => Parts | undefined])[] = [
@@ -84,7 +85,7 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
   ['yesterday', () => ({ daysAgo: 1 })],
   ['tomorrow', () => ({ daysAgo: -1 })],
   ['(\\d{4})([-/.])(\\d\\d?)\\2(\\d\\d?)', ([, year, , month, day]) => ({ days: dayOf(year!, month!, day!) })],
-  // Americans write the month first and others the day, so both readings are kept.
+  // A date such as 03/04/2026 can have the month first (US style) or the day first, so return both interpretations.
   [
     '(\\d\\d?)([-/.])(\\d\\d?)\\2(\\d{4})',
     ([, one, , other, year]) => ({ days: [...dayOf(year!, one!, other!), ...dayOf(year!, other!, one!)] }),
@@ -94,7 +95,7 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
     ([, year, month, day, ...time]) => withDay(dayOf(year!, month!, day!), clock(time)),
   ],
   ['(\\d{4})(\\d\\d)(\\d\\d)', ([, year, month, day]) => ({ days: dayOf(year!, month!, day!) })],
-  // The colon after the year appears in web server logs.
+  // Allow a colon after the year, as in web server logs: `18/Dec/2026:14:00:00`.
   [`${DAY}[ /-]?${MONTH}(?:[ /-]?(\\d{4}):?)?`, ([, day, month, year]) => namedDay(month!, day!, year)],
   [`${MONTH}[ -]?${DAY}(?![\\d:])(?:,? (\\d{4})(?![\\d:]))?`, ([, month, day, year]) => namedDay(month!, day!, year)],
   [`(\\d\\d?):(\\d\\d)(?::${SECONDS})?(?!:)(?:${HALF_DAY})?`, ([, ...time]) => clock(time)],
@@ -103,8 +104,8 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
   ['midnight', () => ({ clocksUs: [0, DAY_US] })],
   ['(\\d{4})(?!:)', ([, year]) => ({ year: year! })],
   [WEEKDAY, ([name]) => ({ weekday: WEEKDAYS.indexOf(name!.slice(0, 3)) })],
-  // GMT+hhmm is what browsers print. Other UTC offsets are ambiguous: people count east, but Postgres and POSIX count
-  // west.
+  // `GMT+hhmm`, which browsers print, always means east of UTC. Other forms such as `UTC+1` get both signs, because
+  // people mean east of UTC by them, but Postgres and POSIX mean west.
   ['gmt([+-])(\\d\\d)(\\d\\d)', ([, ...offset]) => ({ zones: offsetZone(offset) })],
   [
     '(?:utc|gmt)[+-](\\d\\d?)(?::?(\\d\\d))?',
@@ -115,7 +116,10 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
 ];
 const PATTERNS = WORDS.map(([pattern, meaning]) => [new RegExp(pattern, 'y'), meaning] as const);
 const BETWEEN = /(?:[ ,]|t(?=\d)|at(?= ))*/y;
-/** A zone name that repeats an offset, as browsers, Java and Strata itself print it. */
+/**
+ * Matches a zone name in brackets after a UTC offset, as in `+01:00 (Europe/Berlin)`. Browsers, Java and Strata print
+ * times that way. The name is redundant, and is removed before parsing.
+ */
 const ZONE_REPEATED = /(?<=[+-][\d:]+|\dz) ?(?:\([^()]*\)|\[[^[\]]*\])$/;
 /** A Unix timestamp in seconds, milliseconds, microseconds or nanoseconds. */
 const UNIX_TIME = /^@?(\d{10})(?:\.(\d{1,9})|(\d{3}|\d{6}|\d{9}))?$/;
@@ -181,7 +185,10 @@ function plainText(text: string): string {
   return hyphened.replace(/\s+/g, ' ').toLowerCase();
 }
 
-/** Parses the text into components. Returns undefined if a token is unknown, or repeats a component. */
+/**
+ * Parses a time text into its components, such as a date, a time of day and a zone. Returns undefined if a word is
+ * unknown, or if a component occurs twice.
+ */
 function partsOf(plain: string): Parts | undefined {
   const text = plain.replace(ZONE_REPEATED, '');
   let parts: Parts = {};
@@ -212,16 +219,17 @@ function isOneTime({ days, monthDay, year, daysAgo, agoUs, clocksUs, weekday, zo
   const dates = [days, monthDay, daysAgo ?? agoUs].filter((date) => date !== undefined).length;
   if (agoUs !== undefined && weekday !== undefined) return false;
   if (dates > 1 || (dates === 0 && clocksUs === undefined && weekday === undefined)) return false;
-  // A separate year token is invalid here: the parsed date already has a year, or there is no date.
+  // Reject a leftover year. A year next to a month and day has already been combined with them, so this one belongs to
+  // no date.
   if (year !== undefined) return false;
-  // the -05 in 2026-12-18-05 is not an offset
+  // Reject a numeric UTC offset without a time of day, so that the `-05` in `2026-12-18-05` is not taken for an offset.
   if (clocksUs === undefined) return zones?.some(({ name }) => name === '') !== true;
   return agoUs === undefined || (agoUs === 0 && daysAgo !== undefined);
 }
 
 /**
- * Returns the instants that the components may mean in this zone. They are in chronological order, except for an
- * ambiguous date.
+ * Returns the instants that the parsed components of a time text may mean in `zone`. They are in chronological order,
+ * unless the date itself has several interpretations.
  */
 function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): readonly number[] {
   const { days, monthDay, daysAgo, agoUs = 0, weekday } = parts;
@@ -238,9 +246,11 @@ function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): re
   const nowClockUs = nowIn(zone) - today * DAY_US;
   if (daysAgo === undefined && parts.agoUs !== undefined) return [nowUs - agoUs];
   if (daysAgo !== undefined) {
-    // "Yesterday" is ambiguous if the named zone has a different date than the user's zone.
+    // The time text may name a zone in which today's date differs from the date in the user's zone. "Yesterday" is then
+    // ambiguous, so consider both dates.
     const todays = new Set([today, Math.floor(nowIn(reader.zone) / DAY_US)]);
-    // A bare "yesterday" means midnight to Postgres, but the current time of day to date(1) and git.
+    // Without a time of day, "yesterday" has two interpretations, so produce both. Postgres takes it as midnight, and
+    // date(1) and git as the current time of day.
     const clocksUs = parts.clocksUs ?? (parts.agoUs === undefined ? [0, nowClockUs] : [nowClockUs]);
     const then = [...todays].map((each) => each - daysAgo).filter(isThatDay);
     return then.flatMap((day) => on(day, clocksUs)).map((timeUs) => timeUs - agoUs);
@@ -258,7 +268,7 @@ function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): re
   return found.find((moments) => moments.length > 0) ?? [];
 }
 
-/** Returns the date as days since 1970, or an empty list if the date does not exist. */
+/** Returns a list with one element, the date as days since 1970. The list is empty if the date does not exist. */
 function dayOf(year: string, month: string, day: string): readonly number[] {
   const text = `${year}-${month.padStart(2, '0')}-${day.padStart(2, '0')}`;
   const timeMs = Date.parse(`${text}T00:00:00Z`);

@@ -40,7 +40,8 @@ export function timeZonesNamed(text: string): readonly TimeZone[] {
     return [{ name: known === 0 ? 'UTC' : text.toUpperCase(), offsetUs: known * HOUR_US }];
   }
   if (known !== undefined) return Object.entries(known).map(([name, hours]) => ({ name, offsetUs: hours * HOUR_US }));
-  // Do not pass abbreviations to Node, which would guess, for example India for IST.
+  // Pass only names such as `Europe/Berlin` to Node. For an abbreviation, Node would guess one zone, such as India for
+  // IST.
   if (!text.includes('/')) return [];
   try {
     return [{ name: formatOf(text).resolvedOptions().timeZone }];

@@ -1,4 +1,7 @@
-/** Limits how much of a resource each owner uses at a time. Owners never wait for each other. */
+/**
+ * Limits how much of a resource each owner, identified by a string, may hold at a time. Each owner has a separate limit
+ * and queue, so one owner's requests never wait for another's.
+ */
 interface Account {
   used: number;
   /** The waiting requests, in order of arrival. */
@@ -14,8 +17,8 @@ export class Allowances {
   }
 
   /**
-   * Waits until `amount` of the resource (at most the limit) is free, and holds it until `until` is aborted. Rejects if
-   * the abort comes first.
+   * Waits until `owner` can hold `amount` more of the resource without exceeding its limit, and then holds that amount
+   * until `until` is aborted. `amount` must not exceed the limit. Rejects if `until` is aborted during the wait.
    */
   take(owner: string, amount: number, until: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {

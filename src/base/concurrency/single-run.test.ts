@@ -4,8 +4,8 @@ import { setImmediate as laterTurn } from 'node:timers/promises';
 import { SingleRun } from './single-run.ts';
 
 test('SingleRun processes all work, even work that arrives just as its background task ends', async () => {
-  // The second item arrives this many microtask turns after the first, which covers the moments before, during and
-  // after the run's end.
+  // `turns` is the number of microtask turns between the first and the second work item. The range makes the second
+  // item arrive before, during and after the end of the background task.
   for (let turns = 0; turns < 12; turns++) {
     const waiting: string[] = [];
     const done: string[] = [];

@@ -1,4 +1,4 @@
-/** Creates directories whose paths come from users. */
+/** Recursive directory creation that does not hang on unusual paths, for paths that users supply. */
 import { mkdirSync, statSync } from 'node:fs';
 import { mkdir, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';

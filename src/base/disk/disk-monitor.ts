@@ -36,10 +36,14 @@ export class DiskMonitor {
     return all.find(({ level }) => level === 'exhausted') ?? all.find(({ level }) => level === 'low');
   }
 
-  /** The error for a request that needs space. It names no path, because unauthenticated clients can see it. */
+  /**
+   * Builds the `disk-full` error for a request that needs disk space. The message names no path, because
+   * unauthenticated clients can see it.
+   */
   error(cause?: unknown): StrataError {
     const shortage = this.shortage();
-    // If no monitored disk is short of space, the cause is a quota or another disk. The error code tells which.
+    // If no monitored disk is short of space, the write hit a quota (EDQUOT) or another disk is full (ENOSPC). Put that
+    // code in the message, so that the user can tell which.
     const code = /\b(?:ENOSPC|EDQUOT)\b/.exec(String(cause))?.[0];
     const failure = code === undefined ? 'the disk is full' : `the disk is full (${code})`;
     const problem = shortage === undefined ? failure : describeShortage(shortage);

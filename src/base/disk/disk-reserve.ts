@@ -48,7 +48,7 @@ export class DiskReserve {
       for (const name of names) unlinkSync(join(this.#directory, name));
       return names.length > 0;
     } catch {
-      return false; // The directory of files that reserve disk space does not exist yet.
+      return false; // There is no reserved disk space to release, because the reserve's directory does not exist yet.
     }
   }
 
@@ -80,7 +80,8 @@ export class DiskReserve {
       if (error.code !== 'EEXIST') throw error;
     });
     const present = new Set(readdirSync(this.#directory));
-    const content = randomBytes(PIECE_BYTES); // Random bytes, because a file system may compress zeros away.
+    // Fill the reserve files with random bytes, because a compressing file system would allocate no space for zeros.
+    const content = randomBytes(PIECE_BYTES);
     for (let index = 0; index < PIECE_COUNT && hasRoom(); index++) {
       if (present.has(String(index))) continue;
       const path = join(this.#directory, String(index));

@@ -13,7 +13,10 @@ const CHUNK_BYTES = 64 * 1024;
 const LINE_LENGTH_MAX = 1024 * 1024;
 const NEWLINE = 10;
 
-/** Without `until`, ends at the end of the file. With it, follows the file until the signal is aborted. */
+/**
+ * Yields the last `count` lines of the file. With `until`, also yields lines that are appended later, until that signal
+ * is aborted.
+ */
 export async function* lastLines(path: string, count: number, until?: AbortSignal): AsyncGenerator<string> {
   const file = await open(path);
   let changed = Promise.withResolvers<void>();

@@ -1,4 +1,4 @@
-/** The logs of a directory, by name: `NAME.log`. */
+/** Lists and reads the log files in a directory. The log called NAME is the file `NAME.log`. */
 import { readdirSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { lastLines } from './last-lines.ts';

@@ -20,7 +20,7 @@ export async function listenOnFreePort(
   const [first = FREE_PORTS.first, end = FREE_PORTS.end] =
     process.env['STRATA_TEST_PORTS']?.split('-').map(Number) ?? [];
   for (let attempt = 1; ; attempt++) {
-    // If every attempt fails, let the system choose a port.
+    // Try random ports. The last attempt uses port 0, which lets the kernel choose a free one.
     const port = attempt < ATTEMPTS_MAX ? randomInt(first, end) : 0;
     if (reserved.includes(port)) continue;
     try {

@@ -6,7 +6,10 @@ import { STATUS_CODES } from './http.ts';
 /** Builds the body of an error response, which must have a `code`. */
 export type ErrorBody = (message: string) => object;
 
-/** Closing at once could reset the connection before a client that is still sending has read the response. */
+/**
+ * How long a connection stays open after an HTTP error response. Closing it at once could reset it before a client that
+ * is still sending has read the response.
+ */
 const LINGER_MS = 10_000;
 const CLIENT_ERRORS: ReadonlyMap<string | undefined, readonly [status: number, message: string]> = new Map([
   ['ERR_HTTP_REQUEST_TIMEOUT', [408, 'the request did not arrive in time']],
@@ -14,7 +17,10 @@ const CLIENT_ERRORS: ReadonlyMap<string | undefined, readonly [status: number, m
   ['HPE_HEADER_OVERFLOW', [431, 'the URL and headers of the request exceed 16 KiB']],
 ]);
 
-/** Replaces the server's own responses, which have no body or no code. */
+/**
+ * Makes the HTTP server respond in JSON to the errors that Node detects itself, such as a malformed request. Node's
+ * default responses have no body or no error code.
+ */
 export function sendErrorsAsJson(server: Server, bodyOf: ErrorBody): void {
   server.removeAllListeners('clientError');
   server.on('clientError', (error: NodeJS.ErrnoException, socket) => {

@@ -12,7 +12,7 @@
 import { StrataError } from '../errors.ts';
 import type { RpcConnection, RpcReply } from './rpc-connection.ts';
 
-/** The methods of a service, each of them asynchronous. */
+/** The type of a service when it is called remotely: the same methods, but each returns a promise. */
 export type Remote<Service> = {
   readonly [Name in keyof Service]: Service[Name] extends (...args: infer Args) => infer Result
     ? (...args: Args) => Promise<Awaited<Result>>
@@ -36,7 +36,10 @@ type InvocationHandler = (
 
 interface Invocation {
   readonly handles: Handle[];
-  /** The error that a callback threw, so that the caller gets the original object back instead of a copy. */
+  /**
+   * The error that one of the caller's callbacks threw during this remote call. If the call then fails, this original
+   * object is rethrown instead of the copy that came back over RPC.
+   */
   thrown?: { readonly error: unknown };
 }
 
@@ -105,7 +108,10 @@ export class Invocations {
   }
 }
 
-/** A node's side of the control plane's remote method calls. `services` is read at each call. */
+/**
+ * Returns the RPC handlers with which a node runs the control plane's calls to the methods of `services`. The service
+ * is looked up at each call, so entries can be added later.
+ */
 export function invocationHandlers(
   services: Readonly<Record<string, object>>,
 ): Record<'invoke' | 'abort', InvocationHandler> {

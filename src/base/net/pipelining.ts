@@ -1,4 +1,7 @@
-/** Node starts every request that a client pipelines on a connection, however many are still unanswered. */
+/**
+ * Limits HTTP pipelining. Without a limit, Node starts handling every request that a client pipelines on a connection,
+ * however many are still unanswered.
+ */
 import type { Server } from 'node:http';
 import type { Duplex } from 'node:stream';
 

@@ -36,7 +36,10 @@ const PONG = encodeFrame(FRAME.pong);
 const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
-/** The maximum RPC frame size for a peer whose token's scope is not a role that this server has methods for. */
+/**
+ * The maximum RPC frame size for a peer that is not expected to send large frames: any peer that is not a role or a
+ * joining node, or whose token may call none of this server's methods.
+ */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
 
@@ -56,7 +59,10 @@ export interface RpcContext {
 
 export type RpcHandler = (params: never, context: RpcContext) => Promise<RpcReply> | RpcReply;
 
-/** A token for a timeline must match `params.timelineId`, and a token for a project must match `params.projectId`. */
+/**
+ * An RPC method, with the token scopes that may call it. A token that is limited to one timeline must match the call's
+ * `params.timelineId`. A token that is limited to one project must match `params.projectId`.
+ */
 export interface RpcMethod {
   readonly scopes: Scopes;
   readonly handle: RpcHandler;
@@ -89,7 +95,9 @@ export interface AcceptOptions extends AnswerOptions {
 
 export interface OpenOptions extends RoleAddress, AnswerOptions {
   readonly token: Token;
-  /** The server's role. Its calls to `methods` have this scope. */
+  /**
+   * The server's role. When the server calls the client's `methods`, this role is the scope that authorizes the call.
+   */
   readonly role: Role;
   /** The server's name in error messages. Defaults to its role. */
   readonly service?: string;
@@ -130,7 +138,8 @@ export class RpcConnection {
     this.#socket = socket;
     this.#peer = peer;
     this.#options = options;
-    // A failed RPC handshake needs no handler here, because pending calls fail with the same error.
+    // Suppress the unhandled rejection of a failed RPC handshake. Pending calls fail with the same error, so it is
+    // still reported.
     this.#greeted.promise.catch(() => {});
     socket.on('error', (error) => this.#onError(error));
     socket.on('close', () => this.#end(this.#lost()));
@@ -186,8 +195,8 @@ export class RpcConnection {
   }
 
   /**
-   * False until a peer has been reached at the address. Until then, no request has been sent, so every call can be
-   * retried.
+   * False until this connection has reached a server at its address. No request has been sent before then, so any
+   * failed call is safe to retry.
    */
   get hasReachedPeer(): boolean {
     return this.#hasReachedPeer;
@@ -277,7 +286,8 @@ export class RpcConnection {
       this.#readFrames();
     } catch (error) {
       const { code, message } = toStrataError(error);
-      // Closing with unread input would reset the connection, and the client could lose the reason.
+      // Discard further input instead of leaving it unread. Closing a socket with unread input resets the connection,
+      // and the client could then miss the refusal message.
       socket.removeAllListeners('data').resume();
       socket.end(encodeFrame(FRAME.refusal, Buffer.from(JSON.stringify({ code, message }))));
       this.#closeUnless(HELLO_TIMEOUT_MS, () => false);

@@ -41,7 +41,8 @@ export function allow(scopes: Scopes, handle: RpcHandler): RpcMethod {
 export async function serveRpc(options: RpcServerOptions): Promise<RpcServer> {
   const connections = new Set<RpcConnection>();
   const server = createRoleServer(options.identity, (socket) => {
-    if (!server.listening) return void socket.destroy(); // The TLS handshake finished after the server was closed.
+    // Drop a connection whose TLS handshake finished after the server was closed.
+    if (!server.listening) return void socket.destroy();
     const connection = RpcConnection.accept(socket, options);
     connections.add(connection);
     void connection.closed.then(() => connections.delete(connection));

@@ -8,7 +8,7 @@ import { callbackify } from 'node:util';
 import type { Certificate } from '../trust/certificate.ts';
 import { StrataError } from '../errors.ts';
 
-/** How long a certificate is served before checking whether it has been renewed. */
+/** How long a cached certificate is served before it is requested again, in case it has been renewed. */
 const FRESH_MS = 1000;
 const HANDSHAKE_TIMEOUT_MS = 60_000;
 const RETAINED_MAX = 1000;
@@ -28,7 +28,10 @@ export interface Accepted {
 
 export class TlsServer {
   readonly #certificateFor: CertificateFor;
-  /** Cached certificates by their names, with the most recently requested one last. */
+  /**
+   * The cached certificates, keyed by the host names and addresses that they cover. The most recently requested one is
+   * last.
+   */
   readonly #shown = new Map<string, { readonly shown: Promise<Shown>; readonly askedAtMs: number }>();
 
   constructor(certificateFor: CertificateFor) {

@@ -70,7 +70,8 @@ export function dial(
     clientContext = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };
   }
   const options = { host, port, onread, servername: certifiedName(role, node), secureContext: clientContext.context };
-  // `rejectUnauthorized` is explicit, because NODE_TLS_REJECT_UNAUTHORIZED changes the default.
+  // Set `rejectUnauthorized` explicitly, so that the environment variable NODE_TLS_REJECT_UNAUTHORIZED cannot disable
+  // certificate verification.
   const socket = connectTls({ ...options, lookup: lookUpHost, rejectUnauthorized: true });
   return socket.setNoDelay(true).setKeepAlive(true, KEEPALIVE_MS);
 }

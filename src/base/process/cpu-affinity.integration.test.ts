@@ -27,7 +27,8 @@ test("keepTo sets a process's CPU affinity, and ignores a process that has exite
   const cpus = findCpus() ?? { all: '0', shared: '0' };
   for (const list of [cpus.shared, cpus.all]) {
     await pinToCpus(list, pid, log);
-    if (cpus.all === '0') continue; // The test may not be allowed to use CPU 0.
+    // Skip the check if the CPU list is only the fallback, CPU 0, which this process may not be allowed to use.
+    if (cpus.all === '0') continue;
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }
   await pinToCpus('0', 2 ** 30, log);

@@ -41,8 +41,8 @@ export class SharedCpu implements Cpus {
   }
 
   /**
-   * Sets the CPU affinity of a new child process, which has inherited this process's. A child that handles commits
-   * (`isSharing`) is pinned whenever this process is, and any other gets all CPUs.
+   * Sets the CPU affinity of a new child process, replacing the affinity that it inherited. A child on the commit path
+   * (`isSharing`) is pinned to the shared CPU whenever this process is. Any other child may use all CPUs.
    */
   place(child: ChildProcess, isSharing: boolean): void {
     const pid = child.pid!;
@@ -84,7 +84,7 @@ export function findCpus(): Cpus | undefined {
     const status = readFileSync('/proc/self/status', 'latin1');
     return shareOf(/^Cpus_allowed_list:\s*(\S+)$/m.exec(status)?.[1] ?? '');
   } catch {
-    return undefined; // /proc/self/status exists only on Linux.
+    return undefined; // Without /proc/self/status, which exists only on Linux, no process is pinned.
   }
 }
 

@@ -7,13 +7,15 @@ const LINGER_MS = 30_000;
 export function onceAskedToStop(): Promise<void> {
   return new Promise<void>((resolve) => {
     process.once('SIGINT', resolve);
-    process.on('SIGTERM', resolve); // A second `strata stop` must not interrupt the shutdown.
+    // Keep handling SIGTERM after the first one, so that a second `strata stop` does not kill the process during its
+    // shutdown.
+    process.on('SIGTERM', resolve);
     process.once('SIGHUP', resolve); // SIGHUP means that the terminal was closed.
     if (['start', 'npx'].includes(process.env['npm_lifecycle_event'] ?? '')) onceParentIsGone(resolve);
   });
 }
 
-/** A socket or timer that outlives the shutdown must not keep the process running. */
+/** Forces the process to exit after a delay, in case a socket or timer that outlived the shutdown keeps it running. */
 export function exitIfLingering(): void {
   setTimeout(() => {
     console.error(`error during shutdown: exiting with open resources: ${process.getActiveResourcesInfo().join(', ')}`);
@@ -32,5 +34,5 @@ function onceParentIsGone(callback: () => void): void {
     clearInterval(timer);
     callback();
   }, PARENT_POLL_MS);
-  timer.unref(); // The timer must not keep a process alive that has stopped or failed to start.
+  timer.unref(); // This polling timer must not keep the process alive after Strata has stopped or failed to start.
 }

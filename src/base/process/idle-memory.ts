@@ -40,7 +40,7 @@ export function freeMemoryWhenIdle(resting?: IdleHooks, lookMs = LOOK_MS): void 
 
 let collect: ((options: { type: 'major'; flavor: 'last-resort' }) => void) | undefined;
 
-/** Runs a last-resort collection, after which V8 also shrinks its young generation. */
+/** Runs V8's most thorough garbage collection (`last-resort`), which also shrinks the heap's young generation. */
 function collectGarbage(): void {
   if (collect === undefined) setFlagsFromString('--expose-gc');
   collect ??= runInNewContext('gc') as NonNullable<typeof collect>;

@@ -73,7 +73,10 @@ export class WorkerPool<Service> {
     for (const worker of this.#workers) this.#end(worker);
   }
 
-  /** Chooses a worker. Among idle workers, it prefers the oldest, so that the others can exit. */
+  /**
+   * Chooses the worker process for a job. Among idle workers, it prefers the oldest, so that the others stay idle and
+   * time out.
+   */
   #choose(): Worker<Service> {
     const [least] = [...this.#workers].sort((a, b) => a.jobCount - b.jobCount);
     return least?.jobCount === 0 || this.#workers.size >= this.#options.workersMax ? least! : this.#start();
@@ -107,14 +110,15 @@ export class WorkerPool<Service> {
 /** Serves the parent's calls in a worker process. The worker exits with its parent. */
 export function serveParent(service: object): void {
   process.on('disconnect', () => process.exit());
-  // A terminal and systemd signal all processes. The parent decides when its workers stop.
+  // Ignore SIGINT and SIGTERM, which a terminal and systemd send to all processes. Only the parent decides when its
+  // workers stop.
   for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {});
   offerToOomKiller();
   const handlers = invocationHandlers({ [SERVICE]: service });
   const { signal } = new AbortController();
   const connection: Channel = new Channel(process, async (method, params) => {
     const reply = await handlers[method as keyof typeof handlers](params as never, { connection, signal });
-    // Node writes its compile cache at exit, but a worker is killed instead.
+    // Flush Node's compile cache after each call. Node would write it only at a normal exit, but a worker is killed.
     setImmediate(flushCompileCache);
     return reply;
   });

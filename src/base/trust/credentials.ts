@@ -45,7 +45,10 @@ export interface TokenHolder {
   readonly roots?: string | undefined;
 }
 
-/** The token that a client presents. A plain string is sent without TLS. */
+/**
+ * The token that a client presents. A `TokenHolder` can require TLS. A token given as a plain string is always sent
+ * without TLS.
+ */
 export type Token = string | TokenHolder;
 
 export function currentToken(token: Token): string {

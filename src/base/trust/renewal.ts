@@ -10,7 +10,10 @@ import { CLOCK_SKEW_MS_MAX } from './credentials.ts';
 
 const CHECK_MS = 1_000;
 const DUE_FRACTION = 1 / 7;
-/** After each failed token renewal, the number of periodic checks to skip doubles, up to this limit. */
+/**
+ * Limits the backoff after failed token renewals. The backoff is counted in skipped runs of the periodic expiry check,
+ * and doubles with each failure.
+ */
 const SKIPPED_CHECKS_MAX = 32;
 
 /** A token's validity period, in milliseconds since 1970. */
@@ -32,8 +35,8 @@ export function keepFresh(token: string, renew: () => Promise<string>, log: Logg
     skippedChecks = Infinity;
     try {
       lifetime = lifetimeOf(await renew());
-      // A new token is already due if the issuer's clock differs from this machine's. Back off, because an immediate
-      // retry would not help.
+      // Even a new token can be due for renewal, if the issuer's clock differs from this machine's. Count that as a
+      // failure and back off, because an immediate retry would not help.
       failures = isDue(lifetime) ? failures + 1 : 0;
     } catch (error) {
       const expiresAt = new Date(lifetime.expiresAtMs).toISOString();

@@ -8,8 +8,8 @@ export type Claims =
   /** The token of a process with this role. `node` distinguishes processes with the same role. */
   | { readonly scope: Role; readonly node?: string }
   /**
-   * A join token, which may request the credentials of `role` from the control plane. Only Kubernetes' tokens name a
-   * pod.
+   * The token with which a new node joins a cluster. It permits requesting the credentials of `role` from the control
+   * plane. `pod` is present only if Kubernetes issued the token.
    */
   | { readonly scope: 'join'; readonly role: Role; readonly pod?: { readonly name: string; readonly uid: string } }
   /**
@@ -33,8 +33,8 @@ export interface Target {
 }
 
 /**
- * Throws `forbidden` unless the token has one of the scopes. A token for a timeline or project must also match the
- * target, so an operation without a target rejects it.
+ * Throws `forbidden` unless the token has one of `scopes`. If the token is limited to one timeline or project, `target`
+ * must name that timeline or project. Such a token is therefore rejected if there is no `target`.
  */
 export function authorize(claims: Claims, scopes: Scopes, operation: string, target?: Target | null): void {
   if (!scopes.includes(claims.scope)) {

@@ -68,7 +68,7 @@ test('a token of an earlier release is accepted only if it is for one timeline',
   }
 });
 
-/** Holds a timeline's tokens under a fake clock and timer. */
+/** Starts automatic renewal of a timeline's token, with a fake clock and timer that the test controls. */
 async function hold(context: TestContext) {
   context.mock.timers.enable({ apis: ['Date', 'setInterval'], now: START_MS });
   const own = new Issuer({ secret: SECRET });

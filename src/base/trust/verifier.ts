@@ -17,7 +17,10 @@ interface Verified extends Lifetime {
 export class Verifier {
   readonly #installation: string;
   readonly #keys: ReadonlyMap<string, KeyObject>;
-  /** The cache holds promises, so that calls with the same token proceed in the order in which they arrived. */
+  /**
+   * The verification result of each token. The cache stores promises, so that concurrent calls with the same token
+   * resume in the order in which they arrived.
+   */
   readonly #cache = new Map<string, Promise<Verified>>();
 
   constructor({ installation, keys }: Trust) {
