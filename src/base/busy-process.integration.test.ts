@@ -18,7 +18,7 @@ test('isBusy is true while a child process runs, and false once it is stopped or
   assert.equal(isBusy(ended.pid), false);
 });
 
-test('a busy process counts as starved until it has had a given CPU time, unless stopped', async (t) => {
+test('isStarved is true only while a process is runnable and below the given CPU time', async (t) => {
   const { pid, stdout } = spawn('sh', ['-c', 'echo; while :; do :; done']);
   t.after(() => process.kill(pid!, 'SIGKILL'));
   await once(stdout, 'data');

@@ -13,7 +13,7 @@ import { rotateIfLarge, openLogFile } from './log-file.ts';
 const directory = mkdtempSync(join(tmpdir(), 'strata-logs-'));
 after(() => rmSync(directory, { recursive: true }));
 
-test('rotating a large log keeps its last lines, and its writer and follower continue', async () => {
+test('rotating a log keeps its last lines, and does not interrupt its writer or a reader', async () => {
   const path = join(directory, 'writer.log');
   const file = openLogFile(path);
   const child = spawn('sh', ['-c', 'while read line; do echo "$line"; done'], { stdio: ['pipe', file, file] });

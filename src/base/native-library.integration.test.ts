@@ -26,7 +26,7 @@ const build = (directory: string): Promise<string> => buildNativeLibrary(sources
 delete process.env['NODE_COMPILE_CACHE']; // The shared compile cache may contain earlier builds of the library.
 after(() => rmSync(root, { recursive: true, force: true }));
 
-test('a native library is compiled once, and named after the hashes of its sources and bytes', async () => {
+test('building a native library a second time reuses the file from the first build', async () => {
   const path = await build(join(root, 'lib'));
   assert.match(path, /number-[0-9a-f]{16}-[0-9a-f]{16}\.so$/);
   assert.equal(statSync(path).mode & 0o777, 0o755);
@@ -48,7 +48,7 @@ test('two concurrent builds of a library do not interfere', async () => {
   assert.equal(first, second);
 });
 
-test('an intact native library in the shared compile cache is reused for other directories', async () => {
+test('building a native library copies it from the shared compile cache if it is intact there', async () => {
   const shared = join(root, 'shared');
   const { PATH } = process.env;
   process.env['NODE_COMPILE_CACHE'] = shared;
@@ -67,7 +67,7 @@ test('an intact native library in the shared compile cache is reused for other d
   }
 });
 
-test('the systemd units need no compiler for libraries that npm has compiled', async () => {
+test("with the systemd units' environment, precompiled native libraries need no compiler", async () => {
   const { PATH } = process.env;
   const compiled = await build(join(root, 'opt/strata/node_modules/.cache/strata'));
   try {

@@ -18,7 +18,7 @@ for (const [kind, answer] of [
   ['synchronously', (value: boolean) => value],
   ['asynchronously', (value: boolean) => Promise.resolve(value)],
 ] as const) {
-  test(`a step times out only when it stops making progress (progress reported ${kind})`, async () => {
+  test(`withTimeLimit times out only once progress stops (progress reported ${kind})`, async () => {
     let checkCount = 0;
     const isProgressing = () => answer(++checkCount <= 20);
     const message = 'counting made no progress for 0.02 s: it was cancelled';
@@ -41,7 +41,7 @@ test("a pause of the waiting process does not count towards a step's time limit"
   });
 });
 
-test('work that throws under a time limit passes its own error on unchanged', async () => {
+test('withTimeLimit rethrows an error from the wrapped function unchanged', async () => {
   const work = () => Promise.reject(new Error('its own'));
   await assert.rejects(withTimeLimit(LIMIT, work), { message: 'its own' });
 });

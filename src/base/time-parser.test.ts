@@ -148,7 +148,7 @@ test('an invalid time, or one with extra words, is rejected with example formats
   assert.throws(() => readTime(`${'1s'.repeat(100_000)} ago`, reader), { code: 'bad-request' });
 });
 
-test('relative and zoneless times are rejected if the parser is given no clock and zone', () => {
+test('without a current time and default zone, readTime rejects times that depend on them', () => {
   for (const text of ['now', '10m ago', 'yesterday 14:00', '14:00 UTC', 'Dec 18 14:00 UTC', '2026-12-18T12:00:00']) {
     assert.throws(() => readTime(text), /" is not a time with a zone such as 2026-01-31T12:00:00.123456Z/, text);
   }

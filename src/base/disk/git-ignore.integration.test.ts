@@ -37,7 +37,7 @@ describe('the generated .gitignore', { skip: noGit }, () => {
     assert.deepEqual(stagedAfterStarts({ 'secrets.json': '', '.gitignore': '' }), []);
   });
 
-  test("git still stages the user's files in a directory that Strata shares", () => {
+  test("git still stages the user's own files if they are in Strata's data directory", () => {
     assert.deepEqual(stagedAfterStarts({ 'app.js': '' }), ['app.js']);
     assert.deepEqual(stagedAfterStarts({ '.git/': '', 'secrets.json': '', 'app.js': '' }), ['app.js']);
     const withRules = { '.gitignore': 'build', build: '', 'app.js': '' };

@@ -86,7 +86,7 @@ test('a TLS server rejects plain connections, and uses a new certificate immedia
   assert.deepEqual((await open.call('whoAmI', {})).result, { scope: 'agent', node: 'agent-1' });
 });
 
-test('an open RPC connection outlives its token, but a new one is rejected as expired', async (context) => {
+test('after a token expires, its open RPC connection keeps working but new ones are rejected', async (context) => {
   const server = await serve(context);
   const open = await connectRpc(server);
   const laterMs = Date.now() + 8 * 24 * 3600_000;
@@ -95,7 +95,7 @@ test('an open RPC connection outlives its token, but a new one is rejected as ex
   await assert.rejects(connectRpc(server), { code: 'unauthorized', message: /control refused.*expired at/ });
 });
 
-test('RPC peers choose their newest common version, and a mismatch error names both ranges', async (context) => {
+test('the RPC handshake picks the newest protocol version that both peers support', async (context) => {
   assert.equal(chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(6, 3), 0), 4);
   assert.equal(chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(2, 1), 0), 2);
   assert.throws(() => chooseVersion('test', { oldest: 2, newest: 4 }, Buffer.of(1, 0), 0), /upgrade the client/);
@@ -127,7 +127,7 @@ test('an RPC call fails when its peer goes silent, but not while the peer is onl
   await assert.rejects(call, { code: 'unavailable', message: /did not answer 200 pings/ });
 });
 
-test('only consecutive missed pings count against a peer, and none while the socket is paused', (context) => {
+test('keepPinging counts only consecutive missed pings, and none while the socket is paused', (context) => {
   context.mock.timers.enable({ apis: ['setInterval'] });
   const socket = { bytesRead: 0, writable: true, isPaused: () => isPaused, write: () => {}, once: () => {} };
   let isPaused = false;
@@ -145,7 +145,7 @@ test('only consecutive missed pings count against a peer, and none while the soc
   assert.equal(isSilent, true);
 });
 
-test('a pause of this process does not make the peer count as dead', async (context) => {
+test('an RPC connection stays open after this process was paused for many ping intervals', async (context) => {
   const link = await connectRpc({ ...(await serve(context)), pings: { intervalMs: 2, missesMax: 100 } });
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 500);
   await link.call('whoAmI', {});

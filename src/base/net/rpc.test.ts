@@ -56,7 +56,7 @@ test('RPC calls return their results and attachments, even large and concurrent 
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test("an RPC client with no valid token is disconnected, and a compute's may call nothing", async (context) => {
+test('the RPC server rejects clients with a missing, invalid or compute-scoped token', async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
@@ -74,7 +74,7 @@ test('an oversized RPC frame before authentication is rejected as soon as its he
   await once(await raw(await serve(context), header), 'close');
 });
 
-test('a malformed request closes only its own connection', async (context) => {
+test('a malformed RPC request closes its connection, and the server keeps serving others', async (context) => {
   const port = await serve(context);
   const token = await signToken(SECRET, { scope: 'control' });
   const hello = encodeFrame(HELLO, VERSIONS, Buffer.from(token));
@@ -84,7 +84,7 @@ test('a malformed request closes only its own connection', async (context) => {
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
 });
 
-test('an RPC call times out, unless its method has its own time limit', async (context) => {
+test('an RPC call fails after timeoutMs, unless it is made with hasOwnLimit', async (context) => {
   const caller = await client(context, await serve(context));
   await caller.call('echo', {});
   assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');

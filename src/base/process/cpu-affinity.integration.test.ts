@@ -8,7 +8,7 @@ import { findCpus, pinToCpus, shareOf, SharedCpu } from './cpu-affinity.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('commit processes are pinned to the last CPU only on machines with two to four CPUs', () => {
+test('shareOf picks the last CPU for the commit path, but only given two to four CPUs', () => {
   for (const [all, shared] of [
     ['0-1', '1'],
     ['0,2', '2'],
@@ -19,7 +19,7 @@ test('commit processes are pinned to the last CPU only on machines with two to f
   for (const all of ['0', '3', '0-7', '0-2,4-5', '']) assert.equal(shareOf(all), undefined, all);
 });
 
-test("keepTo sets a process's CPU affinity, and ignores a process that has exited", async (context) => {
+test("pinToCpus sets a process's CPU affinity, and ignores a process that does not exist", async (context) => {
   const child = spawn('sleep', ['60']);
   context.after(() => child.kill());
   const { pid } = child;
