@@ -13,8 +13,9 @@ interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
 }
 
 /**
- * Selects the cluster's roles, databases and their definitions. The platform's own roles, which have NO_PASSWORD, are
- * excluded. Default role attributes are omitted, because a merge creates roles with them.
+ * SQL that selects the Postgres cluster's roles and databases, with their definitions. It excludes the platform's own
+ * roles, whose password is NO_PASSWORD. It omits a role's attributes if they are the defaults, because a merge creates
+ * roles with the default attributes.
  */
 const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DISTINCT FROM '${NO_PASSWORD}'),
   databases AS (

@@ -1,8 +1,10 @@
 /**
- * The files that computes leave on this host: instances in `computes/ENDPOINT`, sockets and logs. One pass compares
- * them with their owners and removes what no start can use, whatever left it there.
+ * Manages the files that computes leave on this host: data directories in `computes/ENDPOINT`, sockets and logs. A
+ * cleanup pass checks the state of the endpoint that owns each file. It removes every file that no future compute start
+ * can use, however it was left behind.
  *
- * A start may begin at any `await`. So an instance is checked and renamed without one, and only then removed.
+ * A compute may start during any `await`. The cleanup therefore checks a data directory and renames it in one
+ * synchronous step, and deletes it only afterwards.
  */
 import { rmSync } from 'node:fs';
 import { rm } from 'node:fs/promises';

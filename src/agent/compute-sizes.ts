@@ -31,7 +31,7 @@ export class LocalComputeSizes implements ComputeSizes {
     if (reason === undefined) return;
     const time = new Date().toISOString().replace('T', ' ').replace('Z', ' UTC');
     const line = `${time} [strata] LOG:  size ${sizeCu} CU: ${reason}\n`;
-    // A failed write to the compute's log is ignored, because the disk may be full.
+    // Ignore a failure to append to the compute's log file, which can happen on a full disk.
     await appendFile(join(this.#logsDir, `${endpointId}.log`), line).catch(() => {});
   }
 

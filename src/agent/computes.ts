@@ -78,8 +78,8 @@ export interface LocalComputesOptions {
  */
 const STOP_TIMEOUT_MS = 15_000;
 /**
- * A shutdown stops waiting for a compute's last WAL if the safekeepers accept none for this long, which means that
- * there is no quorum.
+ * When a compute stops, its last WAL is sent to the safekeepers. If they accept nothing for this long, they are assumed
+ * to have no quorum, and the stop proceeds without them.
  */
 const STOP_STALL_MS = 4_000;
 /** After this delay, a shutdown reports what it is waiting for. */
@@ -174,7 +174,8 @@ export class LocalComputes implements ComputeLifecycle {
     makeDirectoryFor(environment.user, cacheDir);
     makeDirectoryFor(environment.user, socketDir);
     const certificate = certificates.for(this.#namesOf(spec));
-    certificate.catch(() => {}); // a rejection is handled later, where the compute's start awaits this promise
+    // Suppress the unhandled rejection. The compute's start awaits this promise later, and handles the error there.
+    certificate.catch(() => {});
     const options = {
       spec,
       cacheDir,
@@ -208,7 +209,8 @@ export class LocalComputes implements ComputeLifecycle {
       );
     const compute = await starting;
     this.#computes.set(spec.endpointId, compute);
-    void this.#renewCertificate(compute); // The TLS certificate may have been renewed while the compute was starting.
+    // Refresh the compute's TLS certificate, which may have been renewed while the compute was starting.
+    void this.#renewCertificate(compute);
     void compute.exited.then((reason) => {
       exited();
       if (this.#computes.get(spec.endpointId) === compute) this.#computes.delete(spec.endpointId);
@@ -250,7 +252,8 @@ export class LocalComputes implements ComputeLifecycle {
     const writer = this.#writerOf(timelineId);
     if (writer === undefined) return;
     await this.#prepareForReplica(writer).catch((error: unknown) => {
-      if (!writer.isStopping) throw error; // A primary that is stopping is treated as absent.
+      // Ignore the error if the primary is stopping, and proceed as if the timeline had no primary.
+      if (!writer.isStopping) throw error;
     });
   }
 
@@ -333,8 +336,8 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async suspend(endpointId: string, timeoutMs?: number, stallMs?: number): Promise<void> {
-    // Safekeepers with a full disk accept no more WAL, and a deletion that frees space may be waiting for this suspend.
-    // In that case, wait less long for the compute's last WAL to be sent.
+    // If the disk is full, give up sooner on sending the compute's last WAL. The safekeepers accept no more WAL then,
+    // and a deletion that would free space may be waiting for this suspend.
     const fullDiskStallMs = this.#options.disk.level === 'exhausted' ? STOP_STALL_MS : undefined;
     await this.#end(endpointId, (compute) => compute.suspend(timeoutMs, stallMs ?? fullDiskStallMs));
   }
@@ -346,8 +349,9 @@ export class LocalComputes implements ComputeLifecycle {
     await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
-    // Removing a large data directory must not block this thread, which sends all commits to the safekeepers. On a
-    // platform for tests, no commit waits for the safekeepers, and rmSync needs much less CPU time.
+    // Remove asynchronously, because this thread also sends all commits to the safekeepers, and a large data directory
+    // would stall them. On a test platform, commits do not wait for the safekeepers, so use rmSync, which needs much
+    // less CPU time.
     const remove: typeof rm = this.#options.environment.isForTests ? async (...args) => rmSync(...args) : rm;
     for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
       await remove(path, { recursive: true, force: true, maxRetries: 20 });
@@ -395,8 +399,9 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   /**
-   * Returns an LSN that covers all acknowledged commits of the timeline, or undefined if no compute on this host writes
-   * it. Waits for a primary that is starting or stopping, because another election would disturb it.
+   * Returns an LSN that covers all acknowledged commits of the timeline, or undefined if the timeline has no primary on
+   * this host. If a primary is starting or stopping, waits for that to finish first. Otherwise, the caller might run a
+   * proposer election that disturbs the primary.
    */
   async commitLsnOf(timelineId: string): Promise<Lsn | undefined> {
     await this.#starting.get(timelineId)?.catch(() => {});
@@ -406,7 +411,8 @@ export class LocalComputes implements ComputeLifecycle {
         return await compute.headLsn();
       } catch (error) {
         const isGone = await Promise.race([compute.exited.then(() => true), sleep(DEATH_NOTICE_MS, false)]);
-        // A suspend ends the sessions first, and its shutdown checkpoint can take much longer.
+        // The query's failure is expected if the compute has exited or is being suspended. A suspend is checked
+        // separately, because it ends the sessions long before Postgres finishes its shutdown checkpoint and exits.
         if (!isGone && !this.#ending.has(compute)) throw error;
       }
     }
@@ -507,6 +513,6 @@ function parentOf(processId: number): number | undefined {
     const status = readFileSync(`/proc/${processId}/stat`, 'latin1');
     return Number(status.slice(status.lastIndexOf(')') + 2).split(' ')[1]);
   } catch {
-    return undefined; // there is no such process
+    return undefined; // The process does not exist.
   }
 }

@@ -25,7 +25,10 @@ import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
 const BEGINNING_MAX = 200;
-/** pg_dump writes this for every server, although Postgres before 17 lacks the setting. */
+/**
+ * pg_dump emits this statement whatever the server's version. The copy skips it before Postgres 17, which lacks the
+ * setting.
+ */
 const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /**
  * Statements that run as the superuser. They execute no user code, and may need privileges that users no longer have: a
@@ -37,14 +40,18 @@ const IS_FOR_SUPERUSER = new RegExp(
     'ALTER [^]* OWNER TO (?:\\w+|"(?:[^"]|"")+")$)(?!\\w)',
 );
 
-/** Only a superuser can create some objects of these kinds, such as functions in C. An import can bring them. */
+/**
+ * Matches statements that may need a superuser, such as creating a function in C. An imported cluster can contain such
+ * objects. If one of these statements fails with a user's privileges, it is retried as the superuser.
+ */
 const MAY_NEED_SUPERUSER = new RegExp(
   '^(?:ALTER OPERATOR|CREATE (?:OR REPLACE )?(?:FUNCTION|PROCEDURE|AGGREGATE|TYPE|OPERATOR|CAST|TRANSFORM|' +
     'ACCESS METHOD|TEXT SEARCH|FOREIGN DATA WRAPPER|(?:TRUSTED )?PROCEDURAL LANGUAGE)) ',
 );
 /**
- * Postgres calls validators directly, and the comparison function for a range constant, so the shim cannot keep them
- * from running as a superuser.
+ * SQL that finds user-defined functions which could run as a superuser during a schema copy: validators of foreign-data
+ * wrappers and languages, and operator class functions that a range constant may call. Postgres calls them directly, so
+ * the shim cannot intercept the call. The copy fails if such a function exists.
  */
 const UNGUARDED_FUNCTIONS = `SELECT p.oid::regprocedure::text AS name FROM pg_proc AS p
   WHERE p.oid >= ${FIRST_NORMAL_OID} AND p.oid IN (
@@ -181,7 +188,8 @@ async function copyDatabase(
   const extensions = await withSession(from, name, readExtensionOwners);
   await withSession(to, name, (client) => restoreOwners(client, extensions));
   await copyDatabasePrivileges(sourceAdmin, admin, name);
-  // Apply the database's properties last, because its settings might block the connections that copy the schema.
+  // Apply the database's own properties and settings last, because they might block the connections that copy the
+  // schema.
   const made = await withSession(to, name, propertiesOf);
   const [refused] = await execute(admin, differentStatements(properties, made, name));
   if (refused === undefined) return;
@@ -198,7 +206,8 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // The dump writes large objects in its own transaction, whose role was already set when its BEGIN ran.
+  // Run the statement directly if it is meant for the superuser, or if a transaction is open. The dump opens its own
+  // transaction for large objects, and the user's role was already set at its BEGIN.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;
@@ -211,7 +220,8 @@ async function make(client: Client, sql: Buffer, role: string, data?: AsyncItera
   } catch (error) {
     if (!(error instanceof DatabaseError && MAY_NEED_SUPERUSER.test(text))) throw error;
     await client.query('ROLLBACK; BEGIN');
-    // A constant in the statement can run a domain's CHECK constraints, which may call user code.
+    // Retry as the superuser, but make the shim reject calls to user functions. A constant in the statement can run a
+    // domain's CHECK constraints, which could otherwise run user code as the superuser.
     await actAs(client, 'NONE', KEEP_ALONE);
     await runRaw(client, sql);
   }

@@ -1,14 +1,16 @@
 /**
- * Decides when to seal a timeline's WAL (compute/wal/seal.ts): whenever the timeline has replicas and no primary, once
- * after each primary. Sealing elects a proposer, so it never overlaps with a primary of this host.
+ * Decides when to seal a timeline's WAL. Sealing appends records that tell replicas which transactions ended with the
+ * last primary (compute/wal/seal.ts). It is needed when the timeline has replicas but no primary, and only once after
+ * each primary has stopped. Sealing elects its own proposer, so it must never run while this host has a primary of the
+ * timeline.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../base/log.ts';
 import { within } from '../base/time-limit.ts';
 
 /**
- * How long a compute's start waits for the timeline's WAL to be sealed. A replica that starts without the seal receives
- * it later.
+ * How long a compute's start waits for its timeline's WAL to be sealed, which appends the records that end the last
+ * primary's transactions. A replica that starts earlier receives those records later.
  */
 const START_WAIT_MS = 5_000;
 const RETRY_MIN_MS = 20;
@@ -40,8 +42,9 @@ export class WalSealer {
   }
 
   /**
-   * Registers a compute, and resolves when it may start. With `isRunning`, does not wait. Call `leave` when it has
-   * exited or failed to start.
+   * Registers a compute of the timeline, and resolves when it may start, which can mean waiting for the WAL to be
+   * sealed. Pass `isRunning` for a compute that has already started, to skip that wait. Call `leave` when the compute
+   * has exited or failed to start.
    */
   async enter(timelineId: string, role: ComputeRole, isRunning = false): Promise<void> {
     const timeline = this.#timelines.get(timelineId) ?? { primary: 0, replica: 0 };

@@ -13,7 +13,10 @@ import { StrataError } from '../../base/errors.ts';
 export class AdmissionRules {
   readonly #computes: Pick<ComputeLifecycle, 'running'>;
   readonly #admissionRules = new Map<string, AdmissionRule>();
-  /** The endpoints whose admission is blocked, each with the signal of the control plane link that blocked it. */
+  /**
+   * The endpoints that currently admit no new clients. Each value is the abort signal of the control plane connection
+   * that requested the block.
+   */
   readonly #holds = new Map<string, AbortSignal>();
   readonly #entering = new EnteringClients();
 
@@ -49,8 +52,9 @@ export class AdmissionRules {
   }
 
   /**
-   * Blocks new clients until `release`, or until the link is lost. Resolves to whether the compute carries a connection
-   * that is not one of its sessions.
+   * Stops admitting new clients to the endpoint's compute, until `release` is called or the `link` to the control plane
+   * is lost. Resolves to true if the compute must stay awake because it relays a client's TLS connection to another
+   * compute.
    */
   async hold(endpointId: string, waitsForClients: boolean, link: AbortSignal): Promise<boolean> {
     this.#holds.set(endpointId, link);

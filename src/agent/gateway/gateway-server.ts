@@ -76,8 +76,9 @@ export class GatewayServer {
   }
 
   /**
-   * If too many connections have no ticket yet, the address with the most loses its oldest one, so that it cannot lock
-   * out a proxy.
+   * Reads the opening bytes of a connection, which identify its ticket. If too many connections have not presented a
+   * ticket yet, closes the oldest one of the peer address that has the most. One peer therefore cannot lock out the
+   * proxies.
    */
   async #readOpening(socket: Socket): Promise<Buffer | undefined> {
     const address = socket.remoteAddress ?? '';

@@ -1,5 +1,6 @@
 /**
- * Sends a compute's pool signals to the proxies. A proxy counts as using the compute for as long as it keeps polling.
+ * Serves the proxies' long polls for `PoolSignals`, which tell a connection pool the databases that it must vacate and
+ * how many proxies share the compute. A proxy counts as using the compute for as long as it keeps polling.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
@@ -23,7 +24,10 @@ export class PoolWatchers {
    */
   readonly #proxies = new Map<string, Map<AbortSignal, number>>();
 
-  /** Resolves when the compute's signals to the connection pool differ from `known`, or after a few seconds. */
+  /**
+   * A proxy's long poll for a compute's `PoolSignals`, such as the databases that its connection pool must vacate.
+   * Resolves when they differ from `known`, or after a few seconds.
+   */
   async watch(
     { endpointId, socketPath }: RunningCompute,
     known: PoolSignals,

@@ -1,5 +1,6 @@
 /**
- * The gateway's end of a spliced connection: it hands the proxy's socket off to Postgres, with the client's address.
+ * The gateway's end of a spliced connection, over which a proxy forwards a client's TLS without decrypting it. The
+ * gateway hands the proxy's socket off to Postgres, together with the client's address.
  */
 import { Socket } from 'node:net';
 import type { HandoffOutcome } from '../../api/gateway/gateway-protocol.ts';

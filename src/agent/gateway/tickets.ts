@@ -56,9 +56,15 @@ export class Ticket {
   readonly clientAddress: string;
   readonly isTaken = Promise.withResolvers<boolean>();
   readonly outcome = Promise.withResolvers<HandoffOutcome>();
-  /** The handoff connection of a spliced client. The admission is complete when it closes. */
+  /**
+   * The Unix socket connection over which the gateway passed the client's socket to Postgres. When it closes, the
+   * client no longer counts as logging in.
+   */
   handoff: Socket | undefined;
-  /** True if Postgres has returned the client, so that `handoff` carries its decrypted bytes. */
+  /**
+   * True if Postgres has handed the client back after the socket handoff. Postgres then relays the client's decrypted
+   * bytes over the `handoff` connection.
+   */
   isReturned = false;
   readonly #sockets: Set<Socket>;
   readonly #forget: () => void;
@@ -75,8 +81,8 @@ export class Ticket {
   }
 
   /**
-   * Redeems the ticket for this socket, or returns false if it has been used. The socket is closed if the proxy is
-   * lost.
+   * Marks the ticket as used by this socket. Returns false if the ticket is no longer valid. The socket is closed if
+   * the RPC connection of the proxy that obtained the ticket is lost.
    */
   redeem(socket: Socket): boolean {
     if (this.#expiry === undefined) return false;
@@ -87,7 +93,10 @@ export class Ticket {
     return true;
   }
 
-  /** Makes the ticket valid for a tunnel to the handoff connection. */
+  /**
+   * Records that Postgres has handed the client back. The ticket becomes valid again, so that the proxy can open a
+   * tunnel to the `handoff` connection, which now carries the client's bytes.
+   */
   noteReturned(): void {
     this.isReturned = true;
     this.admission.keepAwake?.();

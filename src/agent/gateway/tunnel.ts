@@ -23,8 +23,8 @@ export async function serveTunnel(socket: Socket, ticket: Ticket, identity: Iden
   if (marker.length === 0) tunnel.unshift(first);
   const header = await read(tunnel, 4);
   const packet = Buffer.concat([header, await read(tunnel, startupPacketLength(header)! - header.length)]);
-  // Postgres accepts the platform's role on its Unix socket, so the role is checked here. Other packet kinds are
-  // rejected, because Postgres would then read a second, unchecked packet.
+  // Reject logins as the platform's role here, because Postgres would accept them on its Unix socket. Also reject any
+  // first packet other than a startup message, because Postgres would then read a second packet that was not checked.
   const startup = decodeStartupPacket(packet);
   if (startup.kind !== 'startup') throw new Error(`a tunnel cannot begin with a packet of kind ${startup.kind}`);
   if (startup.parameters.get('user') === ADMIN_ROLE) {
@@ -46,8 +46,9 @@ async function read(tunnel: Socket, count: number): Promise<Buffer> {
 }
 
 /**
- * The tunnel closes after Postgres has closed, so the pool knows when a backend has exited. If the proxy disconnects,
- * the bytes that it has sent still reach Postgres, and the next response ends the connection.
+ * Relays bytes between a proxy's tunnel and Postgres. The tunnel is closed only after Postgres has closed its end, so
+ * that the proxy's pool knows when the backend has exited. If the proxy disconnects first, the bytes that it has sent
+ * still reach Postgres, and Postgres' next response closes the connection.
  */
 function relay(tunnel: Socket, postgres: Socket): void {
   const leave = (): void => {

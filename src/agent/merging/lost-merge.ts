@@ -13,20 +13,28 @@ export interface MergeProgress {
   commit?: Parameters<MergeEnd['willCommit']>;
 }
 
-/** Process IDs are reused, so exclude users' sessions and newer sessions, which cannot be the merge worker's. */
+/**
+ * SQL that selects the lost merge worker's sessions by their process IDs. Process IDs are reused, so it excludes users'
+ * sessions, and sessions newer than the one that runs this query.
+ */
 const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
   AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;
 const POLL_MS = 20;
 const POLLS_MAX = 1000;
 
-/** Returns the outcomes if the merge was committed. `open` connects to the target as its superuser. */
+/**
+ * Cleans up after a merge whose worker process was lost. Returns the merge's outcomes if it had committed, and
+ * otherwise undefined. `open` connects to a database of the merge's target as the superuser.
+ */
 export async function endLostMerge(
   open: (database: string) => Promise<Client>,
   { pids, commit }: MergeProgress,
 ): Promise<readonly MergeOutcome[] | undefined> {
   const admin = await open('template1');
   try {
-    // A commit that waits to become durable must not be interrupted. Its session ends by itself afterwards.
+    // Wait for the lost merge worker's sessions to end. Terminate them only if the worker was never allowed to commit.
+    // Otherwise, a commit may be waiting to become durable and must not be interrupted, and its session ends by itself
+    // afterwards.
     const text = `SELECT ${commit === undefined ? 'pg_terminate_backend(pid)' : 'pid'} ${SESSIONS}`;
     for (let count = 0; count < POLLS_MAX && (await admin.query(text, [pids])).rowCount !== 0; count++)
       await sleep(POLL_MS);

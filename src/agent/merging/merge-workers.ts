@@ -9,7 +9,8 @@ import type { MergeService } from './merge-service.ts';
 export type MergeWorkers = WorkerPool<MergeService>;
 
 /**
- * An idle worker stays as long as the computes of a comparison stay active, because a merge often follows its preview.
+ * How long an idle merge worker keeps running, because a merge often follows soon after its preview. The computes
+ * started for a branch comparison stay active for the same time.
  */
 const IDLE_MS = 60_000;
 const WORKERS_MAX = 4;

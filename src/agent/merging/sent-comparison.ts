@@ -1,6 +1,6 @@
 /**
- * A row comparison in the form that is sent to another process. That process receives the changed blocks in advance,
- * requests the changed rows of each table, and sends its findings in batches.
+ * Passes a row comparison to a worker process. The worker receives the lists of changed blocks with the request. It
+ * calls back to get each table's changed rows, and sends its results in batches.
  */
 import type { ChangedPages, ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
 import type { Range } from '../../base/ranges.ts';

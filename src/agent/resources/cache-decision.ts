@@ -1,8 +1,9 @@
 /**
- * How the caches of a host stay within their disk budget: a pure decision.
+ * Decides, without any I/O, how to keep the compute caches of a host within their disk budget:
  *
  * 1. Caches that are not in use are removed, least recently used first.
- * 2. Caches in use evict pages: first those that have been idle for a minute, then the largest, down to a common limit.
+ * 2. Caches in use must evict pages. Those that have been idle for a minute shrink first. Then the largest ones shrink
+ *    to a common limit.
  */
 
 export interface CacheState {
@@ -10,8 +11,8 @@ export interface CacheState {
   /** The part of the cache that can be evicted while it is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
   /**
-   * The part of a cache's size that is only estimated, as an upper bound. It never causes the cache's removal, which
-   * would empty unlogged tables.
+   * The part of `bytes` that is only an upper estimate. It is ignored when deciding which caches to remove, because
+   * removing a cache empties the unlogged tables in it.
    */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
@@ -41,8 +42,8 @@ export interface CacheDecision<Cache> {
 /** The smallest cache limit. In a smaller cache, sessions would evict pages that other sessions are using. */
 export const LIMIT_BYTES_MIN = 64 * 1024 ** 2;
 /**
- * Caches in use get only this share of the disk budget, so that a cache at its limit is not removed when its endpoint
- * suspends.
+ * The caches of running computes may fill only this fraction of the disk budget. The margin keeps a full cache from
+ * being removed as soon as its endpoint suspends.
  */
 const IN_USE_SHARE = 0.9;
 /** The fraction of the file system to keep free. Unused caches are removed to achieve that, even within the budget. */
@@ -69,7 +70,8 @@ function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: n
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
-  // A disk that is nearly full of other files still keeps the newest private cache and the newest base.
+  // If other files have nearly filled the disk, spare the most recently used compute cache and the most recently used
+  // base. They are still removed if the caches exceed their budget or the disk is completely full.
   const newest = [unused.findLast(({ isBase }) => !isBase), unused.findLast(({ isBase }) => isBase)];
   let freedBytes = 0;
   return unused.filter((cache) => {

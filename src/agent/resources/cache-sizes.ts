@@ -1,7 +1,8 @@
 /**
- * The disk space of each endpoint's directory. A directory is measured when the platform starts and when its compute
- * stops. For a running compute, the counters of its page map extend the last measurement, and a small share of the time
- * goes into new measurements, which find its WAL and temporary files.
+ * Tracks the disk space of each endpoint's directory. A directory is measured when the platform starts and when its
+ * compute stops. While a compute runs, its size is estimated from the last measurement and the counters in its page
+ * map. Those counters miss WAL and temporary files, so running computes are also measured again, for a small share of
+ * the time.
  */
 import { lstatSync } from 'node:fs';
 import { join } from 'node:path';
@@ -99,7 +100,8 @@ export class CacheSizes {
       const pageBytes = use.pages * BLOCK_SIZE;
       const isMeasured = counted !== undefined && !this.#changed.has(endpointId);
       const knownBytes = Math.max(pageBytes, isMeasured ? bytes + (use.pages - counted.pages) * BLOCK_SIZE : 0);
-      // The shim counts writes outside the page map, and several of them may be to the same page.
+      // For pages that the page map does not cover yet, the shim counts writes instead of pages. Several writes may be
+      // to the same page, so this size is only an upper bound.
       const unconfirmedBytes = isMeasured ? Math.max(0, use.writtenBeyond - counted.writtenBeyond) * BLOCK_SIZE : 0;
       const usedAtMs = this.#usedAtMs(endpointId, use);
       return {

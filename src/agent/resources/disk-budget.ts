@@ -108,8 +108,8 @@ export class DiskBudget {
       if ('baseId' in cache) this.#limitBase(cache, limitBytes);
       else computes.all.get(cache.endpointId)?.cacheLimit.set(limitBytes, cache.bytes);
     }
-    // Stop removing caches after one interval. Removing gigabytes takes long, and the cache limits must be updated
-    // meanwhile.
+    // Stop removing caches once one interval of the budget loop has passed. Removing gigabytes takes long, and the next
+    // iteration must not be late in updating the cache limits.
     const deadlineMs = performance.now() + INTERVAL_MS;
     for (const cache of removed) {
       if (performance.now() > deadlineMs || this.#closing.signal.aborted) break;

@@ -24,9 +24,12 @@ interface Measured {
 const MB = 1024 ** 2;
 /** A compute's shared memory: shared buffers, WAL buffers and lock tables. */
 const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
-/** Private memory of the background processes and a few sessions. */
+/** The private memory reserved for a new compute: enough for Postgres' background processes and a few sessions. */
 const PRIVATE_BYTES = 32 * MB;
-/** A compute that has outgrown its initial memory reservation reserves this fraction more memory than it uses. */
+/**
+ * Once a compute has outgrown its initial memory reservation, its reservation is its current use plus this fraction of
+ * headroom.
+ */
 const GROWTH_SHARE = 0.25;
 /** Memory set aside for the platform's own processes, the operating system and a minimum of page cache. */
 const PLATFORM_BYTES = 512 * MB;
@@ -34,7 +37,10 @@ const PLATFORM_SHARE = 0.15;
 /** The fraction of total memory that wakes must leave available. */
 const MARGIN_SHARE = 0.05;
 const MARGIN_BYTES_MAX = 1024 * MB;
-/** For this long after its start, a compute is expected to grow to all the memory that it has reserved. */
+/**
+ * For this long after a compute starts, memory accounting assumes that it will still grow to use all of its reserved
+ * memory.
+ */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
 /** The measuring interval for a compute whose private memory has changed by less than a megabyte. */

@@ -1,4 +1,7 @@
-/** The control plane's part in two-phase commits (docs/internals/sharding.md), in sessions of the sharded database. */
+/**
+ * SQL steps of two-phase commits across shards, which the agent runs for the control plane
+ * (docs/internals/sharding.md). Each runs in a session of the sharded database.
+ */
 import { type Client, escapeIdentifier } from 'pg';
 import type { CatalogChange } from '../../api/control.ts';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
@@ -7,8 +10,9 @@ import { literal } from '../../postgres/sql-text.ts';
 import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 
 /**
- * Only the sharded database matters: a shard's copies of other databases date from the shard's creation, and no client
- * can use them.
+ * SQL that lists the databases, other than the sharded one, that depend on a role. They are dropped on this shard so
+ * that the role can be dropped. That loses nothing: outside the home shard, such databases are stale copies from the
+ * shard's creation, which no client can use.
  */
 const DEPENDENT_DATABASES = `
   SELECT DISTINCT datname AS name FROM pg_shdepend
@@ -59,8 +63,9 @@ export async function flushCommits(client: Client): Promise<void> {
 }
 
 /**
- * Waits until the server's clock is past `timeUs`, and returns the clock. Commit timestamps then follow the order of
- * the steps on all hosts.
+ * Waits until the Postgres server's clock is past `timeUs`, and returns its current time in microseconds. Each step of
+ * a two-phase commit waits for the time of the previous step, so commit timestamps are in step order even if the hosts'
+ * clocks differ.
  */
 export async function clockAfter(client: Client, timeUs = 0): Promise<number> {
   const { rows } = await client.query<{ us: number }>(

@@ -19,7 +19,10 @@ import { rangeText, ShardWork } from './shard-work.ts';
 const DRAIN_POLL_MS = 1;
 const UNDEFINED_OBJECT = '42704';
 const LOCK_NOT_AVAILABLE = '55P03';
-/** The SQLSTATE raised when the router is concurrently finishing the prepared transaction. */
+/**
+ * Postgres raises this SQLSTATE for COMMIT PREPARED or ROLLBACK PREPARED if the router is finishing the same
+ * transaction concurrently. The error is ignored.
+ */
 const NOT_IN_PREREQUISITE_STATE = '55000';
 
 interface Shard {
@@ -59,7 +62,8 @@ export class LocalComputeShards implements ComputeShards {
 
   referenceCopies(endpointId: string): Promise<ReferenceCopies> {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
-      // Taking the global lock waits for prepared transactions, which still hold that lock.
+      // Wait for two-phase commits in progress by taking the global advisory lock, which their prepared transactions
+      // hold until they finish.
       await client.query(`SET search_path = pg_catalog, pg_temp; SET lock_timeout = '5s';
         SET default_transaction_isolation = 'read committed'; SELECT pg_advisory_xact_lock_shared(${GLOBAL_LOCK})`);
       const text = 'SELECT turn::text, strata_shards.checksums(false) FROM strata_shards.schema';
@@ -115,8 +119,9 @@ export class LocalComputeShards implements ComputeShards {
   }
 
   /**
-   * Returns the outcome of a two-phase commit. Its insert waits for any unfinished transaction that has inserted the
-   * same name.
+   * Returns the outcome of the two-phase commit `name`. The deciding transaction records a commit by inserting the name
+   * into `strata_shards.commits`. This method probes by inserting the same name, which waits for that transaction if it
+   * is still open. A conflict means a commit, success means a rollback, and a lock timeout means that it is undecided.
    */
   decision(endpointId: string, name: string): Promise<'commit' | 'rollback' | 'undecided'> {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
@@ -169,7 +174,9 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
       await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(${DECISION_LOCK})`);
       await work();
-      await client.query('COMMIT'); // The COMMIT fails if the session, and with it the lock, was lost during `work`.
+      // If the session, and with it the advisory lock, was lost during `work`, this COMMIT fails and so reports the
+      // loss.
+      await client.query('COMMIT');
     });
   }
 

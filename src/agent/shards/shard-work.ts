@@ -18,7 +18,8 @@ type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknow
 
 const LOCK_NOT_AVAILABLE = '55P03';
 /**
- * The SQLSTATEs not_null_violation and check_violation. Postgres checks a moved row even against NOT VALID constraints.
+ * The SQLSTATEs not_null_violation and check_violation. A row that is moved to another shard can raise them, because
+ * its insert is checked even against NOT VALID constraints. The move then fails with a hint.
  */
 const ROW_VIOLATIONS: ReadonlySet<string | undefined> = new Set(['23502', '23514']);
 /** Clients queue behind a request for a table lock, so the request times out quickly and is retried. */
@@ -27,14 +28,20 @@ const LOCK_ATTEMPTS = 30;
 const BATCH_BYTES = 1024 * 1024;
 const BATCH_PAGES_MAX = 1024;
 const BATCH_CHANGES = 2000;
-/** Cleaning up fewer commit decisions than this is not worth a commit on every shard. */
+/**
+ * The minimum number of recorded two-phase commit decisions to delete at once. Each cleanup costs a commit on every
+ * shard, which is not worthwhile for fewer.
+ */
 const DECISIONS_MIN = 32;
 const DECISIONS_MAX = 10_000;
 
 const SCHEMA_ID = 'SELECT id AS value FROM strata_shards.schema';
 
 interface Move {
-  /** The ID of the sharding schema when the move of rows between shards began. */
+  /**
+   * The ID of the sharded database's schema when the bucket move began. A different ID later means that DDL has run,
+   * and the move fails.
+   */
   readonly schemaId: number | undefined;
   readonly client: Client;
   hasSnapshot: boolean;
@@ -90,8 +97,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
-    // Discard the recorded row changes that are visible in the transaction snapshot, because the rows copied from it
-    // already include them. The table locks keep rows from moving to other pages.
+    // Take the snapshot from which the rows are copied. Delete the recorded row changes that are visible in it, because
+    // the copy will include them. Lock the tables too, so that their rows cannot move to other pages during the copy.
     const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
     this.#move = move;
     await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
@@ -118,8 +125,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
              SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c),
            'rows', (strata_shards.take_changes(${BATCH_CHANGES})::jsonb || (${DRAWN_SEQUENCES}))::text) AS value`,
       );
-      // Check the source shard's schema too. The target shard's own check is not enough, because it may still have a
-      // schema change pending as a prepared transaction.
+      // Fail the move if the schema of this shard, the source, has changed. The target shard checks its own schema too,
+      // but can miss a schema change that is still a prepared transaction there.
       if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return changes!;
       throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
@@ -170,8 +177,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   async listUnfinished(): Promise<ReturnType<ShardSteps['listUnfinished']>> {
-    // End the snapshot transaction that copied the shard's rows first, because flushing commits needs a transaction of
-    // its own.
+    // `flushCommits` needs a transaction of its own. So first end the snapshot transaction that an unfinished bucket
+    // move may have left open in this session.
     await this.endSnapshot();
     const client = await this.#session();
     const names = await prepared(client, 0);
@@ -180,8 +187,9 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   /**
-   * Deletes two-phase commit decisions, but not before the time `afterUs`. A copy of the branch that holds the
-   * decisions may have read a shard before these commits.
+   * Deletes the recorded decisions of two-phase commits, after waiting until this server's clock is past `afterUs`. By
+   * that time, the other shards had finished these commits. A copy of the branch from an earlier time may still have
+   * them prepared on a shard, and needs the decisions.
    */
   async deleteDecisions(names: readonly string[], afterUs: number): Promise<void> {
     await clockAfter(await this.#session(), afterUs);
