@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { replicaLagBytes } from './replica-lag.ts';
 
-test("replica lag is measured from the primary's flush LSN, or else the safekeepers' end", () => {
+test('replica lag is measured against the primary, or against the safekeepers without one', () => {
   const replica = { replayLsn: 1000, receivableLsn: 1200 };
   assert.equal(replicaLagBytes(replica, { flushLsn: 1500 }), 500);
   assert.equal(replicaLagBytes(replica, undefined), 200);

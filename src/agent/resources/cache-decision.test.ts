@@ -22,12 +22,12 @@ function decide(caches: readonly CacheState[], disk: Partial<DiskState> = {}) {
   };
 }
 
-test("no cache is removed within the disk budget, and active ones may use unused ones' space", () => {
+test('no compute cache is removed while all caches together fit in the disk budget', () => {
   const caches = [cache('unused', 500, 900), cache('in use', 100), cache('in use', 300)];
   assert.deepEqual(decide(caches), { removed: [], limits: [800, 800] });
 });
 
-test('unused caches are removed oldest first, but never one that may hold commits', () => {
+test('unused compute caches are removed oldest first, except those with unsent commits', () => {
   const caches = [
     cache('unused', 300, 10),
     cache('pinned', 300, 99),
@@ -38,18 +38,18 @@ test('unused caches are removed oldest first, but never one that may hold commit
   assert.deepEqual(decide([...caches, cache('in use', 900)]), { removed: [2, 3, 0], limits: [900] });
 });
 
-test('large active caches share the space that small ones and WAL leave, above a minimum', () => {
+test('compute caches in use split the disk budget equally, but each gets a minimum', () => {
   const caches = [cache('in use', 900), cache('in use', 100, 0, 200), cache('in use', 400)];
   assert.deepEqual(decide(caches).limits, [300, 300, 300]);
   assert.deepEqual(decide([cache('in use', 500, 0, 2000)]).limits, [64]);
 });
 
-test('idle caches shrink before busy ones', () => {
+test('over the disk budget, the caches of idle computes shrink before those of busy ones', () => {
   const caches = [cache('in use', 600), cache('in use', 300, 100), cache('in use', 300, 200)];
   assert.deepEqual(decide(caches).limits, [600, 236, 64]);
 });
 
-test('a nearly full disk keeps only the newest unused cache, and a full disk keeps none', () => {
+test('the newest unused compute cache is removed only when the disk is completely full', () => {
   const caches = [cache('unused', 100, 100), cache('unused', 100, 0), cache('unused', 100, 50), cache('in use', 500)];
   assert.deepEqual(decide(caches, { freeBytes: 4950 * MB }).removed, [0]);
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [588] });
@@ -57,13 +57,13 @@ test('a nearly full disk keeps only the newest unused cache, and a full disk kee
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });
 
-test('a nearly full disk keeps the newest compute cache, even if a shared base is newer', () => {
+test('on a nearly full disk, the newest compute cache and the newest base are both spared', () => {
   const base = (secondsAgo: number): CacheState => ({ ...cache('unused', 100, secondsAgo), isBase: true });
   const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
 });
 
-test("an estimate of writes, which may count a page twice, never causes a cache's removal", () => {
+test("the estimated part of a compute cache's size never causes a cache to be removed", () => {
   const [kept, writing] = [cache('unused', 500, 900), cache('in use', 100, 0, 600)];
   assert.deepEqual(decide([kept, { ...writing, unconfirmedBytes: 300 * MB }]).removed, []);
   assert.deepEqual(decide([kept, writing]).removed, [0]);
