@@ -624,7 +624,7 @@ test('an endpoint is suspended after its timeout passes without a connected clie
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');
 
-  // A wake before the next idle poll restarts the suspend timeout.
+  // The suspend timeout starts again when the endpoint is woken, even if no idle poll ran in between.
   await world.control.endpoints.lifecycle.wake(endpoint.id);
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');

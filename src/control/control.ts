@@ -59,7 +59,10 @@ import type { EndpointRow, OperationRow, RoleRow, Metadata } from './metadata/me
 import { Upgrades } from './upgrade/upgrades.ts';
 import { auditAutomaticChange, projectRemoval } from './usage/automatic-changes.ts';
 
-/** An interrupted import is not resumed: its source directory may have changed, and its client has disconnected. */
+/**
+ * The error for an import that a platform stop interrupted. Such an import is not resumed, because its source directory
+ * may have changed and its client has disconnected.
+ */
 const IMPORT_ABANDONED = new StrataError(
   'unavailable',
   'the platform stopped before the import finished, and the import was rolled back: run it again',
@@ -68,7 +71,7 @@ const IMPORT_ABANDONED = new StrataError(
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
   readonly metadata: Metadata;
-  /** Closing the control plane does not close the audit log. */
+  /** The audit log. Closing the control plane does not close it. */
   readonly audit: AuditLog;
   readonly dataDirectory: string;
   readonly storage: Storage;
@@ -258,8 +261,8 @@ export class Control implements WakeService {
     const { at, lastEndpointId: lastId } = request;
     if (at !== undefined)
       return this.endpoints.lifecycle.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
-    // A pooled client stays on the same compute, so only its first wake may fall back from a read replica to the
-    // primary.
+    // Fall back from a failed read replica to the primary only on a client's first wake. A pooled client that already
+    // has an endpoint (`lastId`) must stay on it.
     return lastId === undefined
       ? this.#fallback.admit(endpoint, signal)
       : this.endpoints.lifecycle.admit(endpoint.id, signal);
@@ -354,8 +357,8 @@ export class Control implements WakeService {
     const own = host === undefined ? ownPlace(endpoint, isPooled, config) : undefined;
     if (own !== undefined) return { ...own, endpointName: undefined };
     const endpointName = isPooled ? `${endpoint.id}${POOLER_SUFFIX}` : endpoint.id;
-    // The endpoint option is included along with the host name, because a client that sends no TLS server name would
-    // otherwise reach the default branch.
+    // Name the endpoint in `options` even if the host name already identifies it. A client that sends no TLS server
+    // name would otherwise reach the default branch.
     const named = config.hasEndpointNames === true ? `${endpointName}.${config.domain}` : undefined;
     return { host: host ?? named ?? config.proxyHost, port: config.proxyPort, endpointName };
   }
@@ -421,8 +424,8 @@ export class Control implements WakeService {
           'the platform stopped during the merge, which was applied either completely or not at all: merge again',
         );
         break;
-      // An interrupted suspend counts as complete, because `reconcile` has marked the endpoints without a running
-      // compute as idle. An endpoint deletion is resumed separately.
+      // Mark an interrupted suspend as finished, because `reconcile` has already set endpoints without a running
+      // compute to idle. If the suspend was part of deleting the endpoint, that deletion is resumed separately.
       case 'suspend_compute':
       // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
       // start applies them.

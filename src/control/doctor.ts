@@ -143,8 +143,8 @@ function examineLog(about: string, faults: readonly LogFault[], safekeeperCount:
 }
 
 /**
- * Reports timelines that belong to no branch. They are never removed automatically, because a restored older state.db
- * would also lack the newest branches.
+ * Reports timelines that belong to no branch. They are never removed automatically: if the metadata database was
+ * restored from an older copy, they may hold the data of newer branches.
  */
 function examineUnknown(timelines: readonly StoredTimeline[], known: ReadonlySet<string>): readonly Finding[] {
   return timelines

@@ -5,7 +5,10 @@ import { StrataError } from '../../base/errors.ts';
 import type { Control } from '../control.ts';
 import { serve } from '../routes/serve.ts';
 
-/** `nodes` is undefined if Strata runs on a single machine. */
+/**
+ * Registers the routes that manage a cluster's nodes. On a single machine, `nodes` is undefined and the routes respond
+ * with an error.
+ */
 export function registerNodes(
   api: FastifyInstance,
   { projects }: Pick<Control, 'projects'>,

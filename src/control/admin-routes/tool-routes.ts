@@ -11,7 +11,10 @@ const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
 /** Progress is sent again even if it has not changed, so that no load balancer closes the connection as idle. */
 const PROGRESS_MS = 1_000;
 
-/** `tools` is undefined if Strata runs on a single machine. */
+/**
+ * Registers the routes through which the CLI's tools reach a cluster's storage. On a single machine, `tools` is
+ * undefined and the routes respond with an error.
+ */
 export function registerTools(api: FastifyInstance, tools: StorageTools | undefined): void {
   const cluster = (): StorageTools => {
     if (tools !== undefined) return tools;

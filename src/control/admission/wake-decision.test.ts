@@ -10,7 +10,7 @@ interface Situation {
   readonly availableBytes?: number;
 }
 
-/** In these tests, the host's default memory limit is 400 and each wake needs 100. */
+/** Runs `decideWakes` for a host with a memory limit of 400 bytes, where each wake needs 100 bytes. */
 function decide({ running, waiting = [], startingIds = [], turns = [], availableBytes = 10_000 }: Situation) {
   const computes = running.map((reservedBytes, index) => ({ endpointId: `ep-${index}`, usedBytes: 1, reservedBytes }));
   const memory = { limitBytes: 400, availableBytes, wakeBytes: 100, computes };

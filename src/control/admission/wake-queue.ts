@@ -18,8 +18,8 @@ export const MEMORY_ADVICE =
 
 const RETRY_MS = 100;
 /**
- * An endpoint that was used within this time is not suspended early to free memory. Also the interval between two idle
- * checks of a busy endpoint.
+ * An endpoint must be unused for this long before it may be suspended to free memory. An endpoint that turns out to be
+ * busy is checked again after the same time.
  */
 const IDLE_AFTER_MS = 1_000;
 /** If a suspend takes longer than this, queued wakes no longer expect it to free memory. */
@@ -48,7 +48,7 @@ export interface WakeRequest {
 export interface IdleEndpoints {
   /** Returns the endpoints that may be suspended if they turn out to be idle. */
   candidateIds(): readonly string[];
-  /** Resolves to false if the endpoint is in use. */
+  /** Suspends the endpoint if it is idle. Resolves to false if it is in use. */
   suspendIfIdle(endpointId: string): Promise<boolean>;
 }
 
@@ -84,7 +84,7 @@ export class WakeQueue {
   /** Start time of each suspend that is in progress to free memory, by endpoint ID. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
-  /** The time at which a compute stopped while in use, by endpoint ID. */
+  /** When each endpoint's compute was stopped by a restart, a restore or a crash, by endpoint ID. */
   readonly #interruptedAtMs = new Map<string, number>();
   /** The running operations that need several computes at once, oldest first. */
   readonly #operations = new Set<Operation>();
@@ -151,8 +151,8 @@ export class WakeQueue {
   }
 
   /**
-   * Records that the calling multi-compute operation, if any, needs this endpoint. Another caller may already have
-   * queued the endpoint's wake.
+   * If the caller is part of an operation that needs several computes, such as a merge, records that the operation
+   * needs this endpoint. This also covers a wake that another caller has already queued.
    */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);
@@ -163,8 +163,8 @@ export class WakeQueue {
   }
 
   /**
-   * Records that the endpoint's compute stops for a restart, a restore or a crash. Its next wake gets priority, so that
-   * other wakes do not take its memory.
+   * Records that the endpoint's compute is stopping because of a restart, a restore or a crash. Its next wake gets
+   * priority, so that other wakes do not take the memory that it had.
    */
   noteInterruption(endpointId: string): void {
     this.#interruptedAtMs.set(endpointId, this.#context.now());
@@ -203,7 +203,8 @@ export class WakeQueue {
   }
 
   async #check(): Promise<void> {
-    // Read before `memory()`, whose result may omit a compute that finishes starting during the call.
+    // List the starting endpoints before calling `memory()`. A compute that finishes starting during that call could
+    // otherwise be missing from both lists.
     const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
     const memory = await this.#context.computes.memory();
     for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
@@ -227,7 +228,8 @@ export class WakeQueue {
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
     }
-    // With several hosts, free memory only if a wake is queued: a suspend on one host does not relieve another host.
+    // With several hosts, act on the total memory shortage only if a wake is queued. Each host's own shortage was
+    // handled above, and a suspend on one host does not relieve another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 

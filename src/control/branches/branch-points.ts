@@ -82,7 +82,7 @@ export class BranchPoints {
    */
   async timestampUs({ branch, lsn }: PointInHistory): Promise<number | undefined> {
     const root = this.#rootOf(branch);
-    // Commits in the template were made by Strata, not by a user.
+    // The history before the root branch's start is that of the project template, which has no commits by users.
     if (branch.id === root.id && lsn <= root.ancestor_lsn) return undefined;
     const timestampUs = await this.#context.storage.timestampOfLsn(branch.timeline_id, lsn);
     return timestampUs === undefined || timestampUs < this.#beginningUs(root) ? undefined : timestampUs;
@@ -149,8 +149,9 @@ export class BranchPoints {
       );
     }
     const keeper = this.#keeperOf(branch, timestampUs);
-    await storage.headLsn(keeper.timeline_id); // Ensures that storage knows every commit up to now.
-    // By the requested time, the home shard may have committed a transaction that this shard had only prepared.
+    await storage.headLsn(keeper.timeline_id); // Wait until storage has every commit made so far.
+    // For a shard, include the transactions that were only prepared at the requested time, because the home shard may
+    // already have committed them.
     const includesPrepared = isShard(branch);
     const lsn = await storage
       .lsnForTimestamp(keeper.timeline_id, timestampUs, includesPrepared)
@@ -217,8 +218,8 @@ export class BranchPoints {
   }
 
   /**
-   * Returns the branch or ancestor whose own timeline contains the LSN. An LSN in the template, below all ancestors,
-   * resolves to the start of the root branch.
+   * Returns the branch or ancestor whose own timeline contains the LSN. An LSN from before the project was created
+   * resolves to the start of the project's root branch.
    */
   #owned(branch: BranchRow, lsn: Lsn): { branch: BranchRow; lsn: Lsn } {
     let [owner, ownLsn] = [branch, lsn];

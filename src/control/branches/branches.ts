@@ -173,8 +173,8 @@ export class Branches {
   }
 
   /**
-   * Like `ready()`, for work that read the branch before an `await`. Throws `conflict` if a snapshot restore was
-   * finalized meanwhile: the branch's name and endpoints then belong to another branch.
+   * Returns the current row of a branch that was read as `before`, ahead of an `await`. Throws `conflict` if a snapshot
+   * restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
    */
   refuseReplaced(before: BranchRow): BranchRow {
     const branch = this.ready(before.project_id, before.id);
@@ -201,7 +201,8 @@ export class Branches {
     const { metadata, operations, now } = this.#context;
     this.refuseNameInUse(project.id, options.name);
     const asked = this.ready(project.id, options.parent_id ?? this.defaultBranch(project.id).id);
-    // Read the parent's roles and databases before its head LSN, so that the new branch contains all of them.
+    // Refresh the stored copy of the parent's roles and databases before reading its head LSN. Every role and database
+    // in that copy then exists in the new branch.
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
@@ -241,8 +242,8 @@ export class Branches {
       });
       metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
-      // The internal branch for a point-in-time connection accepts the passwords of the requested branch, whichever
-      // timeline contains the point.
+      // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
+      // point lies in an ancestor's history.
       this.#catalog.copy(keptFor === PAST_BRANCH ? asked.id : parent.id, id, point.isHead);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       this.shardCopies.insert(id, point.cut);
@@ -420,8 +421,8 @@ export class Branches {
    */
   hide(branch: BranchRow): string {
     const { metadata, operations, now } = this.#context;
-    // Store the label that users see for an internal branch as its name, because the label cannot be derived once
-    // `kept_for` is cleared.
+    // Rename an internal branch to the label that users see for it. The label is derived from `kept_for`, which is
+    // cleared below.
     const name = labelOf(metadata, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     metadata.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
@@ -536,8 +537,8 @@ export class Branches {
   }
 
   /**
-   * Returns the parent to record for a new branch that starts in the timeline of `owner`. History that a restore moved
-   * to a backup branch still counts as the restored branch's.
+   * Returns the parent to record for a new branch that starts in the timeline of `owner`. If `owner` is the backup that
+   * a restore created, the parent is the branch that was restored.
    */
   #parentFor(asked: BranchRow, owner: BranchRow): BranchRow {
     const { metadata } = this.#context;
@@ -577,8 +578,8 @@ export class Branches {
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
     this.#refuseUnready(branch);
     const children = this.#context.metadata.all(
-      // Internal child branches do not block a branch's deletion. Neither does a child that is the default branch,
-      // which a user could not delete first.
+      // Find the child branches that block this branch's deletion. Internal branches do not. Neither does the default
+      // branch, because a user cannot delete it first.
       db
         .selectFrom('branches')
         .select('name')

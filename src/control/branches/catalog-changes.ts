@@ -66,14 +66,15 @@ export class CatalogChanges {
       const operationId = await this.#change(branch, { kind: 'create-role', role });
       return { role: this.#catalog.role(branchId, name), password: made.password, operationIds: [operationId] };
     } catch (error) {
-      // Discard the stored password only if the role was certainly not created.
+      // Discard the stored password only for errors that prove that the role was not created. After any other error,
+      // the role may exist with this password.
       if (error instanceof StrataError && ['conflict', 'locked'].includes(error.code))
         this.#catalog.forgetPassword(branch, made);
       throw error;
     }
   }
 
-  /** Returns undefined if the role does not exist. */
+  /** Drops a role. Returns undefined if it does not exist. */
   async deleteRole(projectId: string, branchId: string, name: string): Promise<RoleChange | undefined> {
     const branch = await this.#refreshCatalog(projectId, branchId);
     const role = this.#catalog.roles(branchId).find((each) => each.name === name);
@@ -119,7 +120,7 @@ export class CatalogChanges {
     return { database: this.#catalog.database(branchId, newName ?? name), operationIds: [operationId] };
   }
 
-  /** Returns undefined if the database does not exist. */
+  /** Drops a database. Returns undefined if it does not exist. */
   async deleteDatabase(projectId: string, branchId: string, name: string): Promise<DatabaseChange | undefined> {
     const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);

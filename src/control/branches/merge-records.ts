@@ -18,7 +18,10 @@ export interface MergedPair {
   readonly branch: BranchRow;
 }
 
-/** The value of `after_lsn` if the merge changed the database but its commit record was not found. */
+/**
+ * The value of `merges.after_lsn` for a merge that changed its target database, but whose commit record was not found
+ * in the WAL.
+ */
 export const UNKNOWN_LSN = 0;
 
 /** Condition on `merges`: the merge renumbered rows. Evaluates to NULL if `remembered` is NULL. */
@@ -29,9 +32,9 @@ export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
 );
 
 /**
- * A fast-forward is recorded as one row without a database. Its `after_lsn` is the LSN at which the target's new
- * timeline was complete. Rows with the same `merged_at` record a merge of the target's previous timeline into the new
- * one.
+ * Returns true if the merge record is a fast-forward, which has an `after_lsn` but no database. That LSN is where the
+ * target's new timeline was complete. Further records with the same `merged_at` describe a merge of the target's
+ * previous timeline into the new one.
  */
 export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boolean {
   return row.db_name === null && row.after_lsn !== null;
@@ -95,8 +98,8 @@ export interface FastForward {
 }
 
 /**
- * Returns the fast-forward merge that gave the target branch its current timeline, unless a later merge of the source
- * must be undone first.
+ * Returns the fast-forward that gave the target branch its current timeline. Returns undefined if there is none, or if
+ * a later merge from the same source must be undone first.
  */
 export function undoableFastForward(metadata: Metadata, pair: MergedPair): FastForward | undefined {
   const { timeline_id: timelineId } = pair.branch;
@@ -150,7 +153,10 @@ export function recordFastForward(metadata: Metadata, record: FastForwardRecord)
   });
 }
 
-/** Marks a fast-forward as undone. Its timeline then belongs to a backup branch, and still has the source's changes. */
+/**
+ * Marks a fast-forward as undone. The timeline that the fast-forward created still has the source's changes, but now
+ * belongs to a backup branch.
+ */
 export function markUndone(metadata: Metadata, sequence: number, atMs: number): void {
   metadata.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
 }
@@ -166,7 +172,7 @@ export interface MergeRecord {
   readonly databases: readonly string[];
   /** The merge's mapping between the schema objects of source and target, by database name. */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
-  /** The cherry-picked and renumbered rows to record, in the order of `databases`. */
+  /** For each entry of `databases`, the rows that the merge cherry-picked or gave new IDs. */
   readonly remembered?: readonly (readonly RememberedTable[])[];
   /**
    * The ID of the transaction that changes each database, in the order of `databases`. Null for an unchanged database.
@@ -249,8 +255,8 @@ function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database
 }
 
 /**
- * Drops the stored row values of cherry-picks that precede a full merge older than the maximum retention period. No
- * restore or undo can revert such a full merge.
+ * Drops the row values stored for cherry-picks that a later full merge has superseded. That merge must be older than
+ * the maximum retention period, so that no restore or undo can revert it.
  */
 function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
@@ -307,9 +313,9 @@ export function reachedTimelines(projectId?: string) {
 }
 
 /**
- * Cleans up the merge records of a removed branch. If changes passed through the branch from one timeline to another,
- * or from the branch to several timelines, merge-graph.ts still needs that path. Its merges are then retained, and its
- * branch point is recorded as a merge.
+ * Deletes the merge records of a removed branch, unless merge-graph.ts still needs them to trace changes. That is so if
+ * the branch carried changes from one timeline to another, or was merged into several timelines. The records are then
+ * retained, and one is added for the branch point.
  */
 export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
   const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;
@@ -334,7 +340,10 @@ export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
   });
 }
 
-/** Deletes the records of merges between removed branches from which no changes reached an existing branch. */
+/**
+ * Deletes the records of merges whose target branch was removed, unless changes from that branch have reached a branch
+ * that still exists.
+ */
 export function forgetUnreachedMerges(metadata: Metadata): void {
   metadata.run(db.deleteFrom('merges').where('into_timeline_id', 'not in', reachedTimelines()));
 }

@@ -68,8 +68,8 @@ export class SchemaBranches {
         id,
         project_id: project.id,
         timeline_id: timelineId,
-        // A schema-only branch has no real ancestor, so its row names its own timeline as the ancestor. The history
-        // before the end of the schema copy belongs to no branch.
+        // A schema-only branch has no ancestor, so its row names its own timeline as the ancestor. Its history begins
+        // only when the schema copy has ended.
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
         pg_version: point.branch.pg_version,

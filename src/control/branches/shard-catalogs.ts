@@ -1,4 +1,7 @@
-/** The roles and the sharded database are the same on all shards, so the API changes them by two-phase commit. */
+/**
+ * Changes roles and the sharded database on all shards of a branch. These must be the same on every shard, so each
+ * change uses two-phase commit.
+ */
 import { randomUUID } from 'node:crypto';
 import type { CatalogChange, ClusterCatalog } from '../../api/control.ts';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
@@ -22,7 +25,10 @@ export function rejectShardedDatabase(home: BranchRow, { database }: Layout, cha
   throw new StrataError('bad-request', message);
 }
 
-/** Databases other than the sharded one exist only on the home shard. */
+/**
+ * Returns true if a role or database change must run on every shard. Roles and the sharded database exist on all
+ * shards, and other databases only on the home shard.
+ */
 export function concernsAllShards({ database }: Layout, change: CatalogChange): change is SharedChange {
   return (
     change.kind === 'create-role' ||
@@ -32,8 +38,8 @@ export function concernsAllShards({ database }: Layout, change: CatalogChange): 
 }
 
 /**
- * If the role or database change fails, the shard monitor or the shard's next start resolves the remaining prepared
- * transactions.
+ * Applies a role or database change to all shards by two-phase commit. If this fails midway, the shard monitor or a
+ * shard's next start resolves the prepared transactions that remain.
  */
 export async function changeOnAllShards(
   { computeShards, computeAdmin, log }: ControlContext,

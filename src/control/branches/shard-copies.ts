@@ -66,15 +66,19 @@ export class ShardCopies {
     for (const { id } of servingShards(metadata, home)) metadata.update('branches', id, { state: 'ready' });
   }
 
-  /** Calls `Storage.endWrites()` for the branch and each of its shards. */
+  /**
+   * Fences the timelines of a stopped branch and its shards. When this resolves, the pageserver has all their commits,
+   * and no more can be made.
+   */
   endWrites(home: BranchRow): Promise<void> {
     const { metadata, storage } = this.#context;
     return allDone([home, ...servingShards(metadata, home)].map((each) => storage.endWrites(each.timeline_id)));
   }
 
   /**
-   * Call this in the transaction that swaps the data of two branches. Every shard gets new endpoints, with the options
-   * of the other branch's shard of the same name. A router with a stale layout then finds none of the old endpoints.
+   * Gives the shards of two branches new endpoints, so that a router with a stale layout cannot reach them through the
+   * old ones. Call it in the transaction that swaps the branches' data. Each new endpoint gets the options of the other
+   * branch's shard of the same name.
    */
   afterExchange(firstId: string, secondId: string): void {
     const { metadata } = this.#context;

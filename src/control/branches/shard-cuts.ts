@@ -25,7 +25,7 @@ const HOLD_ATTEMPTS = 5;
 
 export interface ShardPoint {
   readonly source: BranchRow;
-  /** The layout of the source branch, or of the ancestor whose history contains the LSN. */
+  /** The timeline that contains `lsn`: that of the shard `source`, or of one of its ancestors. */
   readonly timelineId: string;
   readonly lsn: Lsn;
 }
@@ -74,8 +74,8 @@ export class ShardCuts {
   }
 
   /**
-   * Returns a consistent point in each shard of a sharded snapshot. Its shards are never written, so these are their
-   * branch points.
+   * Returns a consistent point in each shard of a sharded snapshot. A snapshot is never written, so each shard's branch
+   * point serves as that point.
    */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
@@ -89,8 +89,8 @@ export class ShardCuts {
   }
 
   /**
-   * Like `rejectSharded()`, but also checks the data that the branch had at the given time, which a restore may have
-   * replaced since.
+   * Throws if the branch is sharded now, or was sharded at the given time. The two can differ if a restore has replaced
+   * the branch's data since.
    */
   async rejectShardedAt(
     branch: BranchRow,
@@ -105,8 +105,9 @@ export class ShardCuts {
   }
 
   /**
-   * Runs `work` while these branches cannot change their layouts or decide a two-phase commit. Wakes no compute: if a
-   * suspended home shard wrote meanwhile, `work` runs again. Throws if a branch was restored meanwhile.
+   * Runs `work` while these branches can neither change their shard layouts nor decide a two-phase commit. A suspended
+   * home shard is not woken for this. Instead, `work` runs again if that shard wrote WAL meanwhile. Throws if a branch
+   * was restored meanwhile.
    */
   holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {
     const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1)); // A fixed lock order prevents deadlock.
@@ -155,8 +156,8 @@ export class ShardCuts {
     return this.holding([home], async () => {
       const layout = lastLayout(metadata, home.timeline_id)!;
       const timeUs = Math.max(now() * 1000, layout.sinceUs);
-      // Read the other shards' LSNs after the home shard's, so that they include the PREPARE of every two-phase commit
-      // that the home shard has decided.
+      // Read the home shard's LSN before those of the other shards. If it includes the decision of a two-phase commit,
+      // the other LSNs then include that commit's PREPARE.
       const point = await this.#points.find(home, {});
       const headOf = async (source: BranchRow): Promise<ShardPoint> => ({
         source,

@@ -26,7 +26,10 @@ export class ShardLocks {
     }
   }
 
-  /** Runs short work that must not overlap with a shard operation. */
+  /**
+   * Runs short work on a branch's shards, such as a step of the shard monitor. It does not overlap with a shard
+   * operation, such as a split.
+   */
   step<T>(branchId: string, work: () => Promise<T>): Promise<T> {
     return this.#steps.run(branchId, work);
   }

@@ -25,7 +25,6 @@ export class ApiKeys {
   readonly #path: string;
   readonly #now: () => number;
 
-  /** `path` is the path of the API key file. */
   constructor(metadata: Metadata, path: string, now: () => number) {
     this.#metadata = metadata;
     this.#path = path;

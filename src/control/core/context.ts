@@ -26,7 +26,7 @@ export interface ControlConfig {
   readonly domain: string;
   /** True if the endpoints' host names resolve to the proxies. Connection strings then use those names. */
   readonly hasEndpointNames?: boolean;
-  /** True if other control planes may use the metadata between two runs of this one. */
+  /** True if there are standby control planes, which may change the metadata while this one is not running. */
   readonly hasStandbys?: boolean;
   readonly defaultPgVersion: number;
   /** The Postgres major versions whose binaries are available. */

@@ -100,8 +100,8 @@ async function windowOf(
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // A timestamp that bounds the list of changes resolves to the last commit by then, so the writes of an open
-    // transaction are listed with its commit.
+    // Round a timestamp down to the last commit at or before it. The writes of a transaction that was still open are
+    // then listed in the same window as its commit.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

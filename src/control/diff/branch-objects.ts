@@ -36,8 +36,8 @@ function isBranch(origin: Origin): origin is BranchRow {
 }
 
 /**
- * Calls `use` with the common ancestor of the two compared states: an internal branch, `either` if one of the two is
- * that ancestor, or undefined if they have none.
+ * Calls `use` with an internal branch at the common ancestor of `before` and `after`. Passes the string 'either'
+ * instead if one of the two is itself that ancestor, and undefined if they have no common ancestor.
  */
 async function withOrigin<T>(
   { branches, pastBranches, context: { storage } }: DiffParts,

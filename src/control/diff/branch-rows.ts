@@ -26,7 +26,7 @@ export interface DiffParts {
 }
 
 export interface ComparedPoints {
-  /** The point in history to compare the branch `changed` with. Defaults to its branch point. */
+  /** The point in history that `changed` is compared with. If undefined, it is the branch point of `changed`. */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
 }

@@ -49,8 +49,8 @@ type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>();
 
 /**
- * Returns the pages that differ between two branches. Neither branch is ever written, so each is compared at its branch
- * point.
+ * Returns the pages that differ between two branches. Both must be branches that are never written, because each is
+ * read at its branch point.
  */
 export function changedPages(storage: Storage, before: BranchRow, after: BranchRow): Promise<WrittenSince> {
   const ofBefore = known.get(before) ?? new WeakMap<BranchRow, Promise<WrittenSince>>();
@@ -79,8 +79,8 @@ async function findChangedPages(storage: Storage, before: BranchRow, after: Bran
 
 async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn): Promise<ChangedFile[]> {
   const { timelineId, lsn } = point;
-  // Transactions that were open at the LSN where the branches diverged may have committed later, and their rows are on
-  // pages written before that LSN.
+  // Start the search at the oldest transaction that was open when the branches diverged. Such a transaction may have
+  // committed later, although its rows are on pages that were written earlier.
   const openLsn = await storage.openSince({ timelineId, lsn: commonLsn });
   const withOpen = openLsn < commonLsn;
   const files = new Map<string, ChangedFile>();
@@ -103,8 +103,8 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
       after = page.next;
     }
   };
-  // List the changes before and after the LSN where the branches diverged separately, because blocks that were added
-  // before it may have been truncated after it.
+  // Query the changes before and after the branches diverged as two windows. In one window, blocks that were added
+  // before that LSN and truncated after it would be missed.
   if (withOpen) await add(openLsn, commonLsn);
   await add(commonLsn, lsn);
   return [...files.values()];
@@ -146,7 +146,10 @@ class Changed implements ChangedPages {
     return rows;
   }
 
-  /** Returns the union of both branches' changed row positions, because the diff reads the same positions in both. */
+  /**
+   * Returns the positions (block and item) of the rows that changed in either branch. The diff reads each of these
+   * positions in both branches.
+   */
   async #find(sides: readonly ChangedFile[]): Promise<ChangedRows> {
     let whole: Range[] = [];
     const places = new Set<number>();

@@ -12,8 +12,9 @@ import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 
 /**
- * Returns the SQL that a data patch script runs before its first row change. Foreign key actions on a primary key need
- * no guard: the order of the row changes leaves them nothing to do.
+ * Returns the SQL that a patch script runs first, to disable triggers, rules and foreign key actions if its tables have
+ * any. Actions of foreign keys to a primary key are ignored, because the patch orders its row changes so that they
+ * never apply.
  */
 export function withoutEffects(tables: readonly string[]): string {
   // The patch script uses READ COMMITTED, because its final constraint check must see everything committed before the

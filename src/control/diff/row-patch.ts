@@ -37,8 +37,8 @@ SET CONSTRAINTS ALL DEFERRED;
 `;
 
 /**
- * One pass of the patch generator over the row differences. Each pass reads all differences, and the first writes only
- * notes.
+ * The passes in which a patch is generated. Each reads all row differences. The first writes only notes, and the others
+ * write one group of row changes each.
  */
 type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
 
@@ -57,7 +57,8 @@ export async function writePatch(
   };
   await write(BEGIN);
   const { passes, tables, identities, sequences } = await pass('look');
-  // A single-table patch lacks the effects of triggers on other tables, so it leaves triggers enabled.
+  // Disable triggers only in a patch for the whole database, which already includes their effects. A patch for one
+  // table needs its triggers to update the other tables.
   const isGuarded = asked.table === undefined && tables.size > 0;
   if (isGuarded) await write(withoutEffects([...tables]));
   // Alter identity columns first: Postgres rejects ALTER TABLE on a table with pending trigger events.

@@ -1,4 +1,4 @@
-/** Stores the report of an imported cluster's adoption in the metadata row of the import (imports.ts). */
+/** Adds the notes from an imported cluster's first start (its adoption) to the import's metadata row (imports.ts). */
 import type { AdoptionReport } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';

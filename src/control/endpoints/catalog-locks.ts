@@ -13,8 +13,8 @@ export class CatalogLocks {
   readonly #restored = new Set<string>();
 
   /**
-   * Queues a change to the branch's roles or databases. The caller must have called `refuseRestored`, with no `await`
-   * since.
+   * Queues a change to the branch's roles or databases. The caller must first check with `refuseRestored` that no
+   * restore is running, and must not `await` between the two calls.
    */
   run<T>(branchId: string, change: () => Promise<T>): Promise<T> {
     return this.#locks.run(branchId, change);

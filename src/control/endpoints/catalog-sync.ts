@@ -78,8 +78,8 @@ export class CatalogSync {
   }
 
   /**
-   * Like `changeStopped()`, for branches whose data is being replaced. Also blocks changes to their roles and
-   * databases.
+   * Stops the computes of the branches and their shards, and runs `prepare` and `change` to replace their data. Changes
+   * to their roles and databases are rejected meanwhile.
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     // Stop the other shards before their home shard, because a shard's start may wait for the home shard.
@@ -94,8 +94,8 @@ export class CatalogSync {
   }
 
   /**
-   * Like `look()`, but starts a compute if the branch's catalog has never been read, as for a point-in-time branch.
-   * Rejects if the compute fails to start.
+   * Refreshes the branch's stored roles and databases from its running compute. If they have never been read, as for a
+   * point-in-time branch, starts a compute to read them. Rejects if that start fails.
    */
   refreshOrFail(branch: BranchRow): Promise<void> {
     if (branch.catalog_is_seen === 1 || branch.state !== 'ready') return this.look(branch.id);

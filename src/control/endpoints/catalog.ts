@@ -257,8 +257,8 @@ export class Catalog {
   }
 
   /**
-   * Copies the parent's roles and databases to a child branch. Pending passwords stay pending only if the child starts
-   * at the head.
+   * Copies the parent's roles and databases to a child branch. A password that has not been applied to Postgres yet
+   * stays pending in the child only if the child starts at the parent's head.
    */
   copy(parentId: string, childId: string, isHead: boolean): void {
     const { metadata, now } = this.#context;
@@ -293,8 +293,8 @@ export class Catalog {
   }
 
   /**
-   * After a change of `PRIVILEGES_REVISION`, marks every branch's catalog as unread, so that its next start applies the
-   * new privileges. Call it before any compute starts.
+   * If `PRIVILEGES_REVISION` has changed, marks the roles and databases of every branch as unread. Each branch's next
+   * compute start then applies the new privileges. Call it before any compute starts.
    */
   invalidateOldRevision(): void {
     const { metadata } = this.#context;
@@ -399,8 +399,8 @@ export class Catalog {
   }
 
   /**
-   * Returns the databases that users see. Strata's own database is included only if the project was imported or has no
-   * other database.
+   * Returns the databases that users see. A database that no user role owns, such as `postgres`, is included only if
+   * the project was imported or has no other database.
    */
   #ofUsers(branch: BranchRow, { databases }: ClusterCatalog): ClusterCatalog['databases'] {
     const owned = databases.filter(({ ownerName }) => ownerName !== undefined);

@@ -79,8 +79,8 @@ function namedEndpoint(metadata: Metadata, { endpointId, serverAddress }: Endpoi
 }
 
 /**
- * Returns the endpoint of the only project's default branch. With several projects, returns their endpoint if there is
- * only one in total.
+ * Returns the endpoint for a client that names none. With one project, that is the endpoint of the default branch. With
+ * several projects, there is a default only if the whole platform has exactly one endpoint.
  */
 export function defaultEndpoint(metadata: Metadata): EndpointRow {
   const [branch, ofOtherProject] = metadata.all(twoDefaultBranches());

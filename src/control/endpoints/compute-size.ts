@@ -23,8 +23,9 @@ export interface SizeLimits {
 }
 
 /**
- * Returns the limits that result from applying `asked` to `known`, or undefined for no limits. An omitted limit is
- * unchanged, unless the other limit crosses it. A minimum above the maximum is lowered to the maximum.
+ * Returns the compute size limits after applying the requested ones (`asked`) to the current ones (`known`), or
+ * undefined for no limits. An omitted limit keeps its value, but is moved if the minimum would otherwise exceed the
+ * maximum. If both are given and conflict, the maximum wins.
  */
 export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLimits | undefined {
   const least = toStep(asked.autoscaling_limit_min_cu);
@@ -36,7 +37,7 @@ export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLim
   return from === MACHINE_CU ? undefined : { autoscaling_limit_min_cu: from, autoscaling_limit_max_cu: to };
 }
 
-/** Rounds a limit up to a valid size. Releases that did not enforce sizes accepted any number. */
+/** Rounds a compute size limit up to a multiple of `MIN_CU`. Earlier releases stored arbitrary numbers. */
 function toStep(limitCu: number | null | undefined): number | undefined {
   return typeof limitCu === 'number' ? Math.ceil(limitCu / MIN_CU) * MIN_CU : undefined;
 }
@@ -59,8 +60,8 @@ export function sizeColumns(
   current: number | null = null,
 ): SizeLimits & Pick<EndpointRow, 'size_cu' | 'size_reason'> {
   if (limits === undefined) {
-    // An endpoint without a size still stores the smallest size as its limits, because consumption.ts meters it by
-    // them.
+    // For an endpoint without a size, store the smallest size as both limits, because consumption.ts computes usage
+    // from these columns.
     const counted = { autoscaling_limit_min_cu: MIN_CU, autoscaling_limit_max_cu: MIN_CU };
     return { ...counted, size_cu: null, size_reason: null };
   }

@@ -64,8 +64,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns true if a running compute on this timeline is equivalent to a fresh start. False if the endpoint cannot
-   * start now, has another timeline or serves no clients, or if a start would have changes to apply.
+   * Returns true if the endpoint's running compute, which is on `timelineId`, can be used without a restart. Returns
+   * false if the endpoint cannot start now, has another timeline or serves no clients, or if a start would have changes
+   * to apply.
    */
   matchesRunning(endpointId: string, timelineId: string): boolean {
     try {
@@ -99,8 +100,8 @@ export class ComputeSpecs {
   }
 
   /**
-   * Runs `use` for a branch that starts just before a merge's commit. Its compute rolls back that merge's prepared
-   * transactions in other databases.
+   * Runs `use` for a branch that must show the state just before a merge. A merge of several databases has prepared
+   * transactions at that point. A compute that starts on the branch during `use` rolls them back.
    */
   async withoutJointCommits<T>({ id }: BranchRow, use: () => Promise<T>): Promise<T> {
     this.#beforeCommits.add(id);
@@ -112,8 +113,8 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns the sharding part of the specification. A restore can bring shards into a project that preloads the job
-   * scheduler, whose jobs would see only one shard.
+   * Returns the sharding fields of a compute's specification. They remove the job scheduler from the preloaded
+   * libraries, because its jobs would see only one shard. A restore can bring shards into a project that preloads it.
    */
   #shardOf(
     project: ProjectRow,
@@ -133,8 +134,8 @@ export class ComputeSpecs {
   }
 
   /**
-   * In an imported project, a branch whose roles have not been read yet may predate the adoption, so its compute's
-   * start may have to adopt the cluster.
+   * Returns what a compute needs to adopt an imported cluster, if the project was imported. A branch whose roles have
+   * never been read may start from a point before the project's adoption, and must then repeat it.
    */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.metadata.get(

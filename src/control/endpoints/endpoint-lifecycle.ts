@@ -86,7 +86,10 @@ export class EndpointLifecycle {
    * primary must wait for it.
    */
   readonly #removals = new KeyedMutex();
-  /** The pending compute start that a new wake can share, by endpoint ID. A later suspend request removes the entry. */
+  /**
+   * The compute starts in progress, by endpoint ID. A new wake joins such a start instead of beginning another. A
+   * suspend request removes the entry.
+   */
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
   readonly #heldGateways = new Map<string, HeldGateway>();
@@ -123,7 +126,10 @@ export class EndpointLifecycle {
     return state !== 'active' && !this.#starting.has(id) && !this.#locks.isBusy(id) && this.#running(id) === undefined;
   }
 
-  /** Returns true if the compute has a connection that its activity samples do not show. */
+  /**
+   * Returns true if the compute must not be suspended, because of a connection that the samples of its activity do not
+   * show.
+   */
   isKeptAwake(endpointId: string): boolean {
     return this.#entering.isKeptAwake(endpointId) || this.#heldGateways.get(endpointId)?.isKeptAwake === true;
   }
@@ -321,7 +327,9 @@ export class EndpointLifecycle {
       retry: true,
       onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', id)),
     });
-    const ended = done.catch(() => {}); // The caller receives any error from the endpoint's removal through `done`.
+    // The branch's next primary waits for this removal, whether or not it fails. The caller gets any error through
+    // `done`.
+    const ended = done.catch(() => {});
     if (type === 'read_write') void this.#removals.run(branchId, () => ended);
     return done;
   }
@@ -368,7 +376,8 @@ export class EndpointLifecycle {
     // Do nothing for a branch that is deleted or not ready: the replica's start reports that error.
     if (branch?.state !== 'ready' || branch.deleted_at !== null) return;
     try {
-      // A shard may have prepared transactions, which only the start of its primary resolves.
+      // Always start a shard's primary before its replica. The shard may have prepared transactions, and only the
+      // primary's start resolves them.
       const isSettled = this.#catalog.isInSync(branch) && !isShard(branch);
       if (isSettled && (await storage.canBeFollowed(branch.timeline_id))) return;
       await this.withCompute(branch, async () => {
@@ -430,8 +439,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Runs `work` while the agent's gateway sends new clients to the control plane, where they wait for the endpoint's
-   * mutex. Requires that mutex.
+   * Runs `work` while the agent's gateway admits no new clients to the endpoint. They are sent to the control plane,
+   * and wait there for the endpoint's mutex. The caller must hold that mutex.
    */
   async #withGatewayHeld<T>(endpointId: string, waitsForClients: boolean, work: () => Promise<T>): Promise<T> {
     if (this.gateways === undefined) return work();
@@ -451,8 +460,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns true if the endpoint may be suspended to free memory. Computes that are cached for the next diff qualify:
-   * they never time out, but serve no clients.
+   * Returns true if the endpoint may be suspended to free memory. An endpoint with no suspend timeout qualifies only if
+   * it serves no clients, such as one that is cached for the next diff.
    */
   #maySuspendEarly(row: EndpointRow): boolean {
     if (this.#locks.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
@@ -466,8 +475,8 @@ export class EndpointLifecycle {
       const hasClients = this.#entering.hasAny(endpointId) || this.isKeptAwake(endpointId);
       return sample !== undefined && isIdleNow(sample) && !hasClients;
     };
-    // The first check for idleness runs outside the endpoint's mutex, so that it does not block the clients of a busy
-    // endpoint.
+    // Check for idleness once before taking the endpoint's mutex, so that the clients of a busy endpoint are not
+    // blocked. `suspendIf` checks again under the mutex.
     return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
   }
 
@@ -495,7 +504,10 @@ export class EndpointLifecycle {
     return pending;
   }
 
-  /** Returns the work, if any, that a compute start must await before it takes the endpoint's mutex. */
+  /**
+   * Returns what a compute start must await before it takes the endpoint's mutex. A replica waits until it can follow
+   * the branch. A primary waits for any deleted primary of the branch to stop.
+   */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
     return this.#removals.isBusy(branchId) ? this.#removals.run(branchId, () => Promise.resolve()) : undefined;

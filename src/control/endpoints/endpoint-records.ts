@@ -85,7 +85,10 @@ export class EndpointRecords {
     return this.find(endpointId) !== undefined;
   }
 
-  /** Returns false for the endpoint of an internal comparison branch, whose lifetime past-branches.ts manages. */
+  /**
+   * Returns whether clients can use the endpoint. False for the endpoint of an internal branch that a diff or merge
+   * reads, whose lifetime past-branches.ts manages.
+   */
   hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
     return timeout !== NEVER_SUSPEND || this.#context.metadata.byId('branches', branchId)?.kept_for !== PAST_BRANCH;
   }

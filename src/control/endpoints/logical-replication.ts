@@ -1,7 +1,7 @@
 /**
- * Returns true if the project's branches can publish by logical replication. Postgres reads the setting only at
- * startup, and cannot have slots without it. It is therefore enabled while none of the project's computes runs, and
- * cannot be disabled.
+ * Returns true if the project has enabled logical replication. Postgres reads the setting only at startup, so it can be
+ * enabled only while none of the project's computes runs. It cannot be disabled again, because existing slots require
+ * it.
  */
 import type { ProjectRow } from '../metadata/metadata.ts';
 

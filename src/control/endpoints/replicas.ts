@@ -73,7 +73,10 @@ export function balancedReplicas(metadata: Metadata, all: readonly EndpointRow[]
   return all.filter((each, at) => at < least || acceptsNewClients(each));
 }
 
-/** Returns the endpoints, among a read-only endpoint and its replicas, that a pooled client may keep using. */
+/**
+ * Returns the endpoints that a pooled client may stay on: those within the minimum replica count, and any others that
+ * are active. `all` is a read-only endpoint followed by its replicas.
+ */
 export function stickyReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(metadata, all[0]!);
   return all.filter((each, at) => at < least || each.state === 'active');

@@ -21,7 +21,10 @@ import { replicaOf } from './replicas.ts';
 
 type EndpointType = EndpointRow['type'];
 
-/** The endpoint whose options a new endpoint of the shard inherits. Defaults to the home branch's endpoint. */
+/**
+ * Returns the endpoint whose options a shard's new endpoint copies. If it returns undefined, the home shard's endpoint
+ * is used.
+ */
 export type EndpointModel = (shard: BranchRow, type: EndpointType) => EndpointRow | undefined;
 
 export class ShardEndpoints {
@@ -34,8 +37,8 @@ export class ShardEndpoints {
   }
 
   /**
-   * Returns undefined unless the branch is sharded or is a shard. Creates any shard endpoints that the home shard's
-   * configuration must list.
+   * Returns the shard configuration for the branch's compute, or undefined if the branch is neither sharded nor a
+   * shard. The home shard's configuration lists the other shards' endpoints, so any missing ones are created.
    */
   specOf(branch: BranchRow): ShardSpec | undefined {
     const { metadata } = this.#context;

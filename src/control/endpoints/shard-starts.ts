@@ -1,4 +1,7 @@
-/** Prepares a compute of a sharded branch between its start and its first client, and tracks these starts. */
+/**
+ * Tracks the compute starts of sharded branches, and runs the steps that such a compute needs after it has started and
+ * before its first client.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec } from '../../api/control.ts';
@@ -30,8 +33,8 @@ export class ShardStarts {
   }
 
   /**
-   * A counter that increases whenever a start of the endpoint's compute reads the shard layout, even if that start
-   * fails.
+   * Returns how many starts of the endpoint's compute were attempted, including failed ones. Each attempt reads the
+   * shard layout anew.
    */
   count(endpointId: string): number {
     return this.#counts.get(endpointId) ?? 0;
@@ -41,7 +44,10 @@ export class ShardStarts {
     this.#counts.delete(endpointId);
   }
 
-  /** The caller must hold the endpoint's mutex, with no `await` since `spec` was built. */
+  /**
+   * Starts a compute of a sharded branch, prepares it for clients, and kills it if that fails. The caller must hold the
+   * endpoint's mutex, and must not have awaited anything since building `spec`.
+   */
   async run<T>(spec: ComputeSpec, start: () => Promise<T>): Promise<T> {
     const { endpointId } = spec;
     this.#counts.set(endpointId, this.count(endpointId) + 1);
@@ -74,7 +80,8 @@ export class ShardStarts {
       }
       return undecided;
     };
-    // The timeout prevents a deadlock: the holder of the home shard's mutex may be waiting for this endpoint's mutex.
+    // This call needs a timeout to avoid a deadlock. It waits for the mutex of the home shard's endpoint, whose holder
+    // may be waiting for the mutex of this shard's endpoint.
     return within(
       DECISION_TIMEOUT_MS,
       this.#withCompute(home, finishAll),
@@ -85,7 +92,8 @@ export class ShardStarts {
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
     const { metadata, computeShards, log } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
-    // A change of the shard layout skips computes that are still starting, so this compute may have missed one.
+    // Send the current shard assignment if it has changed since this compute began to start. A change of the shard
+    // layout is not sent to computes that are still starting.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
     // A shard that a split is still creating needs no further startup steps, because it starts from a state without
@@ -116,8 +124,8 @@ export class ShardStarts {
   }
 
   /**
-   * Throws if the home shard was restored meanwhile. Its endpoint then has different data, so its two-phase commit
-   * decisions concern different transactions.
+   * Throws if the home shard has been restored since `home` was read. Its endpoint then serves another history, so it
+   * cannot say how this shard's prepared transactions were decided.
    */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { metadata } = this.#context;

@@ -52,6 +52,7 @@ function isBusy(sample: ActivitySample): boolean {
 function lastActivity(sample: ActivitySample | undefined, nowMs: number): number {
   if (sample === undefined) return nowMs;
   if (isBusy(sample)) return nowMs;
-  // The compute uses the same clock, but a timestamp in the future must not keep the endpoint active forever.
+  // Cap the time at now, so that a timestamp in the future cannot keep the endpoint active. That should not happen,
+  // because the compute uses the same clock.
   return Math.min(sample.lastVisitMs ?? 0, nowMs);
 }

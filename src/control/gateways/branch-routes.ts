@@ -9,7 +9,10 @@ import { IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { type EndpointRow, PAST_BRANCH, type Metadata } from '../metadata/metadata.ts';
 
-/** An enabled endpoint on a branch that has an active endpoint. */
+/**
+ * An endpoint for which the control plane publishes routing data. It is enabled, and at least one endpoint of its
+ * branch is active.
+ */
 export interface RoutedEndpoint {
   readonly branchId: string;
   /** The agent that runs the endpoint's compute. Undefined while the endpoint is suspended. */

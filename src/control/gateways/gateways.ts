@@ -80,8 +80,8 @@ export class Gateways implements RemoteGateways {
   }
 
   /**
-   * Registers an agent's connection to the control plane. Call it for each new connection, once `agentOf` knows the
-   * computes that the agent may keep running.
+   * Registers an agent's connection to the control plane. Call it for each new connection, after deciding which of the
+   * agent's computes may keep running, so that `agentOf` reports them.
    */
   addAgent(name: string, address: GatewayAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
@@ -96,8 +96,8 @@ export class Gateways implements RemoteGateways {
       this.#agents.set(name, agent);
       this.#sendAdmissionRules(agent, { isComplete: true, gates: admissionRules, removedEndpointIds: [] });
       this.#broadcast({ agents: [contact] });
-      // Proxies retain the agent's address while any route refers to it, because they may still be able to reach the
-      // agent.
+      // When the agent disconnects, have the proxies forget its address only if no route refers to it. They may still
+      // be able to reach the agent.
       peer.signal.addEventListener('abort', () => {
         if (this.#agents.get(name) !== agent) return;
         this.#agents.delete(name);
@@ -180,8 +180,8 @@ export class Gateways implements RemoteGateways {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      // If the compute is suspended before the proxy connects through the gateway (`enter`), the proxy requests another
-      // wake.
+      // Do not wait for the client to connect. If the compute is suspended before the proxy reaches it through the
+      // gateway, the proxy requests another wake.
       admission.settled();
     }
   }
@@ -260,8 +260,8 @@ export class Gateways implements RemoteGateways {
   }
 
   /**
-   * Calls an agent or proxy, and never rejects. A call that times out still arrives in order, unless the link is lost
-   * and the node rejoins.
+   * Calls an RPC method of an agent or proxy, and never rejects. A call that times out is still delivered, in order,
+   * unless the connection is lost and the node reconnects.
    */
   async #call(peer: Peer, method: string, params: unknown): Promise<unknown> {
     try {

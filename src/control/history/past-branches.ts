@@ -19,13 +19,13 @@ const CACHE_SIZE_MAX = 4;
 export interface PointOfBranch extends PointOptions {
   readonly branchId: string;
   /**
-   * The timeline that contains `lsn`. The caller knows that the LSN is retained there, even if the branch is deleted or
-   * its retention period has passed.
+   * The timeline that contains `lsn`. By setting this, the caller guarantees that storage still has the LSN, even if
+   * the branch is deleted or the LSN is older than the retention period.
    */
   readonly timelineId?: string;
   /**
-   * Set if the internal branch must exclude all parts of the merge that commits at this point, including the merge's
-   * prepared transactions.
+   * Set if the internal branch must show the state before the merge that commits at this point. The transactions that
+   * the merge has already prepared are then rolled back.
    */
   readonly isBeforeMerge?: true;
   /** Set if the caller writes to the internal branch. Other callers must not see those writes. */
@@ -56,8 +56,8 @@ export class PastBranches {
   }
 
   /**
-   * Calls `use` with an internal branch at `point`. The branch is cached afterwards if `isAsBefore` reports that no
-   * write remains in it.
+   * Calls `use` with an internal branch at `point`. Afterwards, the branch is cached for reuse if `isAsBefore`, given
+   * the result of `use`, confirms that its data is unchanged.
    */
   async use<T>(
     projectId: string,

@@ -67,7 +67,8 @@ export class PastEndpoints {
       'connect to a past state of',
       'create a branch at that time instead',
     );
-    await this.#parts.endpoints.catalogSync.look(branchId); // Refreshes the roles that may log in.
+    // The call above has refreshed the branch's roles, which are part of the key.
+    await this.#parts.endpoints.catalogSync.look(branchId);
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
       if (endpointId !== undefined && !this.#parts.endpoints.records.exists(endpointId)) this.#opened.delete(old);
@@ -92,9 +93,9 @@ export class PastEndpoints {
   }
 
   /**
-   * Returns the key under which clients share a point-in-time endpoint. A point always denotes the same moment, because
-   * relative times are rejected. The key also includes the timeline and the login roles, because a restore changes what
-   * an LSN refers to and passwords can change.
+   * Returns the key under which clients share a point-in-time endpoint. The requested point can be part of the key,
+   * because relative times are rejected. The key includes the timeline, because a restore changes what an LSN refers
+   * to. It includes the roles' login data, because passwords can change.
    */
   #keyOf(projectId: string, branchId: string, point: HistoryPoint): string {
     const { branches, catalog } = this.#parts;
@@ -124,8 +125,8 @@ export class PastEndpoints {
   }
 
   /**
-   * Removes the point-in-time branches whose endpoints are suspended. Comparison branches are unaffected, because their
-   * computes stay active (past-branches.ts).
+   * Removes the internal branches of point-in-time connections whose endpoints are suspended. The internal branches
+   * that diffs use never match, because their computes stay active (past-branches.ts).
    */
   removeIdle(): void {
     const { context, branches, endpoints } = this.#parts;

@@ -250,7 +250,7 @@ export class Restores {
       // publisher expects, so changes would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    // Timeline IDs must stay unique among branch rows at every step of swapping two branches' timelines.
+    // Clear the backup's timeline ID first, because two branch rows must not have the same ID at any step of the swap.
     metadata.update('branches', backup.id, { timeline_id: '' });
     metadata.update('branches', branch.id, {
       ...historyOf(backup),
@@ -280,8 +280,8 @@ export class Restores {
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // Two sharded branches can differ even if their home shards are identical, so comparing the home shards' LSNs is
-    // not enough.
+    // For a point in another sharded branch, equal LSNs do not prove a shared history. The LSNs are those of the home
+    // shards, and the other shards can still differ.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;

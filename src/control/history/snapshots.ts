@@ -298,7 +298,7 @@ export class Snapshots {
 
   /**
    * Returns the ID of the branch that the snapshot belongs to. If a snapshot restore has replaced that branch, returns
-   * the replacement, because earlier releases left snapshots with the replaced branch.
+   * the replacement. Earlier Strata releases did not move snapshots to the replacement.
    */
   #currentBranchOf(snapshot: BranchRow): string {
     const heirs = db
@@ -385,13 +385,15 @@ export class Snapshots {
       metadata.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
     this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
-    // The restored branch has the snapshot's roles, but gets the current passwords.
+    // Replace the restored branch's role and database rows with those of the replaced branch, so that the snapshot's
+    // roles get the current passwords.
     for (const table of ['roles', 'databases'] as const) {
       metadata.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
     }
     this.#catalog.copy(replaced.id, restored.id, true);
     this.#catalog.markPasswordsPending(restored.id);
-    // Record the restore, so that a time after `sharedUntilUs` and before now resolves to the replaced branch.
+    // Record the restore. A request for the branch's state at a time between `sharedUntilUs` and now then reads the
+    // replaced branch.
     const earlier = metadata.all(
       db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id),
     );
@@ -408,8 +410,8 @@ export class Snapshots {
   }
 
   /**
-   * Moves child branches (including deleted ones), snapshots and pending restores to the restored branch, as after a
-   * restore in place.
+   * Makes the child branches (including deleted ones), snapshots and pending restores of `replaced` refer to
+   * `restored`. An in-place restore has the same result.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
     const { metadata } = this.#context;

@@ -121,8 +121,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     const path = request.url.split('?')[0];
     return sendError(
       control,
-      // Neon's clients recognize this error wording for a service that is not available, and continue without that
-      // service.
+      // Neon's clients recognize the wording of this message. They take it to mean that an optional service is missing,
+      // and continue without it.
       new StrataError('not-found', `${request.method} ${path} is not available: Strata does not provide this service`),
       request,
       reply,

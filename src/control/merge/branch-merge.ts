@@ -147,8 +147,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeO
 }
 
 /**
- * Returns true if the error means that the changes could not be merged. A fast-forward is not suggested for an outage,
- * a newer write or an invalid option.
+ * Returns true if the error means that the changes could not be merged, so that a fast-forward is worth suggesting.
+ * Returns false for an outage, a concurrent write or an invalid option.
  */
 function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeOptions): error is StrataError {
   if (!(error instanceof StrataError) || error instanceof BranchChangedError || maxWaitMs !== undefined) return false;
@@ -265,8 +265,8 @@ async function merge(
 }
 
 /**
- * Returns true if a merge preview left its copy of the target branch unchanged. Schema changes may persist, because
- * Postgres requires some of them to be committed before others.
+ * Returns true if a merge preview has certainly left its copy of the target branch unchanged. A preview with schema
+ * changes may not have, because Postgres requires some of them to be committed before the rest can run.
  */
 function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   return outcomes.every(
@@ -280,7 +280,10 @@ interface ComparedGroup {
   readonly compared: ComparedBranches;
 }
 
-/** Opens the row comparison of each group of databases in a merge, and calls `use` while all of them are open. */
+/**
+ * Starts one row comparison for each group of databases that share a merge base, and calls `use` while all the
+ * comparisons are available.
+ */
 function withGroups<T>(
   parts: MergeParts,
   projectId: string,
@@ -290,7 +293,7 @@ function withGroups<T>(
 ): Promise<T> {
   if (group === undefined) return use(before);
   const { base, changed } = group[0]!.points;
-  // All databases merge the same source LSN, which becomes their next merge base.
+  // Use the same source LSN for every database of the merge. That LSN becomes the base of their next merge.
   const lsn = changed.lsn ?? (before[0] && formatLsn(before[0].compared.lsn));
   const points = { base, changed: { ...changed, lsn } };
   return withComparedBranches(parts, projectId, points, (compared) =>
@@ -316,8 +319,8 @@ async function recordStarted({ endpoints, context }: MergeParts, branch: BranchR
 }
 
 /**
- * Finds the commit positions of a merge. Returns an empty map if the WAL is unavailable, as in a backup, and the merge
- * is still recorded.
+ * Finds the LSNs at which a merge's transactions committed. Returns an empty map if the WAL is unavailable, as after
+ * restoring a backup, so that the merge can still be recorded.
  */
 async function commitsOf(
   { storage }: ControlContext,

@@ -18,7 +18,10 @@ export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'option
   return { rules: new Map([...defaults, ...given]), optionalRules: defaults.map(([name]) => name) };
 }
 
-/** `unused` lists the default rules that match nothing in the merged databases. */
+/**
+ * Returns a note for each default merge rule that had no effect. `unused` names the rules that matched nothing in the
+ * merged databases.
+ */
 export function notesOnDefaultRules(
   { default_rules: rules = {}, pick }: MergeOptions,
   unused: readonly string[] = [],

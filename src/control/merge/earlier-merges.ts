@@ -1,4 +1,7 @@
-/** Finds what two branches share beyond the base of their next merge: cherry-picked rows and renumbered rows. */
+/**
+ * Finds the effects of earlier merges that the merge base does not reflect: rows that were cherry-picked, and rows that
+ * were given new IDs.
+ */
 import type { BranchPoint } from '../../api/control.ts';
 import type { EarlierTable } from '../../api/row-comparison.ts';
 import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
@@ -35,8 +38,8 @@ export function earlierMerges(
 }
 
 /**
- * Returns the rows that earlier merges into the source had renumbered before the merge `undone`. That merge gave the
- * target's rows the source's IDs, so its undo needs this mapping to restore the target's own IDs.
+ * Returns the ID mappings that an undo of the merge `undone` needs. Earlier merges may have given the target's rows new
+ * IDs in the source, and `undone` then copied those IDs into the target. The undo must restore the original IDs.
  */
 export function renumberedAgain(
   metadata: Metadata,
@@ -63,9 +66,10 @@ function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): Earli
 }
 
 /**
- * Returns the merges that renumbered rows, where one branch has the new IDs, directly or through full merges, and the
- * other branch has the rows under their old IDs. A merge of a later state than that other branch has counts only if
- * both include `base`. Merges from the sequence number `until` on are ignored.
+ * Returns the merges that gave rows new IDs, and that only one of the two branches contains. That branch has the new
+ * IDs, and the other has the old ones. If a merge's source state is not in the other branch's history, the merge counts
+ * only if both that state and that history include `base`. Merges with a sequence number of `until` or higher are
+ * ignored.
  */
 export function renumberingsOf(
   graph: MergeGraph,

@@ -15,13 +15,13 @@ export interface Replacement {
   /** The point in history whose data replaces the branch's contents in a fast-forward or its undo. */
   readonly contents: BranchPoint;
   /**
-   * Changes to roles, databases and settings after this point count as the branch's own changes, which block a
-   * fast-forward, because merges do not copy them.
+   * The point against which the branch's roles, databases and settings are compared. Any change to them since then
+   * blocks a fast-forward: merges do not copy such changes, so they would be lost.
    */
   readonly origin: BranchPoint;
   /**
-   * Returns the state that a database of the branch must still equal for a fast-forward to lose nothing: the base of a
-   * merge from the branch into `contents`.
+   * Returns the merge base of the branch and `contents` for a database. If the database has changed in the branch since
+   * that base, a fast-forward would lose the changes.
    */
   baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
 }
@@ -46,8 +46,8 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   const { storage, computeAdmin } = parts.context;
   const { branch, contents, origin } = replacement;
   const { timeline_id: timelineId } = branch;
-  // Only the branch's own compute knows its replication slots and open transactions. Read the head LSN first, so that
-  // the last check before the fast-forward detects any later commit.
+  // Ask the branch's own compute, because only it knows the replication slots and open transactions. Read the head LSN
+  // first, so that the final check before the fast-forward detects any later commit.
   const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
     { timelineId, lsn: await storage.headLsn(timelineId) },
     await computeAdmin.inventory(id),

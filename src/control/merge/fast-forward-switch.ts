@@ -22,8 +22,8 @@ import type { MergeParts } from './merge-parts.ts';
 export interface Switch {
   readonly backupName: string | undefined;
   /**
-   * True if the role passwords in the data that replaces the branch's may be retained. That is so for the undo of a
-   * fast-forward, which brings back the branch's own data.
+   * True if the roles in the branch's new contents may keep their passwords. Set for the undo of a fast-forward, which
+   * brings back the branch's own data.
    */
   readonly trustsPasswords: boolean;
   /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
@@ -33,8 +33,8 @@ export interface Switch {
 export interface PreparedTimeline {
   readonly end: BranchPoint;
   /**
-   * For each database, the mapping between the branch's schema objects and those of the data that the fast-forward
-   * gives it.
+   * For each database, which schema objects of the branch correspond to which objects in its new contents after the
+   * fast-forward.
    */
   readonly counterparts: readonly (readonly [string, Counterparts | null])[];
 }
@@ -96,8 +96,8 @@ async function prepare(
   const { metadata, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = metadata.byId('branches', staged.parent_id)!;
-  // Note which roles can log in before the internal branch first starts, because that start revokes LOGIN from roles
-  // without a password.
+  // Record which roles have LOGIN before starting the compute of the staged branch. Its first start revokes LOGIN from
+  // roles without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
@@ -112,8 +112,8 @@ async function prepare(
       metadata.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
-    // Merge the branch into the data that will replace it in the fast-forward. The branch has no changes of its own, so
-    // this copies only the sequence values that it has used.
+    // Carry the branch's sequence values over to its new contents, by merging the branch into them. The merge copies
+    // nothing else, because the branch has no changes of its own.
     const counterparts: [string, Counterparts | null][] = [];
     for (const { name: database } of catalog.databases(branch.id)) {
       if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {
@@ -146,8 +146,9 @@ async function prepare(
 }
 
 /**
- * Returns the passwords and login roles that the branch has after a fast-forward. The branch's own roles keep their
- * passwords and LOGIN. Other roles lose their passwords, except for a renamed role.
+ * Returns the passwords and login roles to apply after a fast-forward. Roles that the branch already had keep their
+ * passwords and LOGIN. Roles that come from the source lose their passwords, unless a role of the branch has the same
+ * password hash, as after a rename.
  */
 function ownPasswords(
   own: readonly RoleRow[],
@@ -185,8 +186,8 @@ async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspect
 }
 
 /**
- * Throws if the branch has a prepared transaction at `lsn`. It checks a new branch that starts at `lsn`, where only
- * prepared transactions are still open.
+ * Throws if the branch has a prepared transaction at `lsn`. To find out, it creates a temporary branch at `lsn`. Only
+ * prepared transactions stay open in a new branch.
  */
 async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
   const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });

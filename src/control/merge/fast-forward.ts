@@ -17,8 +17,8 @@ import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import { rejectStalePreview } from './stale-preview.ts';
 
 /**
- * Maximum number of attempts at a fast-forward. A commit by autovacuum also fails an attempt, and the next inspection
- * distinguishes it from a client's write.
+ * Maximum number of attempts at a fast-forward. Any concurrent commit in the target fails an attempt, even one by
+ * autovacuum. The next attempt's check finds out whether data has really changed.
  */
 const ATTEMPTS = 3;
 
@@ -28,8 +28,8 @@ const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialize
 interface Plan extends Replacement {
   readonly isUndo: boolean;
   /**
-   * The start of the error message if the fast-forward is rejected, and the advice to add if the branch has changes of
-   * its own.
+   * Parts of the error message for a rejected fast-forward. `what` begins the message. `nextStep` is advice, added if
+   * the branch has changes of its own.
    */
   readonly refusal: readonly [what: string, nextStep: string];
   record(inspection: Inspection, prepared: PreparedTimeline): void;
@@ -214,7 +214,10 @@ async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Insp
   return databases;
 }
 
-/** Returns notes on what a fast-forward does not bring from the source into the target branch. */
+/**
+ * Returns notes for the user about what a fast-forward does not copy from the source branch, such as the passwords of
+ * roles.
+ */
 function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: MergedPair): string[] {
   const own = catalog.roles(branch.id);
   const roles = catalog.roles(source.id).flatMap(({ name, can_log_in: canLogIn, scram_verifier: verifier }) => {

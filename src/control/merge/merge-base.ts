@@ -32,7 +32,8 @@ export async function findBase(
   const graph = new MergeGraph(metadata, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // A point cannot be the merge base if a merge renumbered its rows on one side and no record translates the IDs.
+  // Reject a point as the merge base if a later merge gave its rows new IDs in one of the two branches, and the mapping
+  // from old to new IDs is not available.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
@@ -59,8 +60,8 @@ export async function findBase(
 }
 
 /**
- * Returns the newest retained state that both branches contain. If no such state includes all the others, returns the
- * one with the most history.
+ * Returns the newest state that both branches contain and that storage still retains. If there are several and none
+ * includes the others, returns the one that includes the most WAL.
  */
 async function newestRetained(
   context: ControlContext,
@@ -84,8 +85,8 @@ async function newestRetained(
 }
 
 /**
- * Returns the point if it is still retained. Otherwise returns the last earlier point of the timeline that a child
- * branch pins.
+ * Returns the point if storage still retains it. Otherwise returns the timeline's latest earlier point at which a child
+ * branch starts, because branch points are always retained.
  */
 export async function lastRetained(
   { metadata, storage }: ControlContext,
@@ -106,7 +107,10 @@ export async function lastRetained(
   return retainedLsn === null ? undefined : { owner, point: { timelineId, lsn: retainedLsn } };
 }
 
-/** Returns the point where two branches diverged, for branches that share only the template. */
+/**
+ * Returns the point where the two branches' timelines diverged. This is the fallback merge base, for branches that
+ * share only the history of the project template.
+ */
 async function divergedAt({ storage }: ControlContext, { source, branch }: MergedPair): Promise<BranchPoint> {
   const [theirs, ours] = await Promise.all(
     [source, branch].map(async ({ timeline_id: timelineId }) => ({

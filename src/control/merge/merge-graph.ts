@@ -10,7 +10,7 @@ import type { BranchRow, MergeRow, Metadata } from '../metadata/metadata.ts';
 
 export interface Merge {
   readonly sequence: number;
-  /** The state of the source that was merged. */
+  /** The point in the source branch's history whose changes were merged. */
   readonly from: BranchPoint;
   /** The first point in the target branch's history that contains the merged changes. */
   readonly into: BranchPoint;
@@ -26,8 +26,8 @@ export interface Merge {
 export type Contents = ReadonlyMap<string, number>;
 
 /**
- * Selects the merges of a database, oldest first, including the records that name no database. `has_renumbered` is null
- * if `remembered` is null.
+ * Selects the merge records of a database, oldest first. Records without a database name, such as those of
+ * fast-forwards, are included. `has_renumbered` is null if the record stores no row data (`remembered`).
  */
 function mergesOf(projectId: string, database: string) {
   return db
@@ -69,9 +69,9 @@ export class MergeGraph {
   /** The merges by target timeline, newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
   /**
-   * The merges whose result includes an earlier merge but not that merge's undo. This applies only if the undone merge
-   * came from the history of one of the two branches, and the undo has reached either branch. The undone changes count
-   * as unmerged again, so these merges cannot provide a base.
+   * Merges that cannot provide a merge base, because their result includes an earlier merge that was undone, but not
+   * its undo. Undone changes must count as unmerged again. An undone merge is considered only if it came from the
+   * history of the source or the target, and its undo has reached one of the two.
    */
   readonly #withUndone = new Set<Merge>();
 
@@ -134,19 +134,23 @@ export class MergeGraph {
   }
 
   /**
-   * Returns true if a branch state that includes this merge thereby includes everything in the merge's source state.
+   * Returns true if the merge brought everything in its source state into the target. That is false for a cherry-pick,
+   * and for a merge that carried changes that were later undone.
    */
   readonly isWhole = (merge: Merge): boolean => !merge.isPick && !this.hasUndone(merge);
 
-  /** Returns false if the point is at or before its timeline's branch point, where the timeline equals its ancestor. */
+  /**
+   * Returns true if the point is after its timeline's branch point, and so can include writes that the ancestor lacks.
+   */
   hasOwnWrites({ timelineId, lsn }: BranchPoint): boolean {
     const origin = this.#origins.get(timelineId);
     return origin === undefined || origin.timelineId === timelineId || lsn > origin.lsn;
   }
 
   /**
-   * Returns, per timeline, the LSN up to which the branch state `start` has its writes, through ancestors and through
-   * the merges that `counts` accepts. A merge is skipped if `start` also contains its undo.
+   * Returns which writes the point `start` contains, as a map from each timeline to the LSN up to which its writes are
+   * included. Follows ancestors, and the merges that `counts` accepts. A merge is skipped if `start` also contains its
+   * undo.
    */
   contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
     return this.#reach(start, this.#unlessUndone(start, counts));
@@ -164,8 +168,8 @@ export class MergeGraph {
   }
 
   /**
-   * Returns, per timeline, the LSN up to which the branch state `start` has its writes through ancestors alone,
-   * ignoring merges.
+   * Returns which writes the point `start` inherits from its own timeline and its ancestors, ignoring merges. The
+   * result maps each timeline to the LSN up to which its writes are included.
    */
   pastOf(start: BranchPoint): Contents {
     return this.#reach(start, () => false);
@@ -207,9 +211,9 @@ export class MergeGraph {
 }
 
 /**
- * Returns the first LSN of the target that contains a merge. If the merge changed nothing or its commit was not found,
- * that is just after `before_lsn`. The first release recorded neither LSN, so only the head (`Infinity`) counts as
- * containing its merges.
+ * Returns the first LSN in the target branch that includes a merge. If the merge changed nothing or its commit was not
+ * found, that is just after `before_lsn`. Merges by Strata's first release have neither LSN. For them the result is
+ * `Infinity`, so only the branch's head includes them.
  */
 function endOf({ before_lsn: before, after_lsn: after }: Pick<MergeRow, 'before_lsn' | 'after_lsn'>): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;

@@ -23,7 +23,7 @@ export interface BranchMerge {
   readonly lsn: Lsn;
   /** The ID of the merge's operation. Absent for a preview, which is not an operation. */
   readonly operationId?: string;
-  /** Whether a fast-forward is possible. Present only if there are conflicts. */
+  /** Whether a fast-forward would succeed instead. Set only if the merge has conflicts. */
   readonly canFastForward?: boolean;
   /** The notes and the backup branch of a fast-forward or its undo. A preview has no backup branch. */
   readonly fastForward?: { readonly notes: readonly string[]; readonly backupId?: string };

@@ -59,8 +59,8 @@ export function pastMerges({ metadata, now }: ControlContext, project: ProjectRo
 }
 
 /**
- * Returns a function that finds the branch that had a timeline at a given time, unless that branch is deleted. A
- * restore moves a timeline to a backup branch.
+ * Returns a function that finds the branch that had a timeline at a given time, or undefined if that branch is deleted.
+ * The time matters because a restore moves a timeline to a backup branch.
  */
 function timelineOwners(
   metadata: Metadata,

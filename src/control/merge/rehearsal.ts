@@ -28,8 +28,8 @@ export async function mergeAfterRehearsal<Merge extends RowMerge>(
 }
 
 /**
- * Guesses whether the merge changes the schema, and so should first run on a copy of the target. A wrong guess only
- * costs time, because the merge is otherwise verified in the target itself.
+ * Guesses whether the merge changes the schema, in which case it should first be tried on a copy of the target. A wrong
+ * guess only costs time: a merge that was not tried on a copy is verified in the target itself.
  */
 function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
   if (pick !== undefined) return false;

@@ -9,9 +9,10 @@ import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';
 
 /**
- * Returns the number of steps by which the target's sequences are ahead of the source's, or undefined if both generate
- * the same IDs. If the target's sequences are behind, they are first advanced past those of all other branches, so that
- * they never reach the IDs of merged rows. `endpointId` is the target's compute; without it, nothing is changed.
+ * Returns by how many offset steps (postgres/sequence-steps.ts) the target's sequences are ahead of the source's, or
+ * undefined if both generate the same IDs. If the target's sequences are behind, they are first advanced past those of
+ * all other branches, so that they never reach the IDs of merged rows. That happens only if `endpointId`, the target's
+ * endpoint, is given.
  */
 export async function sequenceStepsOf(
   {

@@ -68,8 +68,8 @@ export async function findChange(
   let change: string | undefined;
   let table = '';
   const found = new AbortController();
-  // Sequence changes do not make a merge preview stale, because a suspend releases the values that Postgres had
-  // preallocated.
+  // Ignore changes of sequences. They do not make a merge preview stale, because even a suspend changes a sequence, by
+  // releasing the values that Postgres had preallocated.
   const reader: ComparisonReader = {
     ...{ signal: found.signal, database: () => {}, sequence: () => {} },
     table: ({ schema, name }) => void (table = `${schema}.${name}`),

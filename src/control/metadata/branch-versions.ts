@@ -1,4 +1,7 @@
-/** The Postgres major version belongs to a branch's timeline. A project has the version of its default branch. */
+/**
+ * Tracks Postgres major versions. Each branch has the version of its timeline, and a project has that of its default
+ * branch.
+ */
 import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit } from './query.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
@@ -18,8 +21,8 @@ export function updateProjectVersion(metadata: Metadata, branchId: string): void
 }
 
 /**
- * Fills in missing Postgres versions. During a rolling upgrade, a control plane of cluster version 5 creates branches
- * without one.
+ * Gives each branch without a Postgres version that of its project. Such branches are created during a rolling upgrade,
+ * by a control plane of an older Strata release (cluster version 5).
  */
 export function fillBranchVersions(metadata: Metadata): void {
   if (!metadata.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;

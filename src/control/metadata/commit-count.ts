@@ -36,7 +36,8 @@ export class CommitCount {
       this.#file ??= openSync(this.#path, constants.O_WRONLY | constants.O_CREAT, 0o600);
       writeSync(this.#file, `${String(count).padStart(DIGIT_COUNT, '0')}\n`, 0);
     } catch {
-      // A failed write leaves the locally stored count of metadata commits too low, which is safe.
+      // Ignore the error. The file then has too low a count of metadata commits, which cannot cause an up-to-date
+      // database to be rejected.
     }
   }
 }

@@ -20,7 +20,10 @@ import type { Metadata } from './metadata.ts';
 /** A metadata database in Postgres. */
 export interface PostgresLocation {
   readonly parameters: ConnectionParameters;
-  /** The value of `state_holder.platform` if the database belongs to this installation. */
+  /**
+   * Identifies this Strata installation. The metadata database belongs to it if the column `state_holder.platform` has
+   * this value.
+   */
   readonly platform: string;
   readonly commitCountPath: string;
 }
@@ -90,7 +93,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   };
   const afterFailure = (): boolean => {
     disconnect();
-    // The Postgres server may have restarted, so give the leader time to reconnect first.
+    // After a failed poll, give the leader time to reconnect before taking over, because the Postgres server with the
+    // metadata may have restarted.
     [silentMs, graceMs] = [0, silenceMs];
     return last === undefined;
   };

@@ -16,20 +16,22 @@ import type { Metadata } from './metadata.ts';
 
 export interface BranchTimeline {
   readonly timelineId: string;
-  /** True if the branch is ready and not deleted. Other timelines may already have been removed. */
+  /** True if the branch is ready and not deleted. If false, storage may no longer have its timeline. */
   readonly isReady: boolean;
   /**
-   * The highest LSN of the timeline that a merge record refers to. A backup that ends earlier would have the record
-   * without its rows.
+   * The highest LSN of the timeline that a merge record refers to. A backup must reach this LSN, or it would record a
+   * merge without having the merged rows.
    */
   readonly mergedLsn: number;
-  /** Present for each shard in the last layout of a branch that is or was sharded. */
+  /**
+   * Set if the timeline is a shard in the latest shard layout of a branch, even if that branch is no longer sharded.
+   */
   readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }
 
 /**
- * How many endpoint addresses the metadata in a backup skips. This exceeds the number that the original platform
- * allocates between a backup and its use.
+ * A backup advances the counter of endpoint addresses by this much. A platform that starts from the backup then reuses
+ * no address that the original has allocated since the backup.
  */
 const SKIPPED_ADDRESSES = 65_536;
 

@@ -87,8 +87,9 @@ export class Metadata {
   #changes: MetadataChange[] = [];
 
   /**
-   * Migrates the database to this version's schema, after copying an older one to a file whose name begins with `path`.
-   * Throws `conflict` for a newer schema, unless `checkVersion` is given to decide instead.
+   * Migrates the database to the current schema. A database with an older schema is first copied to
+   * `<path>.version-<n>`. A newer schema causes a `conflict` error, unless `checkVersion` is given, which then replaces
+   * that check.
    */
   constructor(database: MetadataDatabase, path: string, checkVersion?: (unmigrated: Metadata) => void) {
     this.#database = database;

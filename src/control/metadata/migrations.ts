@@ -218,18 +218,19 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX restores_branch ON restores (branch_id);
   `,
-  // An API key can be limited to reading metrics, and to one project.
+  // This migration lets an API key be limited to reading metrics, and to one project.
   `
   ALTER TABLE api_keys ADD COLUMN scope TEXT NOT NULL DEFAULT 'all';
   ALTER TABLE api_keys ADD COLUMN project_id TEXT;
   `,
-  // Branch expiration (branch-expiry.ts).
+  // This migration adds branch expiration (branch-expiry.ts).
   `
   ALTER TABLE branches ADD COLUMN expires_at INTEGER;
   ALTER TABLE branches ADD COLUMN ttl_seconds INTEGER;
   CREATE INDEX branches_expiring ON branches (expires_at) WHERE expires_at IS NOT NULL;
   `,
-  // Recoverable branch deletion (deleted-branches.ts). Branches that were already being deleted cannot be recovered.
+  // This migration makes deleted branches recoverable (deleted-branches.ts). Branches that were already being deleted
+  // cannot be recovered.
   `
   ALTER TABLE branches ADD COLUMN recoverable_until INTEGER;
   CREATE INDEX branches_recoverable ON branches (recoverable_until) WHERE recoverable_until IS NOT NULL;
@@ -240,7 +241,8 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN kept_for TEXT;
   CREATE INDEX branches_kept ON branches (kept_for) WHERE kept_for IS NOT NULL;
   `,
-  // Branches restored from snapshots, and snapshot schedules (snapshots.ts).
+  // This migration adds columns for branches that were restored from snapshots, and for snapshot schedules
+  // (snapshots.ts).
   `
   ALTER TABLE branches ADD COLUMN restored_from TEXT;
   ALTER TABLE branches ADD COLUMN restored_as TEXT;
@@ -248,7 +250,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN backup_schedule TEXT NOT NULL DEFAULT '[]';
   ALTER TABLE branches ADD COLUMN backed_up_at INTEGER;
   `,
-  // The record of merges, which provides the base of the next merge (branch-merge.ts).
+  // This migration adds the table of past merges, from which the base of the next merge is found (branch-merge.ts).
   `
   CREATE TABLE merges (
     from_timeline_id TEXT NOT NULL,
@@ -268,7 +270,8 @@ export const MIGRATIONS: readonly string[] = [
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // The position of a merge's commit in its target, for undo, and the stored conflict resolutions.
+  // This migration adds what an undo needs, such as the position of a merge's commit in its target. It also adds a
+  // table of conflict resolutions.
   `
   ALTER TABLE merges ADD COLUMN db_name TEXT;
   ALTER TABLE merges ADD COLUMN before_lsn INTEGER;
@@ -315,15 +318,16 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX ids_moves_of_timeline ON ids_moves (timeline_id, lsn);
   `,
-  // Compute sizes (compute-size.ts). Limits that were set earlier had no effect, and stay inactive until they are set
-  // again.
+  // This migration adds compute sizes (compute-size.ts). Size limits that were set before it had no effect, and stay
+  // inactive until they are set again.
   `
   ALTER TABLE endpoints ADD COLUMN size_cu REAL;
   ALTER TABLE endpoints ADD COLUMN size_reason TEXT;
   UPDATE projects SET default_endpoint_settings =
     json_remove(default_endpoint_settings, '$.autoscaling_limit_min_cu', '$.autoscaling_limit_max_cu');
   `,
-  // Merges and passwords get an explicit ordering column, because Postgres has no equivalent of SQLite's rowid order.
+  // This migration gives the merge and password tables a column to order by, because Postgres has no equivalent of
+  // SQLite's rowid.
   `
   CREATE TABLE ordered_merges (
     sequence INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -350,17 +354,18 @@ export const MIGRATIONS: readonly string[] = [
   // From here on, each migration also runs on Postgres, with only the type names changed
   // (control/metadata/postgres-schema.ts).
   //
-  // The mapping of corresponding objects in a merge, so that the next merge can follow renames
-  // (merge/diff/counterparts.ts).
+  // This migration stores which schema objects of a merge's source and target correspond, so that the next merge can
+  // follow renames (merge/diff/counterparts.ts).
   `
   ALTER TABLE merges ADD COLUMN counterparts TEXT;
   `,
-  // The values that a cherry-pick copied, and the rows that a merge renumbered in the target (earlier-merges.ts).
+  // This migration adds a column for the values that a cherry-pick copied and the rows that a merge renumbered in the
+  // target (earlier-merges.ts).
   `
   ALTER TABLE merges ADD COLUMN remembered TEXT;
   `,
-  // The LSN at which a merge was undone in its target. For earlier undos, it is set just past the last state that was
-  // merged from the target before the undo.
+  // This migration adds `undone_lsn`, the LSN at which a merge was undone in its target. For existing undos, it is
+  // estimated as just past the last target state that was merged elsewhere before the undo.
   `
   ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
   UPDATE merges SET undone_lsn = COALESCE((
@@ -373,7 +378,7 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE operations ADD COLUMN branch_label TEXT;
   `,
-  // These tables have rows only in a multi-host cluster.
+  // This migration adds the tables of a multi-host cluster, such as its nodes. They stay empty on a single machine.
   `
   CREATE TABLE nodes (
     id TEXT PRIMARY KEY,
