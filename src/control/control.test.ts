@@ -45,7 +45,7 @@ test('a new project branches from the template, with a role, a database and a ru
   assert.deepEqual(world.computes.calls, [`start ${created.endpoint.id}`]);
 });
 
-test('recovery sends retention periods in the background, and the newest period wins', async (context) => {
+test('recovery resends retention periods to storage without blocking the startup', async (context) => {
   await using world = new World();
   const { project: stuck } = await world.control.projects.create({ history_retention_seconds: 86_400 });
   const { project: other } = await world.control.projects.create({ history_retention_seconds: 86_400 });
@@ -87,7 +87,7 @@ test('metadata files contain no plaintext password and have mode 0600', async ()
   }
 });
 
-test("a branch from the head inherits its parent's roles and passwords without reading them", async () => {
+test("a branch created at its parent's head inherits the parent's roles and passwords", async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();
@@ -114,7 +114,7 @@ test("a branch created before its parent's first start creates the first databas
   assert.equal(world.computes.specs.get(endpoint.id)!.catalog?.first?.databaseName, 'stratadb');
 });
 
-test('a branch at an LSN starts at a record boundary and reads its roles at its first start', async () => {
+test("a branch created at an LSN inside a WAL record starts at the previous record's end", async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();

@@ -47,7 +47,7 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
-test('a wake that running computes depend on may exceed the memory limit, but not free memory', () => {
+test("a wake for an operation or a replica may exceed the limit, but not the host's memory", () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
   assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);

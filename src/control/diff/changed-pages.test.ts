@@ -28,7 +28,7 @@ class ManyRows extends FakeStorage {
   }
 }
 
-test('the list of changed rows is bounded, and rows beyond the limit are read by whole pages', async () => {
+test('a diff lists a bounded number of changed rows, and reads whole pages for the rest', async () => {
   const [before, after] = [100, 200].map((lsn) => ({ timeline_id: String(lsn), ancestor_lsn: lsn }) as BranchRow);
   const { changed } = await changedPages(new ManyRows(), before!, after!);
   assert(typeof changed !== 'string');

@@ -37,7 +37,7 @@ function pause<Name extends string>(owner: Record<Name, (...asked: never[]) => P
 }
 
 for (const source of ['its parent', 'a snapshot']) {
-  test(`role and database changes get 423 during a restore from ${source}`, async () => {
+  test(`role and database changes get HTTP 423 during a restore from ${source}`, async () => {
     await using api = new Api();
     const { dev, restores } = await shop(api);
     const suspend = pause(api.world.computes, 'suspend');
@@ -78,7 +78,7 @@ for (const source of ['its parent', 'a snapshot']) {
   });
 }
 
-test('requests that need a ready branch get 423 while the branch is being created', async () => {
+test('a request to change a branch gets HTTP 423 while the branch is being created', async () => {
   await using api = new Api();
   const { control, storage } = api.world;
   const { project, path } = await shop(api);

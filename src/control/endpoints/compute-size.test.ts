@@ -38,7 +38,7 @@ test('an endpoint has a compute size only while its autoscaling limits are set',
   assert.deepEqual(await set(none), [56, 56, undefined]);
 });
 
-test('sending back the size limits that the API returned changes nothing', async () => {
+test('updating an endpoint with the size limits that the API returned changes nothing', async () => {
   await using api = new Api();
   const { path, endpointPath } = await shop(api);
   const sendBack = async () => {

@@ -44,7 +44,7 @@ test('a wake that does not fit suspends the least recently used idle endpoint', 
   assert.equal(lifecycle.wakes.status.earlySuspendCount, 1);
 });
 
-test('a wake without memory fails with usage figures, and spares busy or always-on endpoints', async () => {
+test('a wake fails for lack of memory rather than suspend a busy or always-on endpoint', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 6, 5);
   for (const index of [0, 1, 2, 3]) await visit(index);

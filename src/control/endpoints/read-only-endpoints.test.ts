@@ -39,7 +39,7 @@ test('only the first start of a read replica wakes the primary', async () => {
   assert.deepEqual(world.computes.calls, [`start ${replica.id}`]);
 });
 
-test('a read replica of an unwritten branch first starts a temporary primary', async () => {
+test('waking a replica of a branch that has no WAL of its own first starts a primary', async () => {
   await using world = new World();
   const { branches, endpoints, operations } = world.control;
   const { project, replica } = await withReplica(world);
@@ -78,7 +78,7 @@ test('a new password reaches running read replicas while the primary is suspende
   assert.equal(world.computes.catalogs.get(writer.id)?.passwords.length, 1);
 });
 
-test("changeStopped also stops the branch's read replicas", async () => {
+test("stopping a branch's computes for a change also stops its read replicas", async () => {
   await using world = new World();
   const { endpoints } = world.control;
   const { branch, replica } = await withReplica(world);

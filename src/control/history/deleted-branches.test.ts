@@ -66,7 +66,7 @@ test('a deleted branch is recovered with its endpoint and passwords, even after 
   assert.throws(() => control.deletedBranches.recover(project.id, branch.id), fails('not-found', branch.id));
 });
 
-test('a deleted branch is purged on request or after seven days, unless its project is deleted', async () => {
+test('a deleted branch is purged on request, or once its seven days of recovery have passed', async () => {
   const { world, project, branch, names } = await worldWithDeletedBranch();
   await using _ = world;
   const { control, storage } = world;

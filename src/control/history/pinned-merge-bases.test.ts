@@ -8,7 +8,7 @@ import { type BranchRow, MERGE_BASE } from '../metadata/metadata.ts';
 
 const MINUTE_MS = 60_000;
 
-test('a merge base is pinned once half the retention period old, until no longer needed', async () => {
+test('a merge base is pinned after half the retention period, and unpinned when obsolete', async () => {
   await using world = new World();
   const { metadata, control, storage } = world;
   const { project, branch: main } = await control.projects.create({});

@@ -42,7 +42,7 @@ test('a snapshot retains a point of a branch, without appearing as a branch, unt
   assert(!world.storage.timelines.has(snapshot.timeline_id));
 });
 
-test("a snapshot restores into a new branch, which gets the target's endpoint when finalized", async () => {
+test("finalizing a snapshot restore moves the original branch's endpoint to the new branch", async () => {
   const { world, project, main, endpoint, lsn, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const { control, storage, computes } = world;
@@ -95,7 +95,7 @@ test('a snapshot restore with finalize_restore replaces the target branch in one
   assert.notEqual(main.id, dev.id);
 });
 
-test("a branch that replaces a snapshot restore's target gets its children and snapshots", async () => {
+test('finalizing a snapshot restore moves children and snapshots to the restored branch', async () => {
   const { world, project, main, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const create = async (name: string, parentId: string) =>
@@ -146,7 +146,7 @@ test('finalizing a snapshot restore preserves the default flag, sequence ranges 
   assert.equal(branches.get(project.id, dev.id).copies_subscriptions, 1);
 });
 
-test('a request that overlaps finalizing a snapshot restore does not use the replaced branch', async () => {
+test('a request fails if a snapshot restore replaces its branch while the request runs', async () => {
   const { world, project, main, id } = await worldWithSnapshot();
   await using _ = world;
   const { branches, snapshots, restores } = world.control;

@@ -42,7 +42,7 @@ function upgraded(context: TestContext, column: string, merges: string) {
   return { metadata, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
 }
 
-test('a cherry-pick by an earlier release makes the merge base uncertain until a full merge', (context) => {
+test('a cherry-pick recorded by an older Strata release makes the merge base uncertain', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'remembered',
@@ -67,7 +67,7 @@ test('a cherry-pick by an earlier release makes the merge base uncertain until a
   metadata.close();
 });
 
-test('a reverse merge is a base only if it followed an undo by an earlier release', (context) => {
+test('after migration, a merge back into the source is a merge base only if made after an undo', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'undone_lsn',
