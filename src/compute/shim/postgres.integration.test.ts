@@ -44,7 +44,9 @@ chmodSync(root, 0o755);
 let shim: string;
 let full: Cluster;
 let server: TestPageServer;
-/** The digest of each table in the source cluster, including catalogs. */
+/**
+ * A digest of each table, including catalogs, in the ordinary Postgres cluster whose pages the test pageserver serves.
+ */
 let digests: ReadonlyMap<string, string>;
 
 before(async () => {
@@ -167,7 +169,8 @@ test('the platform can prefetch pages, and other roles cannot', async () => {
       `select sum(aid) from accounts where ctid = any ('{${blocks.map((block) => `"(${block},1)"`).join()}}')`,
     );
   const blocks = Array.from({ length: 100 }, (_, at) => 5 + at * 9);
-  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4)); // Load the catalog pages that the statement needs.
+  // Run the query once first, so that its catalog pages are fetched before requests are counted.
+  await rowsIn(blocks.map((_, at) => blocks[at % 3]! + 4));
   const asked = server.requestCount + blocks.length;
   await client.query(`LOAD 'strata: fetch ${file} ${blocks.flatMap((block) => [block, block + 1]).join(' ')}'`);
   assert.equal(server.requestCount, asked);
@@ -195,8 +198,8 @@ test('many random reads in a block range fetch all of it, unless the cache is ne
       assert.equal(Math.floor((Number(aid) - 1) / 61), block);
       return server.pageCount - before;
     };
-    // Each session first loads the catalog pages that it needs. Blocks are read in descending order, so that the shim
-    // does not read ahead as for a scan.
+    // Run one query in each session first, so that its catalog pages are not counted below. Then read blocks in
+    // descending order, so that the shim does not detect a scan and read ahead.
     for (const client of [running.client, other]) await pagesFetchedFor(client, 900);
     for (const block of [380, 360, 340]) assert.equal(await pagesFetchedFor(running.client, block), 1);
     for (const block of [320, 300, 280]) assert.equal(await pagesFetchedFor(other, block), 1);
@@ -310,7 +313,7 @@ test('a file-level database copy and pg_read_binary_file both see every page', a
 test('rows written after the start stay readable while other pages are evicted', async () => {
   const running = await startCold({ STRATA_CACHE_SIZE: String(1024 ** 2) });
   const { client, cluster } = running;
-  // more rows than fit in shared buffers
+  // Insert more rows than fit in shared buffers, so that Postgres writes their pages to the relation file.
   await client.query('insert into history (tid) select generate_series(1, 200000)');
   const count = (): Promise<string> => one(client, 'select count(*) from history');
   assert.equal(await count(), '200000');

@@ -31,8 +31,8 @@
 #include "server.h"
 
 /*
- * Opening a relation file fails with EMFILE if its descriptor would reach this number. Postgres' own limit,
- * max_files_per_process, is 1000.
+ * The shim tracks only descriptors below this number, so opening a relation file fails with EMFILE at or above it.
+ * Postgres' own limit, max_files_per_process, is only 1000.
  */
 #define MAX_TRACKED_FD 65536
 
@@ -54,7 +54,7 @@ struct shim_config {
 	char wal_socket[108];
 	dev_t data_dir_dev;
 	ino_t data_dir_ino;
-	pid_t postmaster; /* PID of the server's first process, or 0 */
+	pid_t postmaster; /* the postmaster's PID, or 0 */
 	bool own_wal;     /* Postgres' locally flushed WAL counts as durable, so a commit waits for no safekeeper. */
 };
 
@@ -135,7 +135,10 @@ void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* --- memory.c --- */
 
 void memory_load(void);
-/* Returns true, only at the first call, if the descriptor is that of a shared memory segment that was just created. */
+/*
+ * Returns true if the descriptor belongs to a shared memory segment that was just created. Later calls for the same
+ * segment return false.
+ */
 bool memory_is_new_segment(int fd);
 
 /* --- memory-limit.c --- */

@@ -34,7 +34,8 @@ test('the unreplicated WAL limit blocks a large write, but not readers or an imm
   context.after(() => server.stop());
   const cold = makeColdCluster(full, join(root, 'cold'));
   const { dataDir, pageMap, user } = cold;
-  // Use the same shared_buffers as computes. With less, readers must write out pages whose WAL is still blocked.
+  // Use the same shared_buffers as computes. With fewer buffers, a reading session would have to evict dirty pages, and
+  // would block because the WAL limit prevents flushing their WAL.
   appendFileSync(join(dataDir, 'postgresql.conf'), `shared_buffers = '128MB'\n`);
   const env = shimEnvironment({ shim: await buildShim(root), dataDir, pageMap, port: server.port, user });
   const postgres = await startCluster(cold, env);
@@ -49,7 +50,8 @@ test('the unreplicated WAL limit blocks a large write, but not readers or an imm
   };
   const roomLsn = segmentStart(await writtenLsn(reader)) + 3 * WAL_SEGMENT_SIZE;
   const write = (): Promise<unknown> =>
-    writer.query(`INSERT INTO t SELECT repeat('x', 8000) FROM generate_series(1, 8000)`); // writes 64 MB
+    // Each call of `write` inserts 64 MB.
+    writer.query(`INSERT INTO t SELECT repeat('x', 8000) FROM generate_series(1, 8000)`);
   setRoom(roomLsn);
   let isDone = false;
   const first = write().then(() => (isDone = true));

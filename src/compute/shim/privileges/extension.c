@@ -12,7 +12,7 @@
 #define SUFFIX ".control"
 #define MAX_CONTROL_BYTES 16384
 
-static char trusted[4096]; /* extension names, each enclosed in colons */
+static char trusted[4096]; /* the extensions to mark as trusted, each name enclosed in colons */
 /* why extensions are rejected, as lines of name=reason; the last line has no name and is the default */
 static char refusals[4096];
 
@@ -71,7 +71,10 @@ FILE *extension_open(const char *path)
 	char text[MAX_CONTROL_BYTES];
 	size_t length = fread(text, 1, sizeof text, file);
 	fclose(file);
-	static const char addition[] = "\ntrusted = true\n"; /* the last setting in a control file wins */
+	/*
+	 * The appended line overrides any earlier `trusted`, because the last setting in an extension's control file wins.
+	 */
+	static const char addition[] = "\ntrusted = true\n";
 	FILE *shown = length == sizeof text ? NULL : fmemopen(NULL, length + sizeof addition, "w+");
 	if (shown == NULL)
 		return NULL;

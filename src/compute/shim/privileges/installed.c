@@ -20,7 +20,11 @@
 #include "privileges.h"
 
 #define MAX_PACKAGES 16
-#define MAX_LISTINGS 8 /* Postgres has at most two listings of the extension directory open at once. */
+/*
+ * The extension directory's path within a package. Postgres has at most two listings of the directory open at once,
+ * which is below MAX_LISTINGS.
+ */
+#define MAX_LISTINGS 8
 #define CONTROL_DIRECTORY "share/extension"
 
 static const char *root;
@@ -115,7 +119,10 @@ bool installed_is_main_control(const char *path)
 	return false;
 }
 
-/* This must remain a tail call: for a name without a slash, glibc searches the run path of the calling library. */
+/*
+ * The call of the real dlopen must remain a tail call. For a name without a slash, glibc searches the run path of the
+ * caller, which must not appear to be the shim.
+ */
 EXPORT void *dlopen(const char *path, int flags)
 {
 	ready();

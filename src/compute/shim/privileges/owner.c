@@ -60,8 +60,8 @@ static bool owns(Oid role, Oid catalog, Oid object)
 }
 
 /*
- * Returns whether the role has CREATE on the current database, as extensions require. The database may be the
- * platform's own.
+ * Returns whether the role has CREATE on the current database, which creating an extension requires. A project owner
+ * may lack it, because the database may belong to Strata itself.
  */
 static bool may_create(Oid role)
 {
@@ -152,7 +152,7 @@ static const char grant_to_owners[] =
 
 static void open_extension(const char *name)
 {
-	bool is_one = false; /* `name` is NULL for ALTER EXTENSION … SET SCHEMA */
+	bool is_one = false; /* Check for a NULL `name`, which ALTER EXTENSION … SET SCHEMA passes. */
 	for (size_t i = 0; name != NULL && i < sizeof opened / sizeof *opened; i++)
 		is_one |= strcmp(name, opened[i]) == 0;
 	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0,
@@ -170,8 +170,9 @@ static void open_extension(const char *name)
 }
 
 /*
- * Returns whether a publication's object list names a schema and has no WHERE clause. Analyzing a WHERE clause can run
- * user functions, for example for an array constant of a domain with checks.
+ * Returns true if a publication's object list names a schema and has no WHERE clause. The shim must not run a statement
+ * with a WHERE clause as the superuser. Analyzing the clause can run user functions, such as a domain's checks on an
+ * array constant.
  */
 static bool names_schemas(const List *objects)
 {
@@ -202,8 +203,8 @@ static bool may_alter_publication(const AlterPublicationStmt *statement, Oid use
 }
 
 /*
- * Fixes the search path to the current user's schemas until AtEOXact_GUC, so that "$user" keeps its meaning after the
- * switch to the superuser.
+ * Replaces the search path with the schemas that it currently resolves to, until AtEOXact_GUC. Otherwise "$user" would
+ * name another schema once the shim switches to the superuser.
  */
 static int keep_search_path(void)
 {
@@ -324,8 +325,9 @@ static void set_superuser(Oid role, bool is_superuser)
 }
 
 /*
- * Postgres gives a foreign-data wrapper only to a superuser. After an import, a project owner can have one, and
- * pg_upgrade has to restore that. Returns the role that must be a superuser during the statement, or 0.
+ * Returns the role that must be made a superuser while pg_upgrade runs this ALTER … OWNER TO, or 0. Postgres lets only
+ * a superuser own a foreign-data wrapper. But a project owner can own one after an import, and pg_upgrade must restore
+ * that.
  */
 static Oid restored_wrapper_owner(const void *statement)
 {
@@ -404,8 +406,8 @@ static uintptr_t pass_over(void *call)
 }
 
 /*
- * Returns whether the session runs with the platform's privileges. Another superuser can log in only on a test
- * platform, and event triggers fire for that superuser as in stock Postgres.
+ * Returns true if the session belongs to Strata's own superuser, or is temporarily a superuser. The session of any
+ * other superuser, which only a test platform has, does not count, so event triggers fire for it as in stock Postgres.
  */
 static bool has_platform_rights(void)
 {
@@ -435,7 +437,10 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	(void)catalog;
 	(void)part;
 	ObjectAccessNamespaceSearch *search = argument;
-	/* `ereport_on_violation` is false when Postgres resolves an unqualified name. */
+	/*
+	 * Hide users' schemas and `public` from the search path of a library that runs as the superuser.
+	 * `ereport_on_violation` is false when Postgres searches that path for an unqualified name.
+	 */
 	if (access == OAT_NAMESPACE_SEARCH && !search->ereport_on_violation &&
 	    (object >= FirstNormalObjectId || object == PG_PUBLIC_NAMESPACE) && is_librarys_superuser())
 		search->result = false;

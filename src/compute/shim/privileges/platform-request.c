@@ -79,7 +79,7 @@ static bool receive(void)
 		if (InterruptPending) {
 			if (QueryCancelPending || ProcDiePending)
 				leave();
-			ProcessInterrupts(); /* ProcessInterrupts usually does not return */
+			ProcessInterrupts(); /* after a cancel or termination, this raises an error and does not return */
 		}
 		if (waiting.platform < 0) {
 			errno = EINTR;

@@ -66,8 +66,9 @@ static void keep_functions_from(Oid role)
 }
 
 /*
- * Lets the session change its role again when the transaction ends. The commit event fires after the commit. The
- * pre-prepare event fires after all user code, and before Postgres records the prepared transaction's owner.
+ * Transaction callback that unlocks the session's role when the transaction ends. This is safe at the commit event,
+ * which fires after the commit. It is also safe at the pre-prepare event, which fires after all user code, and before
+ * Postgres records the prepared transaction's owner.
  */
 static void on_transaction(int event, void *argument)
 {

@@ -53,7 +53,7 @@ static bool may_execute(Oid function)
 {
 	if (function == F_SET_CONFIG)
 		return query_starts_with("SELECT pg_catalog.set_config(") || query_starts_with("SELECT set_config(");
-	/* pg_dump reads the status of replication origins for subscriptions. */
+	/* Allow pg_show_replication_origin_status, which pg_dump calls when it dumps subscriptions. */
 	if (is_user_defined(function) || function == F_PG_SHOW_REPLICATION_ORIGIN_STATUS)
 		return true;
 	if (object_aclcheck != NULL)
@@ -76,8 +76,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 }
 
 /*
- * Returns the rest of the relation's line in the file that lists this database's column versions for pg_upgrade, or
- * NULL.
+ * Looks up a relation in the file of column versions that Strata writes for pg_upgrade
+ * (orchestration/upgrade/column-versions.ts). Returns the text after the relation's OID, or NULL if it is not listed.
  */
 static const char *column_versions_of(Oid relation)
 {

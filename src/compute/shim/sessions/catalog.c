@@ -139,8 +139,8 @@ static void on_start(void)
 	if (next_start != NULL)
 		next_start();
 	/*
-	 * The file shared with the connection pool is already mapped if Postgres has restarted after a crash. Its requests
-	 * for exclusive use of databases are then stale.
+	 * After a backend crash, Postgres restarts with the file that it shares with the connection pool still mapped.
+	 * Clear the file's requests for exclusive use of databases, which are then stale.
 	 */
 	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);

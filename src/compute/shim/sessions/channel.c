@@ -220,7 +220,10 @@ void channel_ask(char kind, const char *question, struct bytes *answer)
 {
 	channel_send(kind, question, strlen(question));
 	postgres_output->flush();
-	/* The client's pipelined messages may precede the pool's response. They stay in the input buffer. */
+	/*
+	 * Skip over any pipelined messages of the client that precede the pool's response. They stay in the input buffer
+	 * for Postgres.
+	 */
 	for (size_t skipped = message_left;;) {
 		size_t at = input_at + skipped, size = message_size(at);
 		if (size == 0 || at + size > input.length) {

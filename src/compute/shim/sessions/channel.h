@@ -24,14 +24,14 @@ bool channel_is_open(void);
  */
 void channel_send(char kind, const void *payload, size_t length);
 void channel_flush(void);
-/* Drops the client's messages up to the next message from the connection pool to the shim. */
+/* Discards the client's further input until the connection pool sends its next message to the shim. */
 void channel_discard(void);
 /* Sends `question` to the connection pool, and waits for a response of the same kind. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
 /*
- * For the recv() wrapper: one function tests whether `fd` is this backend's connection to the pool, and the other reads
- * from it and filters out the pool's messages to the shim.
+ * Helpers of the recv() wrapper. `channel_reads` tests whether `fd` is this backend's connection to the pool.
+ * `channel_read` reads from that connection, and hides the pool's messages to the shim from Postgres.
  */
 bool channel_reads(int fd, bool is_handed_off);
 ssize_t channel_read(int fd, void *bytes, size_t length, int flags);

@@ -56,9 +56,9 @@ static bool expects_refusal;
 static bool has_outside_effects;
 
 /*
- * Whether the user asked for a read-only transaction. A standby makes every transaction read-only, so Postgres does not
- * record that. It is unknown after a function has set the mode, because a function's SET clause reverts it without
- * calling a hook.
+ * The current transaction's state for write forwarding. The shim tracks whether the user asked for READ ONLY, because
+ * on a standby Postgres marks every transaction read-only. The mode is unknown once a function has set it, because a
+ * function's SET clause reverts it without calling a hook.
  */
 struct transaction {
 	bool is_started, is_immovable, is_mode_unknown;
@@ -70,7 +70,10 @@ static struct bytes statements;
 /* The transaction that COMMIT AND CHAIN or ROLLBACK AND CHAIN is about to start, and an equivalent BEGIN statement. */
 static struct transaction chained;
 static char chained_begin[96];
-/* True while the client's own BEGIN or SET is running. */
+/*
+ * True while a BEGIN or SET statement is running. If the read-only mode is set at any other time, a function has set
+ * it.
+ */
 static bool is_setting;
 /* True if a transaction has ended since the pool last received the session's state. */
 static bool has_ended;
@@ -102,8 +105,8 @@ static bool is_refusal(const ErrorData *error)
 	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery",
 	                                      "in a hot standby"};
 	/*
-	 * Search the formatted message of an error from a setting's check hook, because the hook passes its text as an
-	 * argument.
+	 * Normally, search the error's untranslated format string. For an error from a setting's check hook, search the
+	 * formatted message, because the hook's text is only an argument of the format.
 	 */
 	bool is_of_setting = error->funcname != NULL && strstr(error->funcname, "_check_hook") != NULL;
 	const char *text = is_of_setting ? error->message : error->message_id;
@@ -154,8 +157,8 @@ static bool on_read_only(bool *value, void **extra, int source)
 	int level = GetCurrentTransactionNestLevel();
 	if (!check_read_only(value, extra, source)) {
 		/*
-		 * A primary rejects READ WRITE only in a read-only transaction that has already taken a snapshot or entered a
-		 * subtransaction.
+		 * Postgres has rejected READ WRITE. Treat that as a standby-only error unless a primary would reject it too. A
+		 * primary does so only in a read-only transaction that has taken a snapshot or entered a subtransaction.
 		 */
 		expects_refusal = !is_read_only() || (level == 1 && !FirstSnapshotSet);
 		return false;
@@ -195,7 +198,7 @@ static void on_executor(void *query, int flags)
 
 static void prepare_chain(void)
 {
-	/* An error reverts some of the transaction's characteristics, so they are unknown in a failed transaction. */
+	/* Treat the transaction's modes as unknown if it has failed, because an error reverts some of them. */
 	bool is_failed = IsAbortedTransactionBlockState();
 	bool is_unknown = is_failed || transaction.is_mode_unknown, was_read_only = !is_failed && is_read_only();
 	chained = (struct transaction){.is_started = true,
@@ -204,7 +207,10 @@ static void prepare_chain(void)
 	                               .read_only_level = was_read_only};
 	snprintf(chained_begin, sizeof chained_begin, "BEGIN ISOLATION LEVEL %s, READ %s, %sDEFERRABLE",
 	         isolation_levels[XactIsoLevel], was_read_only ? "ONLY" : "WRITE", XactDeferrable ? "" : "NOT ");
-	/* Postgres has already aborted a failed transaction, and calls no further callback for it. */
+	/*
+	 * Reset the shim's transaction state here for a failed transaction. Postgres has already aborted it, and will call
+	 * no further callback.
+	 */
 	if (is_failed && GetCurrentTransactionNestLevel() == 1)
 		end_transaction();
 }
@@ -218,7 +224,10 @@ static void add_statement(void *planned, const char *query, bool begins)
 		transaction.is_immovable = true;
 		return;
 	}
-	/* In "SET ...; BEGIN", the SET belongs to the transaction block. */
+	/*
+	 * Start the recorded statements with BEGIN if the first is something else. In "SET ...; BEGIN", the SET belongs to
+	 * the transaction block too.
+	 */
 	if (statements.length == 0 && !begins)
 		bytes_add(&statements, "BEGIN", sizeof "BEGIN");
 	const char *converted = pg_server_to_client(text, length);

@@ -113,8 +113,8 @@ static bool packet_has(const char *text)
 }
 
 /*
- * This is only a text search of the startup packet; the proxy parses it properly. If the matched text is not really an
- * option, the proxy relays the client back to this Postgres.
+ * Returns true if the client's first packet is a cancel request or seems to name a point in time. A text search is
+ * enough: the proxy parses the packet properly, and after a false match relays the client back to this Postgres.
  */
 static bool is_for_proxy(void)
 {
@@ -167,7 +167,10 @@ static bool forward(struct tunnel *tunnel)
 		else if (errno == EAGAIN)
 			tunnel->proxy_events |= POLLOUT;
 		else
-			/* Do not exit after a failed send, because the proxy's last message may still be in transit. */
+			/*
+			 * Sending to the proxy has failed. Stop reading from the client, but do not exit: the proxy's last message
+			 * to the client may still be in transit.
+			 */
 			tunnel->has_client_ended = true;
 		return sent > 0;
 	}
@@ -244,7 +247,10 @@ static _Noreturn void run_tunnel(struct tunnel *tunnel)
 	}
 }
 
-/* Postgres' first read on a TLS connection is for the client's first packet. */
+/*
+ * Wraps OpenSSL's SSL_read. Postgres' first call reads the client's first packet, which the shim inspects to decide
+ * whether the proxy must handle the client.
+ */
 EXPORT int SSL_read(void *ssl, void *bytes, int length)
 {
 	ssl_read_function *ssl_read = ssl_read_of(__builtin_return_address(0));

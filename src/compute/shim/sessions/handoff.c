@@ -175,7 +175,7 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		return proxy;
 	int client = take_client(proxy);
 	*address_length = room;
-	/* a disconnected client has no peer address */
+	/* Getting the client's address fails if the client has already disconnected. */
 	if (client < 0 || client_address(client, address, address_length) != 0) {
 		if (client >= 0)
 			real.close(client);

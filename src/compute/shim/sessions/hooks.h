@@ -11,7 +11,10 @@ void handoff_load(void);
 ssize_t handoff_read(int fd, void *bytes, size_t length, int flags);
 /* Returns true if the bytes to send are a response that the proxy has already sent to the client. */
 bool handoff_is_sent(int fd, size_t length);
-/* True for a TLS client that is not authenticated yet. Sets its descriptor and that of the connection to the proxy. */
+/*
+ * Returns true if this backend's client uses TLS and is not authenticated yet. It then stores the client's socket in
+ * `*client`, and the connection to the proxy in `*proxy`.
+ */
 bool handoff_is_tls(int *client, int *proxy);
 /*
  * Call `handoff_sleep` before the process waits for an event, and `handoff_closed` after it has closed a descriptor.
@@ -21,7 +24,7 @@ void handoff_closed(int fd);
 
 /* --- shard.c --- */
 
-/* Must be called after owner_load. */
+/* Installs the hooks of shard.c. Must be called after `owner_load`. */
 void shard_load(void);
 
 /* --- catalog.c --- */
@@ -35,8 +38,8 @@ bool forward_is_open(void);
 /* Whether the current statement must fail on this replica, so that the pool can run it on the primary. */
 bool forward_is_refusing(void);
 /*
- * Call when Postgres or one of its libraries connects this socket or sends on it. The shim's own connections do not
- * count.
+ * Call when Postgres or one of its libraries, but not the shim, connects a socket or sends on it. On a standby, use of
+ * any socket except the client's is recorded as an effect outside the database.
  */
 void forward_note_socket_use(int fd);
 

@@ -14,27 +14,31 @@
 
 static enum {
 	/*
-	 * The backend's cached plans and compiled functions were made by the current client, under the recorded settings.
+	 * The current client made all of the backend's cached plans and compiled functions, under the same settings. The
+	 * shim has recorded those settings.
 	 */
 	OWN,
 	/*
-	 * Some of the backend's cached plans and compiled functions were made by earlier clients, all under the recorded
-	 * settings.
+	 * Earlier clients left some of the backend's cached plans and compiled functions. All were made under the same
+	 * settings, which the shim has recorded.
 	 */
 	INHERITED,
 	/*
-	 * The current client has cached plans or compiled functions under differing settings, so no other client may use
-	 * them.
+	 * The current client has changed its settings between making one cached plan or compiled function and another. No
+	 * other client may use these caches.
 	 */
 	MIXED
 } state;
 /* True if the planner has replaced a call of a user's function with its result, which can depend on any setting. */
 static bool has_folded_function;
-/* An immutable function of a user has run, perhaps to fold the cached expression of an index or a domain. */
+/*
+ * True if a user's immutable function has run. Postgres may then have cached its result in the expression of an index
+ * or a domain.
+ */
 static bool may_have_folded_expression;
 /*
- * After an error that a function catches, this nesting counter is too high until the next ReadyForQuery. The only
- * effect is that cached plans are discarded more often.
+ * How many planner calls are in progress. After an error that a function catches, the count is too high until the next
+ * ReadyForQuery. That only causes cached plans to be discarded more often.
  */
 static int planner_depth;
 
@@ -43,8 +47,8 @@ static planner_hook_type next_planner;
 static object_access_hook_type next_access;
 
 /*
- * Each function below describes one input of planning, such as the settings or the search path, and returns false if
- * that input does not currently apply. `is_making` is true while Postgres makes a plan.
+ * Each `describe_…` function below appends one input of query planning, such as the settings or the search path, to
+ * `to`. It returns false if that input should not be compared now. `is_making` is true while Postgres makes a plan.
  */
 static bool describe_settings(struct bytes *to, bool is_making)
 {
@@ -71,8 +75,8 @@ static bool describe_search_path(struct bytes *to, bool is_making)
 }
 
 /*
- * The effective search path also depends on the role. Postgres analyzes each cached statement again after that path has
- * changed.
+ * Appends the schemas that the search path resolves to, which also depend on the current role. They are compared only
+ * while a plan is made, because Postgres itself reanalyzes cached statements when they change.
  */
 static bool describe_schemas(struct bytes *to, bool is_making)
 {
@@ -85,8 +89,8 @@ static bool describe_schemas(struct bytes *to, bool is_making)
 }
 
 /*
- * A configuration reload changes the defaults of settings. Postgres applies a pending reload after the pooled backend
- * has switched clients.
+ * Appends the time of the last configuration reload, which can change the defaults of settings. A pending reload counts
+ * as a change, because Postgres applies it only after the pooled backend has switched clients.
  */
 static bool describe_reload(struct bytes *to, bool is_making)
 {
@@ -108,8 +112,8 @@ static struct condition {
 #define CONDITIONS_END (conditions + sizeof conditions / sizeof *conditions)
 
 /*
- * Compares the current settings with those under which the cached plans were made. With `is_making`, also records those
- * that have no record yet.
+ * Returns true if the settings or other planning inputs differ from those recorded when the cached plans were made.
+ * With `is_making`, also records any input that has not been recorded yet.
  */
 static bool have_conditions_changed(bool is_making)
 {
@@ -129,7 +133,10 @@ static bool have_conditions_changed(bool is_making)
 	return false;
 }
 
-/* Postgres folds the constants in the expressions of indexes and domains once, and not always within the planner. */
+/*
+ * Discards the cached expressions of indexes and domains. Postgres evaluates their constant parts once, possibly
+ * outside the planner, so they can hold results from an earlier client's settings.
+ */
 static void discard_expressions(void)
 {
 	static void *relations;
@@ -174,8 +181,8 @@ static void note_making(void)
 	if (state == INHERITED)
 		discard();
 	/*
-	 * Mark the cached plans as unusable by other clients, because an enclosing statement may still be making its plan
-	 * under the old settings.
+	 * Even after discarding the caches, mark them as unusable by other clients. An enclosing statement may still be
+	 * making a plan under the previous settings.
 	 */
 	state = MIXED;
 }
@@ -196,7 +203,10 @@ static void *on_planner(void *query, const char *text, int options, void *parame
 	return plan;
 }
 
-/* The functions of a C library are trusted to read only the settings that the library defines. */
+/*
+ * Returns true if the function is implemented in a C library. The shim assumes that such a function's result depends on
+ * no settings except the library's own.
+ */
 static bool is_in_library(Oid function)
 {
 	char *library, *symbol;
@@ -209,8 +219,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
 	/*
-	 * Only immutable functions are folded into a plan. The planner also calls stable functions, but only for its
-	 * estimates.
+	 * Track only users' immutable functions, because only their results can become constants in a plan. The planner
+	 * also calls stable functions, but only for estimates.
 	 */
 	if (access != OAT_FUNCTION_EXECUTE || object < FirstNormalObjectId ||
 	    func_volatile(object) != PROVOLATILE_IMMUTABLE || is_in_library(object))

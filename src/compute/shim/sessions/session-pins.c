@@ -110,8 +110,8 @@ static void check_libraries(void)
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
 		/*
-		 * From Postgres 18 on, the weak input mode of the isn extension is an ordinary setting, which can move with a
-		 * pooled client.
+		 * Before Postgres 18, the isn extension's weak input mode is private state that pins a pooled client, so the
+		 * shim must check it. From 18 on, it is an ordinary setting.
 		 */
 		if (starts_with(name, "isn.") && server_major() < 18)
 			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);
@@ -130,7 +130,10 @@ static bool is_isn_weak(void) { return read_isn_mode != NULL && DirectFunctionCa
 
 static void check(void)
 {
-	/* Outside a transaction, only session-level locks and held cursors remain. */
+	/*
+	 * This runs outside a transaction, so any remaining lock is a session-level lock, and any remaining portal is a
+	 * held cursor.
+	 */
 	pins_set(PIN_ADVISORY_LOCKS, hash_get_num_entries(locks) > 0);
 	pins_set(PIN_CURSORS, hash_get_num_entries(portals) > 0);
 	pins_set(PIN_ORIGIN, (server_major() >= 19 ? replorigin_xact_state.origin : replorigin_session_origin) != 0);
@@ -215,7 +218,10 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (tag == tags.listen || ((pins & BIT(PIN_LISTEN)) && (tag == tags.unlisten || tag == tags.discard_all)))
 		stale |= BIT(PIN_LISTEN);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
-	/* A LOAD statement that carries a command for the shim ('strata: …') loads no library. */
+	/*
+	 * LOAD pins the client to its backend, unless it only carries a command for the shim ('strata: …') and so loads no
+	 * library.
+	 */
 	if (tag == tags.load && !starts_with(query, "LOAD 'strata: "))
 		pins_set(PIN_LOAD, true);
 	if (drops_all)
@@ -254,8 +260,8 @@ void pins_open(void)
 	next_access = object_access_hook;
 	object_access_hook = on_access;
 	/*
-	 * If the database has login event triggers, check for session state that ties the client to this backend, because
-	 * they ran before the shim's hooks were installed.
+	 * Login event triggers ran before the shim's hooks were installed. If the database has any, check whether they left
+	 * session state that pins the client to this backend.
 	 */
 	if (&MyDatabaseHasLoginEventTriggers != NULL && MyDatabaseHasLoginEventTriggers)
 		stale = BIT(PIN_TEMPORARY) | BIT(PIN_PREPARE) | BIT(PIN_LISTEN);

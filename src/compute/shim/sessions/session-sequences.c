@@ -30,7 +30,10 @@ struct header {
 };
 
 typedef void *volatile word;
-/* The addresses of seqhashtab and last_used_seq. `last_used` is NULL if they were not found. */
+/*
+ * The addresses of Postgres' static variables `seqhashtab` and `last_used_seq`, which hold a session's sequence state.
+ * `last_used` is NULL if the shim could not find them.
+ */
 static word *table, *last_used;
 
 bool sequences_save(struct bytes *to)
@@ -84,8 +87,8 @@ void sequences_restore(const char *saved, size_t length)
 }
 
 /*
- * Makes Postgres create its sequence hash table. currval() creates the table before it finds that the sequence does not
- * exist.
+ * Makes Postgres create its hash table of the session's sequences, by calling currval() for a sequence that does not
+ * exist. That call creates the table before it fails.
  */
 static void make_postgres_create_table(void)
 {
@@ -128,8 +131,9 @@ static int find_static_data(struct dl_phdr_info *object, size_t size, void *resu
 }
 
 /*
- * Tests whether ResetSequenceCaches() clears this word of memory, and restores the word's value. While Postgres has no
- * sequence hash table, that function touches nothing else.
+ * Tests whether this word of memory is Postgres' `last_used_seq`, by checking whether ResetSequenceCaches() clears it.
+ * That function changes nothing else while Postgres has no sequence hash table. The word's value is restored
+ * afterwards.
  */
 static bool is_cleared_by_reset(word *candidate)
 {

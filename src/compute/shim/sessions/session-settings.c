@@ -25,8 +25,8 @@ enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
 /*
- * Limits how often the placeholders of custom settings are removed. In Postgres 15, each removal adds to a list that
- * never shrinks.
+ * A pooled backend is retired after it has removed the placeholders of custom settings this many times. This applies to
+ * Postgres 15, where each removal adds to a list that never shrinks.
  */
 #define REMOVALS_MAX 1000
 
@@ -42,8 +42,8 @@ static const char *const parsing_names[] = {
     "IntervalStyle",   "lc_monetary", "client_encoding",        "standard_conforming_strings",
     "backslash_quote", "array_nulls", "transform_null_equals",  "xmloption"};
 /*
- * Settings that often differ between clients and that Postgres never builds into a plan. Any other setting may affect a
- * plan.
+ * Settings that cannot affect a query plan and that often differ between clients. Every other setting is assumed to
+ * affect plans.
  */
 static const char *const unplanned_names[] = {"application_name",
                                               "client_min_messages",
@@ -69,8 +69,8 @@ static struct bytes collected;
 #define COLLECTED ((config_generic **)collected.data)
 #define COLLECTED_COUNT (collected.length / sizeof(config_generic *))
 /*
- * Used from Postgres 16 on. The cached names of the session's custom settings (placeholders) are valid while Postgres'
- * settings table has `listed_count` entries.
+ * State for Postgres 16 and later. `table` is Postgres' hash table of settings. `placeholder_names` caches the names of
+ * the session's custom settings, and is valid while `table` has `listed_count` entries.
  */
 static void *table;
 static dlist_node *changed_head;
@@ -116,8 +116,8 @@ static void add(config_generic *setting)
 }
 
 /*
- * Returns false if a cached name is no longer a custom setting (placeholder) of the session, because a loaded library
- * has defined it.
+ * Collects the custom settings (placeholders) whose names are cached in `placeholder_names`. Returns false if that
+ * cache is stale, for example because a loaded library has since defined one of the settings.
  */
 static bool add_listed_placeholders(void)
 {
@@ -231,8 +231,8 @@ static void apply(const char *entry)
 	Oid role;
 	memcpy(&role, entry + 2, sizeof role);
 	/*
-	 * If this backend has loaded a library that rejects the saved value of a custom setting, the value is dropped, as
-	 * it would be when the library loads.
+	 * Only warn if a saved custom setting is invalid. This backend may have loaded a library that defines the setting
+	 * and rejects the value. The value is then dropped, as when a library loads.
 	 */
 	int level = entry[0] == DEFINED ? ERROR : WARNING;
 	if (entry[0] == NAME_ONLY)
@@ -243,8 +243,8 @@ static void apply(const char *entry)
 }
 
 /*
- * Postgres has no function to remove the placeholders of custom settings. They have been reset and the transaction is
- * over, so none of Postgres' lists refers to them.
+ * Removes the placeholders of custom settings directly from Postgres' settings table, because Postgres has no function
+ * for it. They must have been reset in a transaction that has ended, so that none of Postgres' lists refers to them.
  */
 static void remove_placeholders(config_generic **settings, size_t count)
 {
@@ -264,8 +264,8 @@ static void remove_placeholders(config_generic **settings, size_t count)
 	if (!is_15)
 		return;
 	/*
-	 * Reserving a prefix makes Postgres remove the custom settings under it, with a warning for each. No valid setting
-	 * name has the prefix "-".
+	 * On Postgres 15, the placeholders were renamed above to have the prefix "-", which no valid setting has. Reserving
+	 * that prefix makes Postgres remove them. Suppress the warning that it issues for each.
 	 */
 	int client_level = client_min_messages, log_level = log_min_messages;
 	client_min_messages = log_min_messages = ERROR;
@@ -326,8 +326,8 @@ void settings_restore(const char *saved, size_t length)
 	}
 	SetUserIdAndSecContext(user, security);
 	/*
-	 * Restore session_authorization first, because it resets the role. Postgres checks again that the client may assume
-	 * both.
+	 * Restore `session_authorization` before `role`, because setting it resets the role. Postgres checks again that the
+	 * client may use both values.
 	 */
 	if (authorization != NULL)
 		apply(authorization);
@@ -372,7 +372,10 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 	return previous;
 }
 
-/* SET seed ties the client to its pooled backend, because it takes effect even if it is local or rolled back. */
+/*
+ * Pins the pooled client to its backend when it sets `seed`. The random seed changes even if the SET is local or is
+ * rolled back.
+ */
 static bool on_seed(double *value, void **extra, int source)
 {
 	pins_set(PIN_SEED, true);
@@ -380,8 +383,8 @@ static bool on_seed(double *value, void **extra, int source)
 }
 
 /*
- * The head of Postgres' list of non-default settings is private. It can be recognized as the only link that is not part
- * of a setting.
+ * Finds the head of Postgres' list of non-default settings, which Postgres does not export. It walks the list until it
+ * reaches the only link that is not part of a setting.
  */
 static dlist_node *find_changed_head(void)
 {

@@ -116,7 +116,8 @@ static Datum list_own_statements(void *call)
 			values[RESULTS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, result_types, REGTYPEOID, -1);
 		values[TEXT_COLUMN] = client_text(take_string(&at));
 		/*
-		 * The counts of generic and custom plans come from this backend's copy of the statement that the pool prepared.
+		 * Copy the counts of generic and custom plans from Postgres' own row for this statement, which is under the
+		 * pool's name for it.
 		 */
 		for (const struct row *row = rows; row != NULL; row = row->next)
 			if (strcmp(row->name, pool_name) == 0)

@@ -24,7 +24,10 @@
 
 #include "session.h"
 
-/* `initial_settings` are empty unless a login event trigger has changed some. */
+/*
+ * `initial_settings` are the session's settings right after login. They are empty unless a login event trigger has
+ * changed some.
+ */
 static struct bytes initial_settings, known_settings, known_sequences, current;
 static void *outer_memory;
 
@@ -36,7 +39,10 @@ void *create_oid_table(const char *name, size_t entry_size)
 	return hash_create(name, 16, &options, HASH_ELEM | HASH_BLOBS);
 }
 
-/* Each local hash table has a memory context, whose identifier is the table's name (hash_create in dynahash.c). */
+/*
+ * Returns the identifier of the memory context of Postgres' hash table `name`, searching `depth` levels below `parent`.
+ * Each local hash table has a context whose identifier is the table's name (hash_create in dynahash.c).
+ */
 static const char *find_identifier(const MemoryContextData *parent, const char *name, int depth)
 {
 	for (const MemoryContextData *child = parent->firstchild; child != NULL; child = child->nextchild) {
@@ -52,8 +58,8 @@ static const char *find_identifier(const MemoryContextData *parent, const char *
 static void *find_table_within(const char *name, int depth)
 {
 	/*
-	 * Postgres stores a hash table's name directly after the table's header. Create a dummy table to measure that
-	 * offset.
+	 * A hash table's memory context points to the table's name, which Postgres stores directly after the table's
+	 * header. To get from the name to the table, measure their distance once with a dummy table.
 	 */
 	static ptrdiff_t distance;
 	if (distance == 0) {
@@ -152,8 +158,8 @@ static void restore(const char *payload, size_t length, bool is_whole)
 	if (is_whole)
 		stop_idle_timer();
 	/*
-	 * Always restore the settings if the previous client was tied to this backend, because its settings may have been
-	 * too large to report to the pool.
+	 * If the previous client was pinned to this backend, restore the settings even if they seem unchanged. That
+	 * client's settings may have been too large to report, so `known_settings` may be stale.
 	 */
 	if ((is_whole && pins_clear()) || !bytes_equal(&known_settings, settings, settings_length)) {
 		settings_restore(settings, settings_length);
@@ -189,8 +195,9 @@ void session_open(void)
 }
 
 /*
- * Sends ENDS_IDLE to the pool before the error of an idle backend, to show that no unanswered message was executed.
- * Postgres responds to each message that it executes before it reads the next, and any error during a read is fatal.
+ * Sends ENDS_IDLE to the pool when an idle backend is about to exit with an error. The pool then knows that none of its
+ * unanswered messages was executed. This holds because Postgres responds to each executed message before it reads the
+ * next, and any error during a read is fatal.
  */
 static void report_idle_end(char type, const char *body)
 {
@@ -206,8 +213,9 @@ static void report_idle_end(char type, const char *body)
 }
 
 /*
- * After Execute, Query and Sync, Postgres 18 and 19 report an idle session, but have neither committed nor released
- * their locks. The next statement would fail and roll the transaction back, and it may be another client's.
+ * Ends the session if Postgres reports that it is idle while a transaction is still open. Postgres 18 and 19 do that
+ * after the messages Execute, Query and Sync, in this order. The next statement, which may be another client's, would
+ * fail and roll the transaction back.
  */
 static void require_no_transaction(void)
 {
@@ -225,8 +233,8 @@ void session_before_message(char type, const char *body)
 	shard_before_message(type, body);
 	caches_before_message(type);
 	/*
-	 * Report changed settings that affect parsing at CommandComplete, so that the pool learns of them early.
-	 * ParseComplete covers statements that send no CommandComplete.
+	 * Tell the pool before the transaction ends if the session has changed a setting that affects parsing. Check at
+	 * each CommandComplete, and also at ParseComplete, because some statements send no CommandComplete.
 	 */
 	if ((type == 'C' || type == '1') && settings_affect_parsing() && !is_parsing_locally) {
 		is_parsing_locally = true;

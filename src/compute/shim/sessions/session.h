@@ -29,9 +29,15 @@
 void *create_oid_table(const char *name, size_t entry_size);
 /* Returns Postgres' hash table of this name in TopMemoryContext, or NULL if it does not exist yet. */
 void *find_table(const char *name);
-/* Finds a hash table that every backend has. The table may be one memory context below TopMemoryContext. */
+/*
+ * Returns Postgres' hash table of this name, which every backend should have, and ends the session if it is missing.
+ * Searches one level of memory contexts deeper than `find_table`.
+ */
 void *require_table(const char *name);
-/* A transaction of the shim, between those of the client. The caller ensures that an error in it ends the backend. */
+/*
+ * Begin and commit a transaction that the shim runs for itself, between the client's transactions. The caller must
+ * ensure that an error in it ends the backend.
+ */
 void begin_own_transaction(void);
 void commit_own_transaction(void);
 /* Inside a transaction: whether the session may have state that the pool does not know yet. */
@@ -46,8 +52,8 @@ void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
 bool settings_affect_parsing(void);
 /*
- * Appends the names and values of the session's settings, except for the search path. Unless `is_all`, it omits those
- * that only a user's function can put into a plan.
+ * Appends the names and values of the session's settings to `to`, except for the search path. Unless `is_all` is set,
+ * it omits custom settings and others that affect a plan only if a user's function reads them.
  */
 void settings_describe(struct bytes *to, bool is_all);
 /* Returns the client's search path, or NULL while the SET clause of a function replaces it. */
@@ -88,7 +94,9 @@ enum pin {
 	PIN_SEED,
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
-	/* After PIN_LOAD or a later reason has tied a pooled client to its backend, that backend never serves another. */
+	/*
+	 * The pin reasons from PIN_LOAD on are permanent: a backend that has had one of them never serves another client.
+	 */
 	PIN_LOAD,
 	PIN_LIBRARY,
 	PIN_ISN,
@@ -135,7 +143,10 @@ void shard_check_schema(void);
 /* --- shard-guard.c --- */
 
 void guard_load(bool is_home_shard);
-/* Called for every session of a shard, before the settings of the role and the client are applied. */
+/*
+ * Defines the custom settings of shard-guard.c, such as `strata.buckets`. Called in every session of a shard, before
+ * the role's and the client's settings are applied.
+ */
 void guard_define_setting(void);
 /* Starts checking that the session accesses only data that this shard has. Called only for the router's sessions. */
 void guard_open(void);
@@ -151,12 +162,15 @@ int guard_key_column(Oid relation);
 void guard_check_scan(Oid relation, int bucket);
 bool guard_has_several_keys(void);
 /*
- * While a trigger runs, limits its queries to this bucket's rows, or to no sharded table if the trigger's own table is
- * not sharded.
+ * Restricts the queries of a running trigger on `relation`. If that table is sharded, they may access only the rows of
+ * `bucket`. Otherwise they may access no sharded table.
  */
 void guard_confine(Oid relation, int bucket);
 void guard_end_confinement(void);
-/* Checks the row that a trigger returns while the trigger is limited to one shard key. */
+/*
+ * Raises an error if a trigger has given its new row a shard key in another bucket. Called while `guard_confine`
+ * restricts the trigger.
+ */
 void guard_check_new_row(Oid relation, int bucket);
 
 /* --- shard-keys.c --- */

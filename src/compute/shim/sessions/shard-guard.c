@@ -27,7 +27,10 @@ struct classified {
 	uint64_t generation;
 };
 
-/* Postgres 15 passes the range table and whether to report a violation. Later majors pass a list between the two. */
+/*
+ * The type of ExecutorCheckPerms_hook. Postgres 15 passes the range table and a flag for whether to report a violation.
+ * Later versions pass an extra list between the two.
+ */
 typedef bool (*permission_check)(List *range_table, uintptr_t second, uintptr_t third);
 
 static bool is_home, is_open;
@@ -40,9 +43,15 @@ static bool is_defining;
 static bool is_foreign_key_query;
 /* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
-/* The shard access mode that applied before guard_confine() narrowed it for a trigger, or ONE_KEY. */
+/*
+ * The access mode to restore when guard_confine()'s restriction of a trigger ends. ONE_KEY means that there is nothing
+ * to restore.
+ */
 static enum access unconfined = ONE_KEY;
-/* A parallel worker starts its leader's plan first, and does not know the shard key of that statement. */
+/*
+ * The first plan that a parallel worker checks is its leader's statement, whose shard key the worker does not know. Any
+ * later plan in the worker belongs to a function.
+ */
 static bool has_checked_plan, is_in_worker_function;
 static void *classes;
 /*
@@ -55,7 +64,10 @@ static ExecutorStart_hook_type next_executor;
 static object_access_hook_type next_object;
 static ProcessUtility_hook_type next_utility;
 
-/* Returns true inside strata_shards.change_quietly, which moves and deletes the rows of other shards. */
+/*
+ * Returns true inside the SQL function strata_shards.change_quietly. Strata uses that function to copy rows from other
+ * shards, and to delete rows that this shard no longer owns.
+ */
 static bool is_maintaining(void)
 {
 	Oid user;
@@ -82,8 +94,8 @@ static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
 	/*
-	 * Without the marker table `revision_2`, the triggers that check rows against the shard's buckets have not been
-	 * installed in the database yet.
+	 * Leave the table unchecked unless the database has the marker table `revision_2`. The marker shows that the
+	 * triggers that check rows against the shard's buckets are installed.
 	 */
 	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 ||
 	    get_rel_namespace(relation) == own_schema)
@@ -157,8 +169,8 @@ static bool has_home_data(void)
 static void reject(const char *format, Oid relation, const char *hint)
 {
 	/*
-	 * The router may have decided which data the statement may access under an earlier schema. COPY reaches this point
-	 * without the executor's check of the schema version.
+	 * Check the schema version before rejecting the statement, because the router may have restricted its access based
+	 * on an outdated schema. The executor hook does this check too, but COPY bypasses that hook.
 	 */
 	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
@@ -169,7 +181,10 @@ static void reject(const char *format, Oid relation, const char *hint)
 	errfinish(__FILE__, __LINE__, __func__);
 }
 
-/* The rules for sharded schemas guarantee that a foreign key's queries stay within the shard. */
+/*
+ * Rejects access to a table whose rows this shard may not have. Queries that enforce a foreign key are mostly exempt,
+ * because the rules for sharded schemas keep them within one shard.
+ */
 static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 {
 	enum table_class class = classify(relation).class;
@@ -182,19 +197,25 @@ static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 	if (is_of_foreign_key || has_home_data())
 		return;
 	/*
-	 * An extension's table may be read on any shard, because each shard has the rows that the extension's script
-	 * inserted.
+	 * Reject unsharded tables, and writes to an extension's table. Reading an extension's table is allowed, because the
+	 * extension's script has inserted the same rows on each shard.
 	 */
 	if (class == UNSHARDED || (class == OF_EXTENSION && writes))
 		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",
 		       relation, "Shard the table, or use it in a statement of its own.");
-	/* Outside triggers, a write to a reference table can be the one that the router repeats on each shard. */
+	/*
+	 * Allow a write to a reference table outside triggers, because it may be the client's statement, which the router
+	 * repeats on each shard.
+	 */
 	if (class == REFERENCE && writes && (allowed == ONE_KEY || (int)pg_trigger_depth(NULL) > 0))
 		reject("ST-S007: a function writes reference table %s.%s on only one shard", relation,
 		       "Write the reference table in a statement of its own.");
 }
 
-/* Postgres calls this for each execution of a plan and for COPY, with views and inlined functions expanded. */
+/*
+ * Permission hook that checks each table of a statement against what this shard may access. Postgres calls it for each
+ * execution of a plan and for COPY, after expanding views and inlined functions.
+ */
 static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t third)
 {
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
@@ -215,7 +236,10 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 	return next_check == NULL || next_check(range_table, second, third);
 }
 
-/* Detects the queries of foreign keys. Only they run through SPI without firing triggers (utils/adt/ri_triggers.c). */
+/*
+ * Detects the internal queries with which Postgres enforces foreign keys. Only those run through SPI with triggers
+ * skipped (utils/adt/ri_triggers.c).
+ */
 static void on_executor(void *query, int flags)
 {
 	bool skips_triggers = (flags & EXEC_FLAG_SKIP_TRIGGERS()) != 0;
@@ -225,8 +249,8 @@ static void on_executor(void *query, int flags)
 }
 
 /*
- * Rejects DDL inside functions. A top-level CALL counts as DDL, because the router accepts only that of
- * strata_shards.declare.
+ * Rejects DDL inside a function, unless the client's statement is itself DDL and so runs on all shards. A top-level
+ * CALL counts as DDL, because the only procedure that the router accepts is strata_shards.declare.
  */
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
@@ -240,7 +264,10 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
-/* Postgres' object access hook reports only the creation and the removal of a large object. */
+/*
+ * Rejects creating or removing a large object in a statement that may not use the home shard's data. Postgres' object
+ * access hook does not report other uses of large objects.
+ */
 static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
 {
 	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())
@@ -300,7 +327,10 @@ bool guard_has_several_keys(void) { return (allowed == ANY_DATA || allowed == OW
 void guard_confine(Oid relation, int bucket)
 {
 	bool is_sharded = classify(relation).class == SHARDED;
-	/* DDL fires the triggers of other tables on all shards, for example in the script of an extension. */
+	/*
+	 * Do not restrict the triggers of unsharded and reference tables during DDL, such as an extension's script. DDL
+	 * fires them on every shard.
+	 */
 	if (!is_sharded && is_defining)
 		return;
 	unconfined = allowed;

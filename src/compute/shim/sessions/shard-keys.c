@@ -12,11 +12,14 @@
 
 #include "session.h"
 
-/* The router has already checked the shard keys of the client's top-level statement. */
+/*
+ * True while Postgres plans a query inside a function. Only those need shard key checks, because the router has checked
+ * the client's top-level statement.
+ */
 static bool is_planning_for_function;
-/* The function that Postgres is about to call through call_trigger(). */
+/* The real trigger function that the shim's wrapper call_trigger() is about to run. */
 static PGFunction trigger_function;
-/* The running trigger whose row's shard key limits the rows that its queries may access. */
+/* The running trigger, if its queries are restricted to the shard key of the row that fired it. */
 static const FmgrInfo *confined_trigger;
 static planner_hook_type next_planner;
 static set_rel_pathlist_hook_type next_paths;
@@ -44,7 +47,10 @@ static int bucket_of(char *text, Oid type)
 	return (int)strtol(digits, NULL, 16);
 }
 
-/* Node types are numbered per major, so this compares their names. */
+/*
+ * Tests a node's type by the name at the start of its text form, because the numbers of node types differ between
+ * Postgres versions.
+ */
 static bool is_node(void *node, const char *prefix) { return strncmp(nodeToString(node), prefix, strlen(prefix)) == 0; }
 
 static bool is_column(void *node, int number)
@@ -72,7 +78,10 @@ static void *required_value(void *clause, int column)
 	return NULL;
 }
 
-/* Postgres turns a condition without columns into a one-time filter. */
+/*
+ * Adds `condition` to a scan in the planner. The condition refers to no column, so Postgres evaluates it once per
+ * execution, as a one-time filter.
+ */
 static void add_filter(void *root, void *scan, unsigned index, void *condition)
 {
 	typedef void *(*of_15)(void *, Oid, Oid, void *, void *, void *, void *, unsigned, bool, bool);
@@ -83,7 +92,9 @@ static void add_filter(void *root, void *scan, unsigned index, void *condition)
 		of_15 process = (of_15)(void (*)(void))process_implied_equality;
 		process(root, BooleanEqualOperator, 0, condition, truth, scope, NULL, 0, true, true);
 	}
-	/* In the planner, each index of a table has its own copy of the scan's conditions. */
+	/*
+	 * Make the planner copy the scan's new conditions to the table's indexes, each of which has its own list of them.
+	 */
 	check_index_predicates(root, scan);
 }
 
@@ -125,8 +136,8 @@ static void *on_planner(void *query, const char *text, int options, void *parame
 }
 
 /*
- * The shim's implementation of strata_shards.check_key. A boolean in place of a shard key means that the scan has no
- * condition on the key.
+ * Implements strata_shards.check_key(table, key), which raises an error unless the query may access that shard key's
+ * rows. For a scan without a condition on the key, a boolean is passed instead of a key.
  */
 static Datum check_key(void *call)
 {
@@ -153,7 +164,10 @@ static Datum call_trigger(void *call)
 {
 	PGFunction function = trigger_function;
 	const TriggerData *trigger = ((FunctionCallInfoBaseData *)call)->context;
-	/* A trigger's transition tables can have rows with several shard keys. */
+	/*
+	 * Do not restrict a statement trigger that has transition tables to one shard key, because those tables can have
+	 * rows with several keys.
+	 */
 	if (trigger == NULL || !guard_has_several_keys() ||
 	    (trigger->tg_trigtuple == NULL && (trigger->tg_oldtable != NULL || trigger->tg_newtable != NULL)))
 		return function(call);
@@ -188,8 +202,9 @@ static bool needs_call(Oid function)
 }
 
 /*
- * Postgres retains the hook's private slot `original` for as long as the function's call information `called`. The slot
- * starts as 0.
+ * Function manager hook that redirects trigger functions to call_trigger(), and strata_shards.check_key to check_key().
+ * It saves the real address in `original`, a slot that starts as 0 and that Postgres retains for as long as the call
+ * information `called`.
  */
 static void on_call(int event, void *called, Datum *original)
 {

@@ -37,7 +37,7 @@
 #define AHEAD 2
 /* The startup parameter with which the pool marks a session of the router. */
 #define ROUTES "strata.pool_routes"
-/* Shim commands that the SQL functions in sharding/database/ execute. */
+/* Commands to the shim, in the form of LOAD statements. The SQL functions in sharding/database/ run them. */
 #define BECOME "LOAD 'strata: become "
 #define UNTIL_TRIGGERS " until triggers'"
 #define REQUIRE_ROUTER "LOAD 'strata: require router'"
@@ -51,8 +51,9 @@ struct fence {
 	_Atomic uint8_t states[BUCKETS];
 	_Atomic uint32_t slot_count, owned_end;
 	/*
-	 * Each backend's slot in the shard's fence file has u16 first bucket, u16 end bucket, and u32 process ID, whose top
-	 * bit marks a single read. An idle slot is 0.
+	 * One slot per backend, which publishes the buckets that the backend is using: u16 first bucket, u16 end bucket,
+	 * and u32 process ID. The top bit of the process ID is set if the backend runs only a single read. An idle slot is
+	 * 0.
 	 */
 	_Atomic uint64_t slots[SLOTS];
 };
@@ -72,8 +73,8 @@ static _Atomic uint64_t *slot;
 static struct entry entry;
 static bool is_entered, is_privileged, fires_as_client;
 /*
- * The end of the shard's bucket range when the transaction began. The transaction's snapshot may lack the rows of
- * buckets that the shard has regained since, when their move to another shard was undone.
+ * The end of this shard's bucket range when the transaction began. Undoing a split can add buckets to the shard later,
+ * and the transaction's snapshot may lack their rows.
  */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
@@ -111,8 +112,8 @@ static void enter(const char *payload)
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
 	/*
-	 * Overwriting the bucket range that this backend has published is safe: once a transaction has used rows, the
-	 * router only widens its range.
+	 * Publish the requested buckets in this backend's slot. Replacing the earlier range is safe, because the router
+	 * only widens the range of a transaction that has already used rows.
 	 */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
@@ -124,7 +125,7 @@ static void enter(const char *payload)
 		entry = wanted;
 		is_entered = true;
 		guard_set_buckets(wanted.first, wanted.flags & IS_READ ? wanted.first : wanted.end);
-		/* now() is the same on all shards of a transaction. */
+		/* Use the transaction start time that the router sent, so that now() is the same on all shards. */
 		if (wanted.started != 0)
 			SetParallelStartTimestamps(wanted.started, wanted.started);
 		if (wanted.flags & AHEAD)
@@ -204,7 +205,10 @@ void shard_check_schema(void)
 	}
 }
 
-/* Executor start hook. At this point, the statement has its locks and its snapshot. */
+/*
+ * Executor start hook. It rejects a statement whose session, snapshot or routing predates a change of the shards or the
+ * schema. The statement already has its locks and its snapshot at this point.
+ */
 static void on_executor(void *query, int flags)
 {
 	if (!is_entered && GetUserId() != BOOTSTRAP_SUPERUSERID)
@@ -220,8 +224,8 @@ static void on_executor(void *query, int flags)
 }
 
 /*
- * A delete from a reference table fires its AFTER triggers as the client's role, as the same delete did on the home
- * shard.
+ * Switches back to the client's role before a replicated DELETE on a reference table fires its AFTER triggers. They ran
+ * as that role on the home shard too.
  */
 static void on_finish(void *query)
 {
@@ -275,8 +279,8 @@ static void check_session(void)
 }
 
 /*
- * Postgres sends the first ParameterStatus message after it has chosen the session's database, and before login event
- * triggers run.
+ * Runs `check_session` just before Postgres sends its first ParameterStatus message. By then Postgres has chosen the
+ * session's database, but has not run login event triggers.
  */
 static int put_first_messages(char type, const char *body, size_t length)
 {
@@ -301,8 +305,8 @@ static void on_authentication(void *port, int status)
 }
 
 /*
- * Switches to the given role. Only the return of the calling SECURITY DEFINER function restores the user, so that
- * role's code cannot switch back.
+ * Switches from the superuser to the role whose OID begins `arguments`. Code that runs as that role cannot switch back.
+ * The previous user is restored only when the calling SECURITY DEFINER function returns.
  */
 static void become(const char *arguments)
 {
@@ -312,7 +316,10 @@ static void become(const char *arguments)
 	GetUserIdAndSecContext(&user, &security);
 	if (!superuser() || superuser_arg(role))
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
-	/* Use a security-restricted operation in a superuser's session, or deferred triggers would run as that user. */
+	/*
+	 * If the session belongs to a superuser, mark this as a security-restricted operation. Otherwise deferred triggers
+	 * would later run as the superuser.
+	 */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);
 	fires_as_client = strcmp(rest, UNTIL_TRIGGERS) == 0;
@@ -348,7 +355,10 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		SetUserIdAndSecContext(user, security);
 }
 
-/* STRATA_SHARD is the OID of the sharded database, 1 on the home shard or else 0, and the path of the fence file. */
+/*
+ * Installs the shard hooks if STRATA_SHARD is set. That variable has three fields, separated by spaces: the OID of the
+ * sharded database, 1 for the home shard or 0 for any other, and the path of the fence file.
+ */
 void shard_load(void)
 {
 	const char *value = getenv("STRATA_SHARD");

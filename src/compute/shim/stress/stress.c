@@ -191,7 +191,7 @@ static void write_part(uint32_t block)
 	unlock_pages(block, 1);
 }
 
-/* Checks that no fetch has extended the file. */
+/* Checks that the file has its expected length, which fetching a page must never change. */
 static void check_size(void)
 {
 	if (lseek(fd, 0, SEEK_END) != (off_t)shared->size * PAGE)
@@ -260,8 +260,8 @@ static void operate(bool may_replace)
 {
 	uint32_t dice = random_below(1000);
 	/*
-	 * After a truncation or replacement of the file, no page is fetched any more, so both happen only near the end of a
-	 * stress run.
+	 * Truncate or replace the file only near the end of a stress run. Afterwards the shim fetches no more pages, so
+	 * there would be no races left to test.
 	 */
 	if (dice == 0 && random_below(10) == 0 && now_ms() > changes_from_ms) {
 		pthread_rwlock_wrlock(&shared->file);
@@ -322,8 +322,8 @@ static void work(uint64_t seed, int64_t end_ms)
 		operate(true);
 		if (random_below(300) ==
 		    /*
-		     * The forked child inherits a pageserver connection and file descriptors, and must not use the parent's
-		     * state for them.
+		     * Fork occasionally, to test that the shim in a child process copes with the pageserver connection and file
+		     * descriptors that it inherits.
 		     */
 		    0) {
 			pid_t child = fork();
@@ -343,8 +343,8 @@ static void work(uint64_t seed, int64_t end_ms)
 }
 
 /*
- * Repeatedly grows the page map and marks written pages as evictable (clean.c). No wait is needed, because storage gets
- * each write first and no page has writer-specific contents.
+ * Repeatedly grows the page map and marks written pages as evictable (clean.c). Unlike a real compute, this need not
+ * wait for storage, because the test copies each write to storage first.
  */
 static void clean(int64_t end_ms)
 {

@@ -101,15 +101,15 @@ function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange
 
 interface TestBase {
   readonly directory: string;
-  /** The relation forks of a compute at the base's LSN, and of a compute that starts at a later LSN. */
+  /**
+   * The relation forks for the page map of a test compute. `unchanged` is for one that starts at the base's LSN, and
+   * `changed` for one that starts later.
+   */
   readonly unchanged: readonly RelationFork[];
   readonly changed: readonly RelationFork[];
 }
 
-/**
- * Creates a base in which another relation fork precedes the test file, and which does not cover the test file's last
- * blocks.
- */
+/** Creates a base that has another relation before the test file, and that lacks the test file's last ten blocks. */
 function createBase(blocks: number): TestBase {
   const directory = join(root, randomBytes(16).toString('hex'));
   const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -141,7 +141,7 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
 /** Starts a separate compute that copies the file to its standard output. */
 function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
   const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
-  // The block size makes reads begin and end in the middle of pages.
+  // dd's block size is not a multiple of the page size, so that reads begin and end in the middle of pages.
   const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], { cwd: dataDir, env, stdio: ['ignore', 'pipe', 'ignore'] });
   const chunks: Buffer[] = [];
   child.stdout.on('data', (chunk: Buffer) => chunks.push(chunk));
@@ -149,7 +149,10 @@ function startReader(base: TestBase, relations: readonly RelationFork[], port: n
   return { child, output, dataDir, pageMap };
 }
 
-/** Starts other computes that fill the base, including the changed blocks, and kills them. */
+/**
+ * Starts further computes and kills each at a random time. They run at the base's LSN, so they also store the base's
+ * versions of the blocks that changed later.
+ */
 async function killFillers(base: TestBase, port: number): Promise<void> {
   for (let count = 0; count < 4; count++) {
     const { child, output, dataDir } = startReader(base, base.unchanged, port);
@@ -177,8 +180,8 @@ interface StressOptions {
   /** The cache limit, in pages. With a limit, written pages go to storage and can be evicted too. */
   readonly limit?: number;
   /**
-   * If true, the relation file starts smaller than the cache limit and grows. In every other pair of rounds, it starts
-   * without a page map entry.
+   * If true, the relation file starts smaller than the cache limit and grows. In half of the rounds, the page map also
+   * has no entry for the file at first.
    */
   readonly grows?: boolean;
   /** The base's limit in pages, or 0 for unlimited. If undefined, there is no base. */
@@ -240,7 +243,8 @@ async function stress(options: StressOptions): Promise<string> {
         pageMap,
         port: server.port,
         extra: {
-          ASAN_OPTIONS: 'detect_leaks=0', // The stress program does not free its buffers.
+          // Turn off leak detection, because the stress program does not free its buffers.
+          ASAN_OPTIONS: 'detect_leaks=0',
           ...(options.limit === undefined ? {} : { STRATA_CACHE_SIZE: String(options.limit * BLOCK_SIZE) }),
           ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
         },
@@ -275,7 +279,8 @@ async function run(args: readonly string[], cwd: string, env: Record<string, str
   const code = await new Promise<number | null>((resolve) => child.once('close', resolve));
   clearTimeout(timeout);
   assert.equal(code, 0, `arguments ${args.join(' ')}: ${output.slice(0, 2000)}`);
-  // A stress worker that is about to be killed can also report a sanitizer error.
+  // Check the output even after a successful exit, because a worker that was killed may have reported a sanitizer
+  // error.
   assert.doesNotMatch(output, /Sanitizer|runtime error/);
   assert.doesNotMatch(output, /corrupt/, 'no concurrent write or eviction is taken for corruption');
   return output.trim().split('\n').at(-1) ?? '';

@@ -41,8 +41,8 @@ static int timer;
 static pid_t timer_owner;
 
 /*
- * Returns whether a query cancel must be deferred. The cancel that the shim sends after an error that only a standby
- * raises (forward.c) is never deferred, because no commit waits on a standby.
+ * Returns whether a query cancel must be deferred. One cancel never is: the one that the shim itself sends after a
+ * standby has rejected a write (forward.c). No commit waits for a quorum on a standby.
  */
 static bool is_held_off(void)
 {
@@ -74,8 +74,8 @@ static void pass_on(void)
 		set_timer(0);
 	}
 	/*
-	 * From Postgres 19 on, a signal handler receives the signal's sender. A deferred query cancel has no sender, and
-	 * Postgres reports the sender only for termination.
+	 * From Postgres 19 on, the signal handler also takes a `siginfo_t` with the signal's sender. Leave the sender
+	 * empty: Postgres reports it only for a termination, not for a query cancel.
 	 */
 	if ((postgres_action.sa_flags & SA_SIGINFO) != 0)
 		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);

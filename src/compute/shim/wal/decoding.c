@@ -52,8 +52,8 @@ static struct {
 static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabaseId != NULL && MyDatabaseId != 0; }
 
 /*
- * Returns whether this process may write WAL now. ExitOnAnyError identifies the checkpointer once it has begun the
- * shutdown checkpoint.
+ * Returns whether this process may write WAL now. The checkpointer may not once it has begun the shutdown checkpoint,
+ * which the shim detects by ExitOnAnyError being set.
  */
 static bool may_log(void)
 {

@@ -61,7 +61,10 @@ static enum level level_of(const char *path)
 	    level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
 }
 
-/* Returns how full the disk is, as a level. Only an OK result is cached, so writes resume as soon as there is space. */
+/*
+ * Returns how short of space the disks are. The result is cached only if it is OK, so that writes resume as soon as
+ * space is freed.
+ */
 static enum level level(void)
 {
 	static int64_t ok_until_ms;

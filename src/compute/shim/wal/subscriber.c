@@ -27,8 +27,8 @@
 #define MOST_WAIT_NS 5000000L
 
 /*
- * Returns the end LSN of the last WAL record. At a page boundary, Postgres reports the start of the next record
- * instead, which is after the page header.
+ * Returns the end LSN of the last WAL record. If that is a page boundary, Postgres' insert position is past the next
+ * page's header, so the header's size is subtracted.
  */
 static uint64_t wal_end(void)
 {
@@ -45,7 +45,11 @@ int quorum_await(uint64_t end)
 {
 	if (quorum_lsn() >= end)
 		return 0;
-	XLogFlush(wal_end()); /* A quorum acknowledges only whole records, so flush past the record that contains `end`. */
+	/*
+	 * The flush above goes to the end of the WAL, because `end` may lie inside a record and a quorum acknowledges only
+	 * whole records.
+	 */
+	XLogFlush(wal_end());
 	if (config.own_wal)
 		return 0;
 	struct timespec wait = {.tv_nsec = FIRST_WAIT_NS};

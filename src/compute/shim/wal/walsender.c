@@ -35,8 +35,8 @@
 #include "wal.h"
 
 /*
- * Threshold for the weighted size of the walsender's recent messages, each counting half as much as its successor.
- * Above it, WAL is streaming in bulk and is not delayed.
+ * The walsender delays its messages for batching only while its recent traffic is below this many bytes. More means a
+ * bulk write. In the sum, each message counts half as much as the one after it.
  */
 #define MOST_RECENT_BYTES 32768
 #define MOST_WAIT_MS 2
@@ -54,7 +54,8 @@
 
 static int client_fd = -1;
 /*
- * The end LSN of the walsender's last WAL message, and the LSN up to which it no longer waits for the client's reply.
+ * `sent_lsn` is the end of the walsender's last WAL message. The client has acknowledged the WAL up to `answered_lsn`,
+ * or the wait for that has timed out.
  */
 static uint64_t sent_lsn, answered_lsn;
 static size_t recent_bytes;
@@ -90,12 +91,15 @@ static bool wait_for_client(void)
 }
 
 /*
- * Extracts the flushed LSN from the client's replies. Postgres reads a message's first byte separately, so `rest` has
- * the remainder of that message and then whole messages. The last status message counts.
+ * Sets `answered_lsn` to the flushed LSN in the replication client's last status message. `rest` is the received data
+ * without its first byte, which Postgres reads separately.
  */
 static void read_answer(const unsigned char *rest, size_t length)
 {
-	/* Offset of the replication client's last message, where offset 0 is the byte before `rest`. */
+	/*
+	 * The offset at which the last status message would begin. Offsets count the first byte, which is missing from
+	 * `rest`.
+	 */
 	size_t last = length + 1 - STATUS_BYTES;
 	bool is_status =
 	    length + 1 >= STATUS_BYTES && (length + 1) % STATUS_BYTES == 0 && rest[last + KIND_OFFSET - 1] == 'r';
