@@ -185,7 +185,7 @@ test('the platform can prefetch pages, and other roles cannot', async () => {
   await stop(running);
 });
 
-test('many random reads in a block range fetch all of it, unless the cache is nearly full', async () => {
+test('frequent random reads in a block range prefetch the range, if the cache has room', async () => {
   for (const [extra, densePages] of [
     [{}, 128],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],

@@ -53,7 +53,7 @@ const CORRUPTIONS: Record<string, (bytes: Buffer) => Buffer> = {
 };
 
 for (const reader of READERS) {
-  test(`corrupt pages of a base are refetched, and the base takes no new pages (${reader})`, async () => {
+  test(`corrupt pages in a base are refetched from the pageserver (${reader})`, async () => {
     for (const [name, corruption] of Object.entries(CORRUPTIONS)) {
       const base = await filledBase();
       change(join(base.directory, 'pages'), corruption);

@@ -334,7 +334,7 @@ test(`AddressSanitizer and UBSan find no error in the shim under stress (seed ${
   t.diagnostic(await stress({ ...common, name: 'sanitized-base', limit: 100, baseLimit: 300 }));
 });
 
-describe('computes that share a base', () => {
+describe('computes that share a base of cached pages', () => {
   const blocks = 600;
   const expected = originalPages({ ...RELATION, lsn: 100, blk: 0, count: blocks });
   const privateBlocks = Array.from({ length: blocks }, (_, at) => at).filter(
