@@ -34,8 +34,8 @@ export class TimelineCredentials {
   }
 
   /**
-   * Keeps the timeline's storage tokens renewed until they are released. `given` are the tokens that came with the
-   * request, if any.
+   * Obtains the timeline's storage tokens, and renews them until the caller releases them. Starts with the tokens
+   * `given` if there are any, and otherwise fetches them.
    */
   async hold(timelineId: string, given?: TimelineTokens): Promise<TimelineAccess> {
     const { fetch, identity, log } = this.#options;

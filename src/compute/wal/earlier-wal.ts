@@ -216,7 +216,7 @@ export class EarlierWal {
     return Buffer.concat(chunks);
   }
 
-  /** Waits for the first safekeeper that knows the WAL to be committed up to `endLsn`. */
+  /** Waits until some safekeeper reports a commit LSN of at least `endLsn`, and returns that safekeeper. */
   async #findSafekeeper(endLsn: Lsn, signal: AbortSignal): Promise<{ address: SafekeeperAddress; localStartLsn: Lsn }> {
     const { safekeepers, token, timeline } = this.#options;
     for (;;) {
@@ -240,9 +240,9 @@ export class EarlierWal {
 }
 
 /**
- * Removes the WAL segments before the checkpoint from a kept cache. The safekeepers have them all. Segments that slots
- * retain would waste disk space, and the last one lacks the records that were appended after Postgres exited
- * (shutdown-state.ts).
+ * Removes the WAL segments before the checkpoint from a kept cache. The safekeepers have that WAL, so local copies that
+ * replication slots retain would only waste space. The last of these segments is also incomplete: it lacks the records
+ * that Strata appended after Postgres exited (shutdown-state.ts).
  */
 export function removeEarlierWal(instanceDir: string): void {
   const { checkPoint } = decodeControlFile(readFileSync(controlFileOf(instanceDir)));

@@ -68,8 +68,8 @@ class Host {
   }
 
   /**
-   * Simulates a crash: elects a proposer, records that the compute's directory may have unsent WAL, writes `local` to
-   * its pg_wal, sends the WAL up to `broughtLsn` to the safekeeper, and closes the proposer.
+   * Leaves the state of a crashed compute that has unsent WAL. Its pg_wal has the bytes `local`, its marker file
+   * exists, and the safekeeper has the WAL only up to `broughtLsn`.
    */
   async crash(wal: SyntheticWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
     const proposer = await this.lead(mayCreate);
@@ -132,8 +132,8 @@ test('after any crash, the safekeeper gets all flushed WAL and no torn record', 
         await proposer.close();
         const disk = Buffer.concat([local, Buffer.alloc(wal.bytes.length)]).subarray(0, wal.bytes.length);
         const firstWrong = disk.findIndex((byte, at) => byte !== wal.bytes[at]);
-        // Unflushed bytes may be correct by chance, as zeros often are. The padding that aligns a record to eight bytes
-        // may be wrong.
+        // Recovery may return WAL up to the first wrong byte, which can be past the flushed LSN because unflushed bytes
+        // may be correct by chance. Round up to eight bytes, because wrong padding does not invalidate a record.
         const rightLsn = wal.startLsn + (firstWrong === -1 ? disk.length : maxAlign(firstWrong));
         assert(startLsn >= (wal.ends.findLast((end) => end <= flushedLsn) ?? wal.startLsn));
         assert([wal.startLsn, ...wal.ends].includes(startLsn) && startLsn <= rightLsn);

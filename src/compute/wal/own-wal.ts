@@ -37,7 +37,10 @@ export interface OwnWalOptions {
    * if it is missing.
    */
   readonly directory: string;
-  /** Whether the computes' directories survive a reboot, as the safekeeper's does. */
+  /**
+   * Whether the computes' directories survive a reboot. If not, a compute's local WAL flush is never enough for a
+   * commit.
+   */
   readonly isLasting: boolean;
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: { withToken(token: Token): Pick<PageserverClient, 'timelineIdentity'> };
@@ -102,8 +105,8 @@ export class OwnWal {
   }
 
   /**
-   * Writes the marker file that says that this compute's directory may have unsent WAL. The compute, which must be
-   * prepared, may then acknowledge commits that only its own disk has.
+   * Writes the marker file that says that this compute's directory may have unsent WAL. The WAL already in that
+   * directory must have been fsynced. The compute may then acknowledge commits that only its own disk has.
    */
   begin(timelineId: string, mark: Mark): Promise<void> {
     return this.#write(timelineId, mark);
@@ -179,14 +182,14 @@ export class OwnWal {
     }
   }
 
-  /** Whether a compute's directory below this one may hold commits that no safekeeper has. */
+  /** Returns whether any compute whose files are under `directory` may have commits that no safekeeper has. */
   isAheadIn(directory: string): boolean {
     return this.#timelines().some((timelineId) => this.#isIn(timelineId, directory));
   }
 
   /**
-   * Frees disk space for the safekeeper to store unsent WAL, by removing the cached pages of the stopped computes below
-   * the directory that have such WAL. No start reuses those pages.
+   * Deletes the cached relation pages of the stopped computes under `directory` that have unsent WAL. This frees disk
+   * space for the safekeeper to store that WAL. The pages would not be reused by any later start.
    */
   async removePagesIn(directory: string): Promise<void> {
     const marks = this.#timelines().flatMap((id) => (this.#isIn(id, directory) ? [this.#read(id)!] : []));
@@ -226,7 +229,7 @@ export class OwnWal {
       .catch((error: unknown) => {
         if (toStrataError(error).code !== 'not-found') throw error;
       });
-    // The pageserver does not know the timeline, so its branch has been deleted.
+    // If the pageserver does not know the timeline, its branch has been deleted, so just remove the marker file.
     if (identity === undefined) return this.#end(timelineId);
     if (!existsSync(join(mark.instanceDir, 'data', 'pg_wal'))) {
       throw new StrataError(
@@ -279,8 +282,8 @@ export class OwnWal {
  */
 async function appendLocalWal(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');
-  // Postgres retains the segment in which the safekeeper's WAL ends. At a segment boundary, the next segment may not
-  // exist yet.
+  // Check that `pg_wal` still has the segment in which the safekeeper's WAL ends, which Postgres should have retained.
+  // If that WAL ends at a segment boundary, accept the segment before the boundary, because the next may not exist yet.
   const isThere = [proposer.commitLsn, proposer.commitLsn - 1].some((lsn) =>
     existsSync(join(directory, walFileName(1, lsn))),
   );

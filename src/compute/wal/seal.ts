@@ -98,8 +98,8 @@ function encodeSeal(state: Basebackup, prepared: readonly TwoPhaseState[]): Buff
 }
 
 /**
- * Returns the transactions, from the oldest prepared one on, that have no outcome and belong to no prepared
- * transaction.
+ * Yields the IDs of the transactions that are newer than the oldest prepared transaction and have neither committed nor
+ * aborted. Prepared transactions and their subtransactions are excluded.
  */
 function* unfinishedXids({ checkPoint, files }: Basebackup, prepared: readonly TwoPhaseState[]): Generator<number> {
   const segments = new Map<number, Buffer>();

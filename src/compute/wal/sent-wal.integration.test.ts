@@ -51,7 +51,7 @@ function randomOf(seed: number): () => number {
 class AppendChecker {
   readonly #wal: SyntheticWal;
   #head = Buffer.alloc(0);
-  /** The bytes remaining in the current frame. */
+  /** The number of bytes that remain in the protocol frame that is being parsed. */
   #leftBytes = 0;
   /** The LSN of the next byte on the proposer's connection, or undefined if the current frame does not append WAL. */
   #lsn: number | undefined;

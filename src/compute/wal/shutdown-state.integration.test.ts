@@ -40,7 +40,8 @@ for (const version of [15, 18, 19]) {
     );
     await postgres.stop();
 
-    // Lay the directory out like a compute's: no page is absent, and the control file is next to the data directory.
+    // Add the files that a compute has next to its data directory: a page map, here with no absent page, and the
+    // control file.
     const instanceDir = dirname(postgres.dataDir);
     const pageMap = join(instanceDir, 'pages.map');
     createPageMap(pageMap, { startLsn: 0, timelineId: '0'.repeat(32), relations: [] });
@@ -59,7 +60,8 @@ for (const version of [15, 18, 19]) {
     assert.throws(() => encodeShutdownState(instanceDir, endLsn + 8, state), /the WAL ends at/);
     const { bytes } = encodeShutdownState(instanceDir, endLsn, state);
 
-    // Delete the free space map, and make Postgres recover from its last checkpoint.
+    // Delete the free space map, append Strata's WAL, and force crash recovery. Replaying that WAL must recreate the
+    // map.
     rmSync(join(postgres.dataDir, `${rows[0]!.path}_fsm`));
     const segment = join(postgres.dataDir, 'pg_wal/000000010000000000000001');
     const wal = readFileSync(segment);

@@ -37,7 +37,7 @@ export interface ShutdownState {
   readonly pages: readonly PageImage[];
   /** The contents of Postgres' statistics file. */
   readonly statistics: Buffer | undefined;
-  /** The replication slots' state files, and the list of pages that were in use. */
+  /** The state files of the replication slots, and the saved list of hot pages. */
   readonly files: readonly DecodingFile[];
 }
 
@@ -122,8 +122,8 @@ function mayHaveState({ fork, segment }: RelationFile): boolean {
 }
 
 /**
- * Returns the pages of a relation file that must be saved in WAL after a shutdown. For a main fork, that is only the
- * page of a sequence. A corrupt page is skipped, so storage keeps what WAL has recorded.
+ * Returns the pages of a relation file that must be appended to the WAL after a shutdown: those of a free space map, or
+ * the page of a sequence. A corrupt page is skipped, and storage then retains its earlier version.
  */
 function pagesOf(file: RelationFile, path: string, pageMap: string, local: LocalPages): PageImage[] {
   const { spc, db, rel, fork, segment } = file;

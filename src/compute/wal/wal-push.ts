@@ -29,8 +29,8 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
    */
   readonly isUnhurried?: boolean;
   /**
-   * Whether read replicas follow the branch. With `isUnhurried`, WAL is then requested more often than Postgres would
-   * send it (shim/wal/walsender.c).
+   * Returns whether the branch has read replicas. If so, and Postgres sends WAL in batches (`isUnhurried`), WAL is
+   * requested between the batches too (shim/wal/walsender.c).
    */
   readonly isFollowed?: () => boolean;
 }
@@ -41,8 +41,8 @@ const RECONNECT_DELAY_MS = 50;
 /** The interval of status updates. Postgres drops a standby that is silent for wal_sender_timeout. */
 const STATUS_INTERVAL_MS = 10_000;
 /**
- * Delays for throttling WAL that are shorter than this are skipped, because they are not worth a timer. Later WAL is
- * throttled instead.
+ * When WAL is throttled, a delay shorter than this is skipped, because it is not worth a timer. Only later WAL with a
+ * longer delay is then held back.
  */
 const SLOW_MS_MIN = 1;
 const FOLLOWED_MS = 5;
