@@ -39,7 +39,7 @@ interface RequestOptions {
 }
 
 class BrowserClient extends ApiClient<RequestOptions> {
-  /** For an API response that is not JSON, or is streamed. */
+  /** Sends an API request and returns the raw response, for a body that is not JSON or is streamed. */
   async open<Name extends RouteName>(
     name: Name,
     ...[input]: RequestArguments<Name, RequestOptions>

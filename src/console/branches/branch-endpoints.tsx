@@ -150,7 +150,7 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const changes = [...changed.map(([name, value]) => `${name}=${value}`), ...gone];
   const sizeChange = size === sizeBefore ? [] : ['--cu', size === '' ? 'none' : size];
   const seconds = isNever ? NEVER : minutes === '' ? PLATFORM_DEFAULT : Math.round(Number(minutes) * 60);
-  // The CLI has no command that changes the suspend timeout.
+  // Show a CLI command only if the suspend timeout is unchanged, because the CLI cannot change it.
   const hasCommand = seconds === before && changes.length + sizeChange.length > 0;
   const save = () =>
     api.request('PATCH /projects/:project/endpoints/:endpoint', {

@@ -200,7 +200,8 @@ function TreeLine({ row, topPx, axis, momentMs, isSelected, onSelect, onToggle, 
           title={isAwake ? 'Active' : 'Suspended: starts on the next connection'}
         />
       </div>
-      {/* Keyboard users can select a time with the panel's date field. */}
+      {/* This track responds only to the pointer. Keyboard users select a time with the date field in the
+          branch's panel. */}
       <div
         class="track"
         onClick={(event) => onSelect(branch, momentAt(event))}
@@ -242,7 +243,8 @@ function Arrow({ arrow: { merge, timeMs, sourceRow, targetRow }, axis, branches 
         height: `${Math.abs(tipPx - tailPx)}px`,
       }}
     >
-      {/* Keyboard users can reach the same merges on the Merges page. */}
+      {/* The arrow's link is left out of the tab order. Keyboard users can reach the same merges on the Merges
+          page. */}
       <Link
         href={`/${branches.get(merge.branch_id)!.project_id}/merges/${merge.branch_id}`}
         title={label}

@@ -3,7 +3,10 @@ import { useQuery } from '@tanstack/preact-query';
 import type { BranchStorage } from '../../api/v2/storage.ts';
 import { api } from '../api.ts';
 
-/** The storage request inspects every branch, so it is cached instead of refetched on each change. */
+/**
+ * How long the response with storage usage is cached. It is not refetched after each change, because the request
+ * inspects every branch.
+ */
 const STALE_MS = 30_000;
 
 export function useBranchStorage(projectId: string, branchId: string): BranchStorage | undefined {

@@ -79,7 +79,8 @@ export async function compareTables(
     try {
       const names = await namesOf(projectId, each, files, signal);
       const gone = goneFiles(files, names);
-      // If the past state cannot be read, the dropped files are shown by number.
+      // Dropped relations get their names from the branch's past state. If that state cannot be read, they are shown by
+      // file number.
       const past =
         gone.length === 0 ? undefined : await namesOf(projectId, each, gone, signal, fromLsn).catch(() => undefined);
       const known = past === undefined ? names : withOldNames(names, past, gone);

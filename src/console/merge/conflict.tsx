@@ -20,8 +20,8 @@ export function isAboutSchema({ kind }: Pick<ConflictAnswer, 'kind'>): boolean {
 }
 
 /**
- * Labels the three versions of a conflict. An undo merges the pre-merge state into the current state, with the
- * post-merge state as the base.
+ * Returns the labels of a conflict's three versions. For an undo, the base is the state after the original merge, and
+ * the incoming version is the state before it.
  */
 export function versionNames({ source, target, isUndo }: Review): Record<'base' | MergeSide, string> {
   return isUndo
@@ -34,7 +34,10 @@ interface ConflictProps {
   readonly conflict: ConflictAnswer;
   readonly tableName: string;
   readonly resolution: Settlement | undefined;
-  /** True if this merge conflict is resolved by the side that the user chose for all remaining conflicts. */
+  /**
+   * True if the conflict is resolved by the user's general preference for the source or the target, not by a choice of
+   * its own.
+   */
   readonly isPreferred: boolean;
   /** True if no merge preview has applied this conflict's resolution yet. */
   readonly isPending: boolean;

@@ -87,9 +87,9 @@ export function Conflicts({ review, preview, answer }: ConflictsProps) {
 }
 
 /**
- * Returns all conflicts of this review in order of first appearance, so that none moves when it is resolved. A conflict
- * that was never seen unresolved offers both sides. If the chosen side is not allowed, the next preview reports the
- * conflict again.
+ * Returns all conflicts seen in this merge review, in order of first appearance, so that none moves in the list when it
+ * is resolved. For a conflict that arrived already resolved, the allowed sides are unknown, so both are offered. If the
+ * user picks a side that is not allowed, the next preview reports the conflict again.
  */
 function useSeenConflicts({ conflicts, resolved_conflicts: resolved = [] }: MergeAnswer): ConflictAnswer[] {
   const { current: seen } = useRef(new Map<string, ConflictAnswer>());

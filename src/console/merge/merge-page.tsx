@@ -60,7 +60,8 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
             : `Select the branch that receives the changes of ${source.name}.`}
         </Empty>
       ) : (
-        // After the source branch is restored, its LSNs belong to another history, so the merge review starts again.
+        // The key includes the time of the source's last restore. A restore gives its LSNs another meaning, so the
+        // merge review must start again.
         <MergeReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
           review={{ projectId: project.id, source, target, isUndo }}

@@ -88,7 +88,7 @@ function describeEmpty({ source, target, isUndo }: Review, { notes }: MergeAnswe
     : `${target.name} already has all changes from ${source.name}.`;
 }
 
-/** A fast-forward lists no statements and no rows. */
+/** Returns true if the merge result has statements or rows to show. That of a fast-forward never has. */
 function hasDetails(answer: MergeAnswer): boolean {
   return answer.fast_forward !== true && !isEmpty(answer);
 }

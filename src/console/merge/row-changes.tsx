@@ -91,7 +91,7 @@ function Cell({ row, column }: { readonly row: MergedRow; readonly column: strin
   const [before, after] = [cellOf(row.before, column), cellOf(row.after, column)];
   if (before === undefined)
     return after === undefined ? <span class="unseen">unchanged</span> : <Value value={after} />;
-  // Two truncated values can look equal although they differ.
+  // Treat a truncated value as changed, because two such values can look equal although they differ.
   if (row.change === 'delete' || (before === after && !before?.endsWith('…'))) return <Value value={before} />;
   return (
     <>

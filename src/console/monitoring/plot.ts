@@ -22,7 +22,10 @@ export const HEIGHT = 100;
 
 const number = new Intl.NumberFormat(undefined, { maximumFractionDigits: 2 });
 
-/** Value formatting per unit. `top` rounds the highest value up to the top of the scale. */
+/**
+ * For each chart unit, `format` formats a value, and `top` rounds the largest value up to give the maximum of the y
+ * axis.
+ */
 export const UNITS = {
   count: { format: (value: number) => number.format(value), top: decimalTop },
   perSecond: { format: (value: number) => `${number.format(value)}/s`, top: decimalTop },

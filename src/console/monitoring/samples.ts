@@ -19,7 +19,7 @@ export const PERIOD_MS: Readonly<Record<Period, number>> = {
 /** Minimum number of sample intervals that a chart spans: six minutes in the one-hour view. */
 const STEPS_MIN = 36;
 
-/** A metrics sample of a service process lacks the fields that only endpoints have. */
+/** A metrics sample of an endpoint or of a service process. Only an endpoint's samples have the optional fields. */
 export type Sample = ProcessSample & Partial<EndpointSample>;
 export type SampleField = Exclude<keyof Sample, 'at'>;
 

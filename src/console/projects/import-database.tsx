@@ -28,7 +28,7 @@ async function sendDump(id: string, file: File): Promise<void> {
       });
     }
   } catch (error) {
-    // An HTTP 409 response to an upload means that the import was cancelled or has ended.
+    // Ignore HTTP 409, which means that the import was cancelled or has already ended.
     if (error instanceof ApiError && error.status === CONFLICT) return;
     await api.request('DELETE /database_imports/:import', { import: id }).catch(() => {});
     throw new Error(`Could not upload ${file.name}: ${String(error)}`, { cause: error });
@@ -83,7 +83,9 @@ interface ImportDialogProps {
   readonly target: ImportTarget | undefined;
   /** A dump file that was dropped on the page. */
   readonly dropped: File | undefined;
-  /** Receives the upload's promise, because the upload continues after the dialog closes. */
+  /**
+   * Called with the promise of the dump's upload, so that the page can track the upload after the dialog has closed.
+   */
   readonly onSending: (sent: Promise<void>) => void;
   readonly onClose: () => void;
 }

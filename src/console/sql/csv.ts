@@ -35,7 +35,10 @@ function csvValue(value: string, special: RegExp): string {
   return value === '' || special.test(value) || value === String.raw`\.` ? quote(value) : value;
 }
 
-/** A spreadsheet removes the quotes around a pasted value, which would turn `"=1"` into a formula. */
+/**
+ * Formats a value for tab-separated text. A value that starts with a quote is quoted again, because a spreadsheet
+ * strips the quotes from pasted text and would evaluate `"=1"` as a formula.
+ */
 function tabValue(value: string): string {
   const line = withoutFormula(value).replaceAll(/[\t\r\n]+/g, ' ');
   return /^\s*"/.test(line) ? quote(line) : line;

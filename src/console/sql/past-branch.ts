@@ -23,7 +23,7 @@ export class PastBranch {
           name: `${branch.name} at ${new Date(momentMs).toISOString()} (console)`,
           parent_id: branch.id,
           parent_timestamp: new Date(momentMs).toISOString(),
-          // A child branch cannot expire later than its parent.
+          // Limit the expiration to that of the parent branch, which a child may not outlive.
           expires_at: new Date(
             Math.min(Date.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity),
           ).toISOString(),

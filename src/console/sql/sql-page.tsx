@@ -184,7 +184,8 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           onChange={(index) => open({ text: retained.history[Number(index)] ?? text })}
         />
       </div>
-      {/* A sharded branch has no time travel connections. The page uses a temporary branch instead. */}
+      {/* Omit the psql command for a past time on a sharded branch, which has no time travel connections. This
+          page queries a temporary branch instead. */}
       {database !== undefined && (momentMs === undefined || target.shardedDatabase === undefined) && (
         <Command
           words={[
