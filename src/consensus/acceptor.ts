@@ -192,8 +192,8 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * The term of the leader whose log this log matches up to flushLsn. Undefined if there is no such leader, or if a
-   * higher term is known.
+   * The term of the leader that this acceptor's flushed WAL is known to match. Undefined if there is no such leader, or
+   * if the acceptor knows of a higher term.
    */
   get leaderTerm(): number | undefined {
     const last = this.#history[this.#history.length - 1]!;
@@ -305,7 +305,8 @@ export class Acceptor<Sender> {
         continue;
       }
       const next = this.#queue[0];
-      // Take all consecutive queued appends before writing, so that they also share one write.
+      // Start the disk write only when the next queued message is not an append, so that consecutive appends share one
+      // write.
       if (this.#unwritten.length > 0 && next?.message.kind !== 'append') {
         this.#startWrite(actions);
         return;
@@ -383,8 +384,8 @@ export class Acceptor<Sender> {
     const [flushLsn, commitLsn] = [this.#flushLsn, this.#commitLsn];
     const commonLsn = highestCommonPoint(history, { history: this.#history, flushLsn, commitLsn });
     if (commonLsn !== startLsn) {
-      // The log has changed since the vote, through an older connection of the same leader. The refusal makes the
-      // leader reconnect and request the log's position again.
+      // The leader's start LSN is out of date: since the vote, this log has changed through an older connection of the
+      // same leader. Reject the message, so that the leader reconnects and asks for the log's position again.
       const logs = `${formatLsn(commonLsn)}, not ${formatLsn(startLsn)}`;
       this.#refuse(sender, `the logs match up to ${logs}`, actions);
       return;
@@ -523,8 +524,9 @@ export class Acceptor<Sender> {
   }
 
   #state(): AcceptorState {
-    // A log that has reached `votesFrom` holds all WAL that the lost log may have helped to commit. The acceptor then
-    // votes permanently, even if a leader with a pruned history later truncates the log.
+    // An acceptor that lost its disk may vote again once its new log reaches `votesFrom`, because it then has all WAL
+    // that it may have helped to commit. It keeps that right even if a leader with a pruned term history later
+    // truncates the log.
     if (this.#votesFrom !== undefined && hasReached(this.#history, this.#flushLsn, this.#votesFrom)) {
       this.#votesFrom = undefined;
     }
@@ -558,7 +560,7 @@ function walBytesOf(message: ProposerMessage): number {
   return message.kind === 'append' ? message.bytes.length : 0;
 }
 
-/** Returns true if `known` equals the leader's history, or a pruned version of it. */
+/** Returns true if the term history `known` equals the leader's, or is the leader's with old entries pruned. */
 function isSameLog(known: TermHistory, leader: TermHistory): boolean {
   const left = leader.length - known.length;
   return (

@@ -32,8 +32,8 @@ export function jointConfiguration(from: Configuration, newMembers: readonly num
 }
 
 /**
- * Returns a configuration with the same safekeepers and the next version. A leader must again get a quorum to persist
- * it and catch up.
+ * Returns a configuration with the same safekeepers and the next version. The leader must then confirm again that a
+ * quorum has persisted the configuration and has all committed WAL.
  */
 export function renewedConfiguration(from: Configuration): Configuration {
   return { ...from, version: from.version + 1 };

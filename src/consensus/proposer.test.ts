@@ -43,7 +43,7 @@ test("a candidate picks a term above the quorum's and adopts the most advanced v
   assert.deepEqual(proposer.greeted(0, at(4)), []);
   assert.deepEqual(kinds(proposer.greeted(2, at(7))), ['vote to 0', 'vote to 2']);
   assert.equal(proposer.term, 8);
-  // Voter 0 has the longer log, but its last term is older.
+  // Voter 0 has more WAL than voter 2, but its last term is older, so voter 2's log must be adopted.
   assert.deepEqual(proposer.receive(0, vote(8, 900, [...START, { term: 3, startLsn: 100 }])), []);
   const history = [...START, { term: 3, startLsn: 100 }, { term: 6, startLsn: 300 }];
   const won = proposer.receive(2, vote(8, 400, history));
@@ -135,7 +135,7 @@ test('term histories determine which log is more advanced and where two logs div
   assert.equal(highestCommonPoint(history, log(history, 200)), 200);
   // The acceptor has more WAL of term 2 than the leader of term 5 had.
   assert.equal(highestCommonPoint(history, log(history.slice(0, 2), 500)), 300);
-  // The acceptor followed a different leader after term 0.
+  // The acceptor has WAL of term 3, which the leader's history lacks, so the logs match only up to the end of term 0.
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
@@ -153,12 +153,13 @@ test('with a pruned term history, current logs match and stale ones are cut at t
     assert.equal(contradiction(leader, pruned), undefined);
     assert.match(contradiction(leader, [terms[0]!, { term: 5, startLsn: 310 }])!, /term 5 starts/);
   }
-  // A stale log with no WAL of term 4: it either ends before that term or diverges.
+  // A stale log without WAL of term 4 matches an unpruned history up to its end, but a pruned history only up to its
+  // commit LSN.
   assert.equal(highestCommonPoint(terms, log(terms.slice(0, 3), 180, 160)), 180);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 180, 160)), 160);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 400, 160)), 160);
-  // The acceptor was partly caught up by a leader whose term history had old entries pruned. It then meets a leader
-  // whose history has more entries.
+  // A leader with a pruned term history has partly caught this acceptor up. The acceptor's log must then also match
+  // that of a leader with an unpruned history.
   assert.equal(highestCommonPoint(pruned, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
@@ -172,7 +173,7 @@ test('hasReached compares only LSNs if a log ends where its term history has bee
   assert(hasReached(START, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(hasReached(pruned, 320, { lastLogTerm: 5, flushLsn: 320 }));
   assert(!hasReached(pruned, 310, { lastLogTerm: 5, flushLsn: 320 }));
-  // A log has not reached a (term, LSN) position if it never had a leader, or if its term history lacks that term.
+  // A log that is long enough has still not reached the position if its last term is older than the position's.
   assert(!hasReached(START, 100, { lastLogTerm: 1, flushLsn: 100 }));
   assert(!hasReached([...START, { term: 1, startLsn: 100 }], 120, { lastLogTerm: 2, flushLsn: 110 }));
 });

@@ -85,7 +85,7 @@ export type ProposerAction =
   | { readonly kind: 'settled'; readonly version: number }
   | { readonly kind: 'fenced'; readonly term: number };
 
-/** The start of the log, which a proposer needs to create the log on an acceptor. */
+/** Where a timeline's WAL begins. A proposer needs this to create the timeline's log on an acceptor. */
 export interface LogOrigin {
   readonly startLsn: Lsn;
   /** True if the caller knows from another source that nothing was ever committed to the log. */
@@ -97,7 +97,10 @@ export interface AcceptorGreeting {
   readonly term: number;
   readonly generation: number;
   readonly configuration: Configuration;
-  /** True if the acceptor's log is unused (`Acceptor.isBlank`). */
+  /**
+   * True if the acceptor has never voted or followed a leader, and its log does not replace a lost one
+   * (`Acceptor.isBlank`).
+   */
   readonly isBlank: boolean;
 }
 
@@ -120,8 +123,8 @@ interface Peer {
   /** The ID of the safekeeper process that reported that it lacks the timeline's log. */
   incarnation: string;
   /**
-   * The generation (a counter of disk losses) that a majority of the other safekeepers must confirm before this
-   * safekeeper, which lost its log, gets a new one.
+   * Set if this safekeeper has lost its log. It gets a new log only after a majority of the other safekeepers has
+   * confirmed this value of the disk-loss counter (`generation`).
    */
   admittedBy: number;
   /** The last term in which the peer voted for this proposer. */
@@ -164,8 +167,8 @@ export class ProposerState {
   #mayCreate: boolean;
   #generation = 0;
   /**
-   * The generation (a counter of safekeeper disk losses) and the configuration version under which the votes of this
-   * election were requested.
+   * The disk-loss counter (`generation`) and the configuration version at the time when this election's votes were
+   * requested.
    */
   #candidateGeneration = 0;
   #candidateVersion = 0;
@@ -205,7 +208,7 @@ export class ProposerState {
     return copy;
   }
 
-  /** True while the proposer waits for the shell to call `elect` after a `retry` action. */
+  /** True from a `retry` action until the code that drives this state machine calls `elect`. */
   get isRetrying(): boolean {
     return this.#retrying;
   }
@@ -258,7 +261,7 @@ export class ProposerState {
     return this.#candidateVersion;
   }
 
-  /** The version of the last configuration that this leader has settled, or 0. */
+  /** The version of the newest configuration that this leader has seen a quorum persist and catch up with, or 0. */
   get settledVersion(): number {
     return this.#settledVersion;
   }
@@ -306,8 +309,8 @@ export class ProposerState {
     this.#configure(configuration, actions);
     if (peer.isGone) return actions;
     peer.state = 'greeted';
-    // The generation (a counter of disk losses) and configuration in a safekeeper's greeting may not be durable yet, so
-    // they do not count as confirmed.
+    // Do not count the safekeeper as having confirmed the disk-loss counter (`generation`) or the configuration in its
+    // greeting. It may not have persisted them yet.
     peer.generation = 0;
     peer.configurationVersion = 0;
     peer.isBlank = isBlank;
@@ -470,8 +473,8 @@ export class ProposerState {
   }
 
   /**
-   * Records the generation (a counter of disk losses) that a safekeeper has reported. Returns true if the generation
-   * aborts the election.
+   * Records the disk-loss counter (`generation`) that a safekeeper has reported. Returns true if the value is higher
+   * than the known one and an election is in progress, which must then be retried.
    */
   #noteGeneration(generation: number, actions: ProposerAction[]): boolean {
     const isNews = generation > this.#generation;
@@ -577,12 +580,13 @@ export class ProposerState {
 
   #voted(index: number, peer: Peer, reply: VoteReply, actions: ProposerAction[]): void {
     if (peer.state !== 'voting' || reply.term !== this.#candidateTerm) return;
-    // An acceptor knows a higher term, so winning would only get this proposer fenced. `elect` requests votes again.
+    // Ignore the vote if an acceptor has reported a higher term, which would depose this proposer even if it won. A
+    // later `elect` call requests new votes.
     if (this.#hasSeenHigherTerm()) return;
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
-    // Votes requested before a safekeeper's disk loss may be void, and votes requested under an older configuration may
-    // form no quorum.
+    // Ignore the vote if a safekeeper's disk loss or a newer configuration became known after it was requested. A disk
+    // loss may void votes, and the voters of the older configuration may no longer form a quorum.
     if (this.#phase === 'electing' && isOther) return;
     const origin: TermHistory = [{ term: 0, startLsn: this.#origin.startLsn }];
     const known = this.#phase === 'electing' ? origin : this.#history;
@@ -633,7 +637,8 @@ export class ProposerState {
     const startLsn = highestCommonPoint(this.#history, vote);
     peer.state = 'joining';
     peer.sendLsn = startLsn;
-    // The acknowledged LSNs decrease only if a membership change has recreated the peer's log since they were reported.
+    // Lower the peer's acknowledged LSNs to where its log matches the leader's. They can be higher only if a membership
+    // change has recreated the peer's log since it reported them.
     peer.ackedLsn = Math.min(peer.ackedLsn, startLsn);
     peer.writtenLsn = Math.min(peer.writtenLsn, startLsn);
     peer.sentCommitLsn = 0;

@@ -42,8 +42,9 @@ export function compareLogs(a: LogPosition, b: LogPosition): number {
 }
 
 /**
- * Returns true if a log with this history that ends at `flushLsn` has reached `position`. If the log ends in the pruned
- * part of its history, all its WAL is committed, and only the LSNs are compared.
+ * Returns true if a log with this term history that ends at `flushLsn` is at least as advanced as `position`. If the
+ * log ends where its history has been pruned, its last term is unknown. Comparing LSNs is then enough, because all of
+ * its WAL is committed.
  */
 export function hasReached(history: TermHistory, flushLsn: Lsn, position: LogPosition): boolean {
   const log = { lastLogTerm: lastLogTerm(history, flushLsn), flushLsn };
@@ -116,7 +117,7 @@ export function highestCommonPoint(leader: TermHistory, { history, flushLsn, com
   const endInKnown = known[inKnown + 1]?.startLsn ?? flushLsn;
   const isPruned = inLeader === 0 && (endInLeader > leader[0]!.startLsn || endInKnown > leader[0]!.startLsn);
   if (!isPruned) return Math.min(endInLeader, endInKnown);
-  // The leader's and the acceptor's term histories have only their pruned, oldest part in common. The acceptor's
-  // committed WAL still matches, because the leader has all committed WAL.
+  // The two term histories share only the first entry, which stands for pruned terms, so they cannot show where the
+  // logs diverge. The acceptor's committed WAL must still match, because the leader has all committed WAL.
   return Math.min(Math.max(endInKnown, commitLsn), leader.at(-1)!.startLsn);
 }
