@@ -245,7 +245,7 @@ test('a leader is rejected if its start LSN is wrong or would truncate committed
   assert.equal(acceptor.flushLsn, 200);
 });
 
-test('an acceptor told of a leader elected in an unknown term persists that term first', () => {
+test('an acceptor that missed an election persists the new term before following its leader', () => {
   const acceptor = acceptorAt(100);
   const [persist] = acceptor.receive('a', elected(7, 100, [...START, { term: 7, startLsn: 100 }]));
   assert.deepEqual(persist, { kind: 'persist', state: { ...blankState(100), term: 7 } });

@@ -64,7 +64,7 @@ test('quorumLsn returns the highest LSN that a quorum has reached', () => {
   );
 });
 
-test('every safekeeper counts as a member of configuration version 0 (no configuration)', () => {
+test('every safekeeper counts as a member until the first configuration exists', () => {
   assert(isMember({ version: 0, members: [] }, 9));
   assert(!isMember({ version: 1, members: [1, 2] }, 9));
 });

@@ -8,7 +8,7 @@ const history = [
   { term: 5, startLsn: 300 },
 ];
 
-test("a new leader records its term for a compute's own WAL before it recovers that WAL", () => {
+test("a new leader writes its term to the marker file before sending a compute's unsent WAL", () => {
   assert.equal(nextStep(5, { term: 5, startLsn: 300, history }), 'bring');
   assert.equal(nextStep(3, { term: 5, startLsn: 300, history }), 'claim');
 });
@@ -17,6 +17,6 @@ test("a compute's own WAL is discarded if the safekeepers have WAL of a later te
   assert.equal(nextStep(3, { term: 6, startLsn: 400, history: [...history, { term: 6, startLsn: 400 }] }), 'forget');
 });
 
-test("a leader leaves a compute's own WAL untouched if a later term has claimed that WAL", () => {
+test("a leader does not send a compute's unsent WAL if its marker file has a later term", () => {
   assert.equal(nextStep(6, { term: 5, startLsn: 300, history }), 'leave');
 });

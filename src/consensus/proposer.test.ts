@@ -92,7 +92,7 @@ test('a higher term fences a leader, but makes a candidate retry with a still hi
   assert.equal(proposer.commitLsn, 200);
 });
 
-test('a candidate does not count a vote that may have been granted to another proposer', () => {
+test('a candidate retries its election if a voter denies its vote for the same term', () => {
   const proposer = new ProposerState(THREE, ORIGIN);
   proposer.greeted(0, at(0));
   proposer.greeted(1, at(0));
@@ -101,7 +101,7 @@ test('a candidate does not count a vote that may have been granted to another pr
   assert.equal(proposer.phase, 'electing');
 });
 
-test('a leader calls a new election if its most advanced voter is lost before catch-up', () => {
+test('a leader holds a new election if it loses the voter whose WAL a quorum still needs', () => {
   const proposer = leader();
   proposer.receive(1, ack(1, 150));
   assert.deepEqual(kinds(proposer.lost(0)), ['retry']);
@@ -139,7 +139,7 @@ test('term histories determine which log is more advanced and where two logs div
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
-test('with a pruned term history, current logs match and stale ones are cut at the commit LSN', () => {
+test("pruning a leader's term history truncates only stale logs, and only to their commit LSN", () => {
   const terms = [100, 100, 150, 200, 200, 300, 350].map((startLsn, term) => ({ term, startLsn }));
   // The log is committed up to 300. Term 4 wrote the last committed bytes, and no WAL of term 5 is committed.
   const pruned = prunedHistory(terms, 300);
@@ -195,7 +195,7 @@ test('a lost log is recreated once a majority of the other acceptors has recorde
   assert.deepEqual(actions, [{ kind: 'create', peer: 2, incarnation: 'aa', state }]);
 });
 
-test('a candidate creates missing logs only with mayCreate and if a quorum never used the log', () => {
+test("a candidate creates a timeline's first logs only if no acceptor has used one before", () => {
   const origin = { startLsn: 100, mayCreate: true };
   const fresh = new ProposerState(THREE, origin);
   assert.deepEqual(fresh.absent(0, 'aa'), []);
