@@ -15,8 +15,8 @@ const PLAN = {
 } as const;
 
 /**
- * Fakes three safekeepers and two timelines. `silent` lists the unreachable safekeepers, and `lostIds` the timelines
- * lost without them.
+ * Fakes three safekeepers and two timelines. `silent` lists the unreachable safekeepers. `lostIds` lists the timelines
+ * whose WAL is lost if those safekeepers are abandoned.
  */
 function world(silent: readonly number[], lostIds: readonly string[], more: Partial<SafekeeperListing> = {}) {
   const told: string[] = [];

@@ -1,16 +1,17 @@
 /**
- * `strata safekeepers rebuild`: lets an operator abandon unreachable safekeepers that will not return, when a majority
- * is lost with them.
+ * Implements `strata safekeepers rebuild`. If a majority of the safekeepers is permanently lost, an operator uses it to
+ * abandon the unreachable ones.
  *
- * Their files are moved aside, and they restart with empty disks, so their old WAL can never reappear. The WAL that a
- * majority now lacks is then rebuilt as after any such loss (log-rebuild.ts). After a crash between these two steps,
- * the next repair pass (wal-repairer.ts) finishes the work.
+ * The files of the abandoned safekeepers are moved aside, and they restart with empty disks, so their old WAL can never
+ * reappear. Each timeline's WAL that a majority now lacks is then rebuilt, as after a loss of disks (log-rebuild.ts).
+ * After a crash between these two steps, the next repair pass (wal-repairer.ts) finishes the work.
  *
  * The command is rejected while a majority has the WAL of every timeline. Nothing is lost then, and failed safekeepers
  * should be replaced instead.
  *
- * The command can also run without abandoning any safekeeper. It then accepts the loss for WAL that automatic repair
- * does not rebuild because a survivor is corrupt. No rebuild preserves less than the preview reported.
+ * The command can also run without abandoning any safekeeper. Automatic repair does not rebuild a timeline's WAL if a
+ * surviving copy is corrupt, and the command then rebuilds it and accepts the data loss. A rebuild always preserves at
+ * least the WAL that the command's preview reported.
  */
 import type { SafekeeperListing, SafekeeperRebuild } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
@@ -73,8 +74,8 @@ export async function rebuildWithout(
 }
 
 /**
- * Requires `ids` to be exactly the unreachable safekeepers. One that returned later might have more WAL than the
- * rebuild preserved.
+ * Throws unless `ids`, the safekeepers to abandon, are exactly the unreachable ones. An unreachable safekeeper that was
+ * not abandoned could return later, with more WAL than the rebuild preserved.
  */
 function assertUnreachable({ safekeepers, change }: SafekeeperListing, ids: readonly number[]): void {
   if (change !== undefined) {

@@ -118,8 +118,8 @@ async function bringUp(
 
   const agent = await startAgent(agentConfig(foundation), cleanup);
   walRepair.onRebuilt((timelineId) => agent.computes.endReplicas(timelineId));
-  // Free disk space again, because the storage services may have used up the space that startup freed from the
-  // emergency reserve.
+  // If the disk is nearly full, release more of the emergency disk reserve. The storage services may have used up the
+  // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort compute starts before the control plane stops, because the control plane waits for them.

@@ -15,8 +15,8 @@ interface Addresses {
 export type Reader = 'terminal' | 'program' | 'log';
 
 export function findReader(environment: NodeJS.ProcessEnv): Reader {
-  // JOURNAL_STREAM has the device and inode of systemd's journal (systemd.exec(5)). Compare them, because child
-  // processes inherit the variable.
+  // JOURNAL_STREAM holds the device and inode of systemd's journal (systemd.exec(5)). Compare them with those of
+  // stdout, because a process inherits the variable even if its stdout has been redirected.
   const { dev, ino } = fstatSync(process.stdout.fd, { bigint: true });
   if (environment['STRATA_HIDE_SECRETS'] === '1' || environment['JOURNAL_STREAM'] === `${dev}:${ino}`) return 'log';
   return process.stdout.isTTY && process.stderr.isTTY ? 'terminal' : 'program';

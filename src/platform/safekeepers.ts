@@ -35,7 +35,7 @@ export interface SafekeepersOptions extends MembershipOptions {
     socketPath: string,
     onFailure?: (error: StrataError) => void,
   ) => Promise<ChildService>;
-  /** Reports messages for the operator. */
+  /** Shows a progress message to the operator. */
   readonly progress: (text: string) => void;
 }
 
@@ -191,8 +191,9 @@ export function chooseSafekeepers(settings: Settings, dataDir: string, count: nu
 }
 
 /**
- * Metadata in Postgres requires a single safekeeper. While the supervisor waits for that Postgres, it sends no WAL, and
- * with several safekeepers that would block commits.
+ * Checks that the platform has a single safekeeper, which is required if the metadata database is in Postgres. While
+ * the supervisor waits for a metadata query, it sends no WAL to the safekeepers. With several safekeepers, commits
+ * would be blocked during that time.
  */
 export function oneSafekeeperCheck(dataDir: string, requestedCount: number | undefined): PostgresCheck {
   return {

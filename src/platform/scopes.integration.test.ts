@@ -97,7 +97,8 @@ test("each pageserver method checks the scope of the connection's or the call's 
   const table = { issuer, operations: PAGESERVER_METHODS, expected };
   const { rpcPort } = pageserver;
   const { identity } = await as('control');
-  // Ignore the error that garbage collection returns shortly after the pageserver's start.
+  // Garbage collection refuses to run shortly after the pageserver's start. Ignore that error, which is unrelated to
+  // token scopes.
   const unlessTooSoon = (error: Error): void => {
     if (!error.message.startsWith('cannot collect garbage')) throw error;
   };

@@ -121,8 +121,8 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
 }
 
 /**
- * Starts the proxy. It stops with the storage services, after the computes, whose last messages must still reach their
- * clients.
+ * Starts the proxy. At shutdown, it stops together with the storage services, after the computes, so that the computes'
+ * last messages still reach their clients.
  */
 export function startProxy(
   { pgPort }: StartOptions,

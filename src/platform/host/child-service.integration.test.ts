@@ -1,4 +1,7 @@
-/** This test file is also the service under test, because a service runs the main script of its supervisor. */
+/**
+ * This file is both the test and the child service under test. ChildService starts a child by running the parent's main
+ * script again, which in this test is this file.
+ */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readlinkSync, rmSync } from 'node:fs';

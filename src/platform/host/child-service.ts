@@ -50,8 +50,8 @@ const PING_INTERVAL_MS = 5_000;
 const METRICS_TIMEOUT_MS = 2_000;
 const MAX_UNANSWERED_PINGS = 6;
 /**
- * Delay before restarting a service that reports a SIGTERM. By then, the supervisor has seen its own SIGTERM if the
- * whole platform is stopping.
+ * The delay before restarting a service that has received a SIGTERM. If the whole platform is stopping, the supervisor
+ * receives its own SIGTERM within this time, and does not restart the service.
  */
 const SIGTERM_GRACE_MS = 1_000;
 const RESTART_DELAY_MIN_MS = 50;

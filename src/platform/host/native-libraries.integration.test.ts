@@ -40,8 +40,8 @@ test('the shim compiles with glibc 2.28, and loads with its dynamic linker', { s
 test('the Node addons compile with glibc 2.28', { skip: noOldestSysroot }, async () => {
   for (const sources of [SOCKETS_SOURCES, TRIM_SOURCES]) {
     const undefinedSymbols = execFileSync('nm', ['-Du', await buildForOldest(sources)], { encoding: 'utf8' });
-    // Node provides the Node-API and libuv functions at load time. Any other undefined symbol without a version was not
-    // found in this glibc.
+    // Check that this glibc provides every function that the addon needs. Symbols found in it have a version suffix.
+    // Only Node-API and libuv symbols may lack one, because Node provides them at load time.
     assert.doesNotMatch(undefinedSymbols, /^ +U (?!napi_|node_api_|uv_)[^@\n]+$/m);
   }
 });

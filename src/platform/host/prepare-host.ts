@@ -140,7 +140,10 @@ export async function prepareHost(
   };
 }
 
-/** Endpoints have their own addresses only if the proxy can listen on all loopback addresses. */
+/**
+ * Chooses where the proxy listens. Each endpoint gets its own loopback address only if the proxy can listen on all
+ * loopback addresses.
+ */
 async function chooseProxyPlace(
   { host = LOOPBACK, pgPort }: StartOptions,
   directory: PlatformDirectory,

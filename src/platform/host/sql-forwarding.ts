@@ -16,8 +16,8 @@ const UNAVAILABLE = JSON.stringify({
   message: 'the proxy is starting: try again in a moment',
 });
 /**
- * Response for a lost proxy connection. Its status is 400, like any SQL error, because HTTP clients may retry after a
- * 503.
+ * The response to an SQL request whose connection to the proxy was lost. It is sent with status 400, like any SQL
+ * error. After a 503, HTTP clients might retry a statement that has already committed.
  */
 const LOST = JSON.stringify({
   severity: 'FATAL',

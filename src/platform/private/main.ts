@@ -111,7 +111,8 @@ function serveUntilUnused(server: Server, platform: Promise<PrivatePlatform>): P
       users.delete(socket);
       if (users.size > 0) return undefined;
       unused.resolve();
-      return new Promise(() => {}); // The exit of this process tells the client that the platform has stopped.
+      // Never respond to this last `close`. The client learns that the platform has stopped when this process exits.
+      return new Promise(() => {});
     });
   });
   return unused.promise;

@@ -12,10 +12,11 @@ import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { readSecrets, runDirectoryOf } from '../../orchestration/host/platform-directory.ts';
 
 /**
- * The role with which a diff reads rows. It must be an owner that is not a superuser (merge/core/user-privileges.ts).
+ * The role with which a diff reads rows. It must have a project owner's privileges, and must not be a superuser
+ * (merge/core/user-privileges.ts).
  */
 const DIFF_ROLE = 'strata_diff';
-/** Planning this query loads the catalogs that most queries need. */
+/** The query that warms up a compute. Planning it loads the catalogs that most queries need. */
 const WARMING_QUERY = 'SELECT count(*) FROM pg_catalog.pg_description WHERE objoid = 0 AND objsubid = 1';
 const OPEN_CONNECTIONS = `SELECT state FROM pg_catalog.pg_stat_activity
   WHERE backend_type = 'client backend' AND usename <> session_user ORDER BY state = 'idle'`;

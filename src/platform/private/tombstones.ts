@@ -20,8 +20,8 @@ export async function removeTombstones(dataDir: string): Promise<void> {
   );
   for (const path of paths) {
     const index = parseIndexName(relative(STORE, path));
-    // While any other file of a deleted timeline remains, the next start needs its tombstones (deletion markers) to
-    // finish the deletion.
+    // Keep a deleted timeline's tombstones (deletion markers) while any other file of that timeline remains. The
+    // platform's next start needs them to finish the deletion.
     if (index?.isDeleted !== true || mentions.get(index.timelineId)!.length > 1) continue;
     const wal = join(directoryOf(dataDir, 1), index.tenantId, index.timelineId);
     if (
