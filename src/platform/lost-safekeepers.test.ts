@@ -55,7 +55,7 @@ function world(silent: readonly number[], lostIds: readonly string[], more: Part
   return { told, lostSafekeepers };
 }
 
-test('abandoning safekeepers requires lost WAL, and must name exactly the unreachable ones', async () => {
+test('abandoning safekeepers fails unless WAL is lost and just the unreachable ones are named', async () => {
   const refused = async (
     silent: readonly number[],
     ids: readonly number[],
@@ -93,7 +93,7 @@ test('a WAL rebuild only reports the data loss until the operator accepts it', a
   assert.deepEqual(told, ['gives up 1,2', 'b is rebuilt']);
 });
 
-test('a single safekeeper can be abandoned if the others have already lost their WAL', async () => {
+test('abandoning one safekeeper rebuilds the WAL if the others have also lost their copies', async () => {
   const { told, lostSafekeepers } = world([3], ['a', 'b']);
   await rebuildWithout(lostSafekeepers, [3], true);
   assert.deepEqual(told, ['gives up 3', 'a is rebuilt', 'b is rebuilt']);

@@ -80,7 +80,7 @@ const request = (method: string): Buffer =>
 const forEach = <T>(names: string, scopes: T): Record<string, T> =>
   Object.fromEntries(names.split(/\s+/).map((name) => [name, scopes]));
 
-test("each pageserver method checks the scope of the connection's or the call's token", async () => {
+test('each pageserver method accepts only the permitted token scopes', async () => {
   const expected = {
     ...forEach(
       'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase leaseLsn releaseLsn',
