@@ -39,7 +39,7 @@ export interface ClientsOptions extends PoolOptions {
 /** A client that has been admitted to its compute and is about to be connected. */
 interface Entry {
   readonly passage: Passage;
-  /** The bytes that the client has sent while it waited. Its stream is paused now. */
+  /** The bytes that the client sent while it waited for its compute. The client's stream is now paused. */
   readonly said: Buffer;
   /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
@@ -88,7 +88,9 @@ export class Clients {
           this.http.serve(client, { ...arrival, isEncrypted: arrival.isEncrypted || isSecured }),
         tlsBegun: (beginning) =>
           this.#handOffTls(stream, arrival, beginning).catch((error: unknown) => {
-            refusal = error; // Terminate TLS here, because the client can read the error only inside TLS.
+            // The handoff failed, so let the proxy terminate TLS itself. The client can read the error only after the
+            // TLS handshake.
+            refusal = error;
             return false;
           }),
         cancel: (request) => this.pool.cancel(request) || this.#options.access.cancel(request),
@@ -107,7 +109,7 @@ export class Clients {
       const coded = toStrataError(error);
       countRefusal(coded.code);
       if (coded.code === 'internal') this.#options.log.warn({ err: error }, 'a client connection failed');
-      // Keep reading, so that the client's disconnect is noticed.
+      // Send the error, and keep reading from the socket. Otherwise the client's disconnect would go unnoticed.
       if (!client.destroyed) client.end(encodeFatal(coded)).resume();
     } finally {
       clearTimeout(startupTimer);
@@ -130,12 +132,12 @@ export class Clients {
     if (access.handsOver === 'none' || !canBeHandedOff(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
-    // Terminating TLS in the proxy reveals the client's database role, so that the rate limit on wrong passwords does
-    // not slow down other roles.
+    // If wrong passwords are being rate-limited for this client, do not hand it off. By terminating TLS, the proxy
+    // learns the client's database role, and can limit only the affected role.
     if (this.#passwords.isSlowed(attempt)) return false;
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
-      // Do not hand off to a primary that stands in for a read-only endpoint, because its certificate has different
-      // names.
+      // If a primary is serving in place of a read-only endpoint, do not hand the TLS client off to it. The primary's
+      // certificate has different host names than the endpoint that the client asked for.
       const tlsClients = passage.isStandIn ? 'none' : passage.tlsClients;
       const isTaken = tlsClients === 'all' || (tlsClients === 'local' && isLoopback(serverAddress));
       if (isTaken && read.length + said.length <= READ_BYTES_MAX) {
@@ -191,8 +193,8 @@ export class Clients {
   }
 
   /**
-   * Calls `enterCompute` while watching the waiting client for a disconnect. The client first waits for password rate
-   * limiting.
+   * Waits until the rate limit on password attempts admits the client, and then calls `enterCompute`. Both waits end if
+   * the client disconnects.
    */
   async #enter<T>(
     client: Duplex,

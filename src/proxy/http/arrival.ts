@@ -1,7 +1,7 @@
 /**
- * Determines the address that an HTTP client means. The client connects to any HTTP port. Its connection string or
- * WebSocket URL names the host that it would use over TCP: the endpoint's own address, or a name that begins with the
- * endpoint's ID.
+ * Determines which Postgres address an HTTP client wants to reach. The HTTP port that the client connected to does not
+ * show this. Instead, its connection string or WebSocket URL names the host that it would use over TCP: the endpoint's
+ * own address, or a name that begins with the endpoint's ID.
  */
 import { isIP } from 'node:net';
 import { isLoopback } from '../../base/net/addresses.ts';

@@ -30,7 +30,8 @@ export function parseConnectionString(header: string | undefined): ConnectionStr
     );
   }
   const text = decodeHeader(header);
-  // Parse the rest as http://, because the URL parser treats the host fully only for schemes that browsers know.
+  // Parse the URL with the scheme http://, because the URL parser validates and normalizes the host only for schemes
+  // that browsers know.
   const match = /^postgres(?:ql)?:\/\/(.*)$/is.exec(text);
   const url = match === null ? undefined : URL.parse(`http://${match[1]}`);
   if (url === null || url === undefined) {
@@ -59,7 +60,10 @@ export function parseConnectionString(header: string | undefined): ConnectionStr
   return { host: url.hostname.replace(/^\[|\]$/g, ''), password: decodeBytes(url.password), parameters };
 }
 
-/** Node decodes header bytes as Latin-1, but clients that do not escape non-ASCII characters send UTF-8. */
+/**
+ * Decodes a header value as UTF-8 if it is valid UTF-8. Node decodes header bytes as Latin-1, but clients that do not
+ * escape non-ASCII characters send UTF-8.
+ */
 function decodeHeader(header: string): string {
   try {
     return new TextDecoder('utf-8', { fatal: true }).decode(Buffer.from(header, 'latin1'));

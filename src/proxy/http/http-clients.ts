@@ -1,6 +1,7 @@
 /**
  * Serves HTTP on the Postgres port, for `@neondatabase/serverless`: `POST /sql`, and a WebSocket at `/v2` that carries
- * any Postgres traffic. Each gets its own stream, which is served like any other client's.
+ * any Postgres traffic. Each request or WebSocket gets its own Postgres protocol stream, which the proxy serves like
+ * any other client connection.
  */
 import { once } from 'node:events';
 import { rmSync } from 'node:fs';
@@ -21,7 +22,7 @@ import { answerSql, type SqlService } from './sql-over-http.ts';
 import { WebSocketTunnels } from './websocket.ts';
 
 export interface HttpClientsOptions {
-  /** Serves the contents of a WebSocket. */
+  /** Serves the Postgres connection that is tunnelled through a WebSocket. */
   readonly serveClient: ServeClient;
   /** Runs the statements of `POST /sql`. */
   readonly pool: Pool;
@@ -32,7 +33,10 @@ export interface HttpClientsOptions {
 const SQL_BYTES_MAX = 64 * 1024 * 1024;
 const UPLOAD_BYTES_PER_ENDPOINT = 2 * SQL_BYTES_MAX;
 const LOOPBACK = '127.0.0.1';
-/** Longer than the idle timeouts of load balancers and clients, so that they close idle connections first. */
+/**
+ * The idle timeout for HTTP connections. It is longer than those of load balancers and clients, so that they close an
+ * idle connection before this server does.
+ */
 const KEEP_ALIVE_MS = 90_000;
 /**
  * How long a rejected client may keep sending its request. It may read the response only after it has finished sending.
@@ -64,7 +68,8 @@ export class HttpClients {
 
   /** Serves HTTP requests on a client's connection, `stream`. */
   serve(stream: Duplex, arrival: Arrival): void {
-    // Only a WebSocket sets `isPasswordAhead`. Reject HTTP inside one, because nested tunnels could overflow the stack.
+    // Reject HTTP that arrives inside a WebSocket, because nested tunnels could overflow the stack. `isPasswordAhead`
+    // identifies this case, since only a WebSocket sets it.
     if (arrival.isPasswordAhead === true) return void stream.destroy();
     this.#arrivals.set(stream, arrival);
     this.#server.emit('connection', stream);
@@ -73,7 +78,8 @@ export class HttpClients {
   /** Listens on a Unix socket for requests that the API's port forwards. Replaces a socket left by a killed process. */
   async listen(socketPath: string): Promise<void> {
     rmSync(socketPath, { force: true });
-    // Only the platform may connect, because requests on this socket state their own client address.
+    // Let only this process's user connect to the socket. A request on it states its client's address, which the proxy
+    // trusts.
     const umask = process.umask(0o177);
     this.#server.listen(socketPath);
     process.umask(umask);
@@ -136,7 +142,10 @@ export class HttpClients {
   }
 }
 
-/** Describes a client that the API's port forwarded. That port accepts remote clients only over TLS. */
+/**
+ * Describes the connection of a client whose request was forwarded from the API port. It counts as encrypted, because
+ * that port accepts remote clients only over TLS.
+ */
 function forwarded(clientAddress: string | string[] | undefined): Arrival {
   return { serverAddress: LOOPBACK, clientAddress: String(clientAddress), isEncrypted: true };
 }

@@ -13,7 +13,7 @@ const ESCAPES = Array.from({ length: FIRST_PRINTABLE }, (_, byte) => `\\u${byte.
 const LONGEST_ESCAPE = 6;
 /** A value is escaped in pieces of this size, so that space is not reserved for the worst case of the whole value. */
 const PIECE_BYTES = 16 * 1024;
-/** From this length on, a native copy is faster than a loop. */
+/** Byte ranges of at least this length are copied with a native call, which is then faster than a JavaScript loop. */
 const LONG_RUN_BYTES = 48;
 
 export class JsonBuffer {

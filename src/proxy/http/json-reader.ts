@@ -1,6 +1,6 @@
 /**
- * Reads JSON (RFC 8259) one token at a time, and checks its grammar. `JSON.parse` cannot be paused, builds a tree that
- * can be fifty times the size of the text, and loses digits of numbers.
+ * Reads JSON (RFC 8259) one token at a time, and checks its grammar. `JSON.parse` is unsuitable: it cannot be paused,
+ * it builds a tree that can be fifty times the size of the text, and it loses digits of numbers.
  */
 import { SLICE_LENGTH } from './slices.ts';
 

@@ -12,7 +12,10 @@ export function* readParameterText(reader: JsonReader, first: '{' | '['): Sliced
   const isArray = first === '[';
   const quote = isArray ? '"' : '';
   const escapeJson = isArray ? escapeElement : (text: string) => text;
-  /** The JSON nesting depth just outside the object that is being copied into the parameter's text, if there is one. */
+  /**
+   * While a JSON object is being copied into the parameter's text, the nesting depth at which that object ends.
+   * Undefined outside objects.
+   */
   let objectDepth: number | undefined;
   let needsComma = false;
   for (let token: Token = first; ; token = reader.next()) {

@@ -36,7 +36,10 @@ export function sliceEnd(text: string, start: number): number {
   return text.codePointAt(end - 1)! > 0xffff ? end + 1 : end;
 }
 
-/** Joins many small strings. With `+=`, each would keep about 50 bytes of memory until the end. */
+/**
+ * Builds a text from many small strings. Concatenating them with `+=` would retain about 50 extra bytes per string
+ * until the text is complete.
+ */
 export class TextBuilder {
   readonly #joined: string[] = [];
   #recent: string[] = [];

@@ -1,7 +1,9 @@
 /**
- * A small Postgres client: it sends the statements of a request as fast as Postgres reads them, and writes the response
- * as the results arrive. The extended protocol takes one statement in each text and keeps parameters apart. All end at
- * one Sync, so what follows a statement that fails is not run.
+ * A small Postgres client for SQL over HTTP. It sends a request's statements as fast as Postgres reads them, and writes
+ * the HTTP response as the results arrive.
+ *
+ * It uses the extended protocol, which allows only one statement per query text and sends parameters separately from
+ * the SQL. A single Sync follows the last statement, so Postgres skips all statements after one that fails.
  */
 import type { Duplex } from 'node:stream';
 import { setImmediate as nextTurn } from 'node:timers/promises';
@@ -14,7 +16,7 @@ import { postgresError, SqlError, tooLarge } from './sql-error.ts';
 import type { SqlRequest, Statement } from './sql-request.ts';
 
 export interface SqlSession {
-  /** Carries the Postgres protocol, starting at AuthenticationOk. */
+  /** The session's Postgres protocol stream. The first message to read from it is AuthenticationOk. */
   readonly stream: Duplex;
   /** Cancels the running statement. `key` is the payload of the session's BackendKeyData. */
   cancel(key: Buffer): void;
@@ -23,7 +25,10 @@ export interface SqlSession {
 const NO_TYPES = Buffer.alloc(2);
 const ALL_AS_TEXT = Buffer.alloc(2);
 const NULL_LENGTH = -1;
-/** Statements are sent in writes of about this size. The pool can retry a request that fits into one. */
+/**
+ * Statements are sent to the pool in writes of about this size. The pool can retry a request that fits into a single
+ * write.
+ */
 const WRITE_BYTES = 64 * 1024;
 const DESCRIBE_AND_EXECUTE = Buffer.concat([encodeMessage('D', 'P\0'), encodeMessage('E', Buffer.alloc(5))]);
 const SYNC = encodeMessage('S');
@@ -109,7 +114,8 @@ class ResponseBuilder {
   readonly #json: JsonBuffer;
   readonly #reader = new MessageReader(MESSAGE_BYTES_MAX);
   /**
-   * The index of the current statement in the request. BEGIN comes before the first index, and COMMIT after the last.
+   * The index in the request of the statement whose results are being read. A batch's BEGIN has index -1, and its
+   * COMMIT has the index after the last statement.
    */
   #index: number;
   #result: ResultWriter | undefined;
@@ -154,7 +160,8 @@ class ResponseBuilder {
         }
       });
       stream.once('error', reject);
-      // A session that is rejected or terminated receives an error before the stream ends.
+      // The stream ended before all statements finished. Report Postgres' error if there is one: a rejected or
+      // terminated session receives it before the stream ends.
       const ended = (): void => {
         if (this.isComplete) return;
         const message = 'Postgres closed the connection before it sent a result';

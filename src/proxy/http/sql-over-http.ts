@@ -23,7 +23,7 @@ export interface SqlService {
   readonly pool: Pool;
   /** The size limit for a request, and for a response. */
   readonly maxBytes: number;
-  /** Limits the bytes of large requests in memory, per endpoint. */
+  /** Limits the total size of the large request bodies that are in memory for each endpoint. */
   readonly uploads: Allowances;
 }
 
@@ -49,7 +49,8 @@ export async function answerSql(
   const target = parseConnectionString(request.headers['neon-connection-string']?.toString());
   const gone = new AbortController();
   const leave = (): void => gone.abort(new StrataError('unavailable', 'the client disconnected'));
-  // Watch the socket, because the response to a pipelined request emits no event before its turn.
+  // Detect a disconnect on the socket, not on the response object. With HTTP pipelining, a response emits no events
+  // until the earlier responses have finished.
   const stopWatching = onceClosed(request.socket, leave);
   response.once('close', stopWatching);
   const open = (): OpenedSession => openSession(target, arrivalAt(target.host, arrival), pool);
@@ -84,7 +85,7 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
   const { endpointId, at, user, database, parameters } = findTarget(target.parameters, arrival.serverName);
   const { serverAddress, clientAddress } = arrival;
   const [stream, served] = duplexPair();
-  stream.once('close', () => served.destroy()); // propagate the close, as a real socket pair would
+  stream.once('close', () => served.destroy()); // Close the other end too, as a real socket pair would.
   const attached = pool.attach(served, {
     request: { endpointId, at, user, database, serverAddress, clientAddress },
     parameters,

@@ -29,7 +29,7 @@ export interface SqlRequest {
   readonly headers: Readonly<Record<string, string>>;
 }
 
-/** The protocol's parameter count has 16 bits. */
+/** The most parameters of one statement. The Postgres protocol stores their count in 16 bits. */
 const PARAMETERS_MAX = 65_535;
 const STATEMENTS_MAX = 100_000;
 /** The limit on the parameters of all statements in a request together. */
@@ -43,7 +43,10 @@ const ISOLATION_LEVELS: ReadonlyMap<string | undefined, string> = new Map([
 ]);
 const SHAPE = 'expected {"query": "…", "params": […]} or {"queries": [{"query": "…"}, …]}';
 
-/** The members of the body, or of one of its `queries`. A member is null if it has the wrong type. */
+/**
+ * The properties of the JSON request body, or of one element of its `queries`. A property is null if its value has the
+ * wrong type.
+ */
 interface Members {
   query?: string | null;
   params?: (string | null)[] | null;
@@ -64,7 +67,7 @@ export function* readSqlRequest(headers: IncomingHttpHeaders, body: Buffer): Sli
   return { statements, isRawText, ...parseTransaction(headers) };
 }
 
-/** `readSqlRequest` without pauses, for a short body. */
+/** Like `readSqlRequest`, but runs to completion without yielding to the event loop. Use it for a short body. */
 export function parseSqlRequest(headers: IncomingHttpHeaders, body: Buffer): SqlRequest {
   return runAtOnce(readSqlRequest(headers, body));
 }

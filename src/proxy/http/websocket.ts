@@ -50,7 +50,7 @@ export class WebSocketTunnels {
 
 function streamOf(webSocket: WebSocket): Duplex {
   const close = webSocket.close.bind(webSocket);
-  // The stream that wraps the WebSocket sends no close code when it ends.
+  // Default to the normal close code, because the wrapping stream calls `close` without a code when it ends.
   webSocket.close = (code = NORMAL_END, reason) => close(code, reason);
   const stream = createWebSocketStream(webSocket);
   stream.on('error', () => stream.destroy());
@@ -60,7 +60,8 @@ function streamOf(webSocket: WebSocket): Duplex {
     isAnswered = false;
     webSocket.ping();
   }, PING_MS);
-  // A client that does not read gets one pong for all its pings since the last one (RFC 6455, 5.5.3).
+  // Keep at most one pong in flight, so that pongs cannot pile up for a client that does not read. Of the pings that
+  // arrive meanwhile, only the latest is answered (RFC 6455, 5.5.3).
   let lastPing: Buffer | undefined;
   const pong = (data: Buffer): void =>
     webSocket.pong(data, false, () => {

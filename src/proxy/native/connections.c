@@ -25,7 +25,10 @@
 #define IS_WRITABLE (-1)
 #define HAS_ENDED (-2)
 
-/* An epoll event's data has the connection's ID, its descriptor, and this bit if the connection is being read. */
+/*
+ * A flag that is set if the connection is being read. It is packed into an epoll event's data, together with the
+ * connection's ID and descriptor.
+ */
 #define READS 0x80000000u
 
 typedef struct Watch {
@@ -150,7 +153,10 @@ napi_value await_connection_js(napi_env env, napi_callback_info info)
 	}
 	event.events = (reads ? EPOLLIN : 0) | (writes ? EPOLLOUT : 0);
 	event.data.u64 = (uint64_t)id << 32 | (reads ? READS : 0) | (uint32_t)fd;
-	/* Remove a descriptor that awaits nothing, because epoll would keep reporting its hangup. */
+	/*
+	 * If the caller waits for neither reading nor writing, remove the descriptor from epoll, which would otherwise keep
+	 * reporting a hangup.
+	 */
 	if (event.events == 0)
 		done = epoll_ctl(epoll, EPOLL_CTL_DEL, fd, NULL);
 	else if ((done = epoll_ctl(epoll, EPOLL_CTL_MOD, fd, &event)) != 0 && errno == ENOENT)

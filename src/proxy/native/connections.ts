@@ -100,7 +100,8 @@ export class Connections {
       const from = end;
       if (length > 0) this.#at = end += length;
       const connection = this.#open.get(events[index]!);
-      if (connection === undefined) continue; // An earlier event's handler in this batch has closed the connection.
+      // Skip a connection that the handler of an earlier event in this batch has closed.
+      if (connection === undefined) continue;
       if (length > 0) connection.received(bytes.subarray(from, end));
       else if (length === HAS_ENDED) connection.otherHasEnded();
       if (length === IS_WRITABLE || connection.isWriting) connection.flushUnsent();
@@ -208,8 +209,8 @@ class PolledConnection extends EventEmitter implements Connection {
   }
 
   /**
-   * Unsent bytes are copied, so that they do not keep a shared receive buffer alive. `isRetained` means that `bytes` is
-   * already such a copy.
+   * Sends as much as the socket accepts, and queues the rest. Queued bytes are copied, so that they do not keep a
+   * shared receive buffer alive. `isRetained` means that `bytes` is already such a copy.
    */
   #send(bytes: Buffer, isRetained = false): void {
     if (this.destroyed) return;

@@ -1,12 +1,13 @@
 /*
- * A thread that copies the bytes of spliced connections between the client's socket and the server's (joiner.ts).
+ * A thread that relays bytes in both directions between a client's socket and a server's socket (joiner.ts).
  *
  * Node sends the thread two descriptors, each an int32, on a control socket. The thread sends them back when their
  * connection has ended, and Node closes them. A connection ends when the server has closed it or the client cannot be
- * written to. The end of the client's stream is passed on, and Postgres still reads what the client sent before.
+ * written to. If the client ends its stream, the thread passes the end on to the server, and Postgres still reads what
+ * the client sent before.
  *
- * The thread uses recv and send. splice(2) needs as many system calls and a pipe, and most messages are too small to
- * gain from it.
+ * The thread uses recv and send rather than splice(2). That would need as many system calls plus a pipe, and most
+ * messages are too small to benefit from it.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -53,8 +54,8 @@ static struct side *other_of(struct side *side)
 }
 
 /*
- * Returns the number of bytes consumed. If the socket has failed, all bytes are dropped, and the source is not read
- * again.
+ * Sends bytes on this socket without blocking, and returns how many were sent. If the socket has failed, all bytes are
+ * dropped and count as sent, and the socket joined with it is not read again.
  */
 static size_t send_to(struct side *side, const char *bytes, size_t length)
 {
@@ -74,7 +75,10 @@ static void send_unsent(struct side *side)
 	side->unsent = NULL;
 }
 
-/* Copies available bytes to the other side. Returns false if memory allocation fails. */
+/*
+ * Copies the bytes that are available on this socket to the socket joined with it. Returns false if memory allocation
+ * fails.
+ */
 static bool copy_from(struct side *side, char *bytes)
 {
 	struct side *other = other_of(side);

@@ -7,8 +7,8 @@ import type { NativeSockets } from './native.ts';
 export class Joiner {
   readonly #sockets: NativeSockets;
   /**
-   * The control socket, which carries pairs of descriptors to the thread that copies bytes between them, and back when
-   * their connection has ended.
+   * The control socket to the native thread that relays bytes. The main thread sends it each pair of descriptors to
+   * join, and the native thread sends the pair back when that connection has ended.
    */
   readonly #thread: Socket;
   /**
@@ -28,7 +28,10 @@ export class Joiner {
     });
   }
 
-  /** Takes both sockets from Node. Returns a function that cuts the connection. `ended` is called once, later. */
+  /**
+   * Takes both sockets away from Node, and relays bytes between them in the native thread. Returns a function that
+   * disconnects them. `ended` is called once, asynchronously, when the relay ends.
+   */
   join(client: Socket, server: Socket, ended: () => void): () => void {
     const said = [takeBufferedBytes(client), takeBufferedBytes(server)];
     const fds = [client, server].map((socket) => this.#sockets.copyDescriptor(handleOf(socket)?.fd ?? -1));
@@ -41,7 +44,8 @@ export class Joiner {
       for (const fd of fds) if (fd >= 0) closeSync(fd);
       queueMicrotask(ended);
     };
-    // The first messages of a TLS handshake always fit into an empty socket buffer.
+    // Forward the bytes that Node has already buffered with a single send. They are the first messages of a TLS
+    // handshake, which always fit into an empty socket buffer.
     const isSent = (fd: number, bytes: Buffer): boolean => this.#sockets.sendToConnection(fd, bytes) === bytes.length;
     if (fds.every((fd, index) => fd >= 0 && isSent(fd, said[1 - index]!))) {
       this.#endings.set(fds[0]!, end);

@@ -8,15 +8,21 @@ export interface NativeSockets extends SocketHandoff {
    * or a negative errno.
    */
   listenOnDevice(device: string, host: string, port: number): number;
-  /** For connections.ts. `receive` is called when `receiveFromConnections` has events to return. */
+  /**
+   * Starts a watcher for the sockets of connections.ts. `receive` is called when `receiveFromConnections` has events to
+   * return.
+   */
   watchConnections(receive: () => void): number;
   /**
-   * Returns the number of events. For each, `events` gets the connection's ID, and either the number of bytes read or a
-   * status from connections.c.
+   * Reads from the connections that are ready, and returns the number of events. For each event, `events` gets the
+   * connection's ID, and either the number of bytes read or a status from connections.c.
    */
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;
-  /** Returns the number of bytes sent on the socket, or a negative errno, as the following functions do on failure. */
+  /**
+   * Returns the number of bytes sent on the socket. On failure, this function and those below it return a negative
+   * errno.
+   */
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;
   copyDescriptor(fd: number): number;

@@ -64,9 +64,10 @@ static napi_value listen_on_device_js(napi_env env, napi_callback_info info)
 }
 
 /*
- * Hands off a client's socket to the Postgres that listens on a Unix socket. The shim expects the handoff from a named
- * socket (compute/shim/sessions/handoff.c), so the kernel autobinds one. Returns the handoff connection. Postgres
- * acknowledges on it with one byte, and closes it when the client's session has begun, been rejected or disconnected.
+ * Hands off a client's socket to the Postgres that listens on the Unix socket `path`. The shim expects the handoff to
+ * come from a socket with a name (compute/shim/sessions/handoff.c), so the sending socket is bound to a name that the
+ * kernel chooses. Returns the sending socket's descriptor. Postgres acknowledges the handoff on it with one byte, and
+ * closes it when the client's session has begun, been rejected or disconnected.
  */
 static int hand_off(const char *path, size_t path_length, int client, uint32_t answered, void *bytes, size_t length)
 {

@@ -1,7 +1,8 @@
 /**
- * The messages that a client has sent since it took its server connection, until the first response. The pool sends
- * them again only with proof that Postgres has not begun to execute them. Neither the text of a statement nor the code
- * of an error is proof: a SELECT can write, and a procedure can commit before its backend is terminated.
+ * Retains a client's messages for a possible retry, from when the client takes a server connection until the first
+ * response. The pool resends them only if it has proof that Postgres has not begun to execute them. Neither the text of
+ * a statement nor the code of an error is such proof: a SELECT can write, and a procedure can commit before its backend
+ * is terminated.
  */
 import { decodeErrorResponse } from '../../postgres/wire.ts';
 import { FROM_CLIENT, FROM_SERVER } from './messages.ts';
@@ -11,7 +12,7 @@ const RETAINED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
 /** "prepared statement does not exist": SQL has deallocated it on this server connection. */
 const OUTDATED = '26000';
-/** The context field of an ErrorResponse. An error has it if a function has raised it. */
+/** Marks the context field of an ErrorResponse. The field is present if the error was raised inside a function. */
 const CONTEXT_FIELD = '\0W';
 const REPEATS_MAX = 5;
 const OUTDATED_MAX = 1;
@@ -21,8 +22,9 @@ const PREPARES = new Set<number>([FROM_CLIENT.parse, FROM_CLIENT.describe, FROM_
 
 export class Attempt {
   /**
-   * If true, messages are retained until the client has received part of the response, not just until a response
-   * arrives. They may all have to be replayed on another Postgres (forwarding.ts).
+   * If false, the client's messages are retained for a retry only until Postgres' first response arrives. If true, they
+   * are retained until part of the response has been sent to the client, because they may have to be resent to another
+   * Postgres (forwarding.ts).
    */
   readonly #isRetainedLonger: boolean;
   #isSeen = false;
@@ -33,7 +35,10 @@ export class Attempt {
   isAnswered = false;
   /** True if the client has sent a cancel request. */
   isCancelled = false;
-  /** The prepared statements that the client's Bind messages have named in this attempt, before any response. */
+  /**
+   * The prepared statements that the client's Bind messages have named in this attempt at a request, before Postgres
+   * sent any response.
+   */
   bound: Statement[] = [];
   /** An error from Postgres that is withheld from the client, and dropped if the pool retries the client's messages. */
   heldError: Buffer | undefined;
@@ -68,15 +73,15 @@ export class Attempt {
   }
 
   /**
-   * Whether to withhold Postgres' first response, an error, from the client until the pool knows whether it will retry
-   * the client's messages.
+   * Called when Postgres' first response is an error. Returns true, and withholds the error from the client, if the
+   * pool may retry the client's messages.
    */
   holds(error: Buffer, isLastBatch: boolean): boolean {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
     const { severity, code } = decodeErrorResponse(error.subarray(5));
     const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
-    // Retry a stale prepared statement only if no messages follow its Sync, because Postgres would execute those before
-    // the retry.
+    // If a prepared statement turned out to be deallocated on the server connection, retry only if the client has sent
+    // nothing after that batch's Sync. Postgres would execute any later messages before the retry.
     if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
     this.heldError = error;
     return true;
@@ -89,13 +94,13 @@ export class Attempt {
   }
 
   /**
-   * Records that the client is receiving the response so far. `isWhole` means that it covers every message that the
-   * client has sent.
+   * Records that Postgres' response so far is being sent to the client. `isWhole` means that this response answers
+   * every message that the client has sent.
    */
   noteSeen(isWhole: boolean): void {
     if (!this.#isRetainedLonger || !this.isAnswered || this.#isSeen) return;
-    // Messages that only prepared statements need not be saved for a retry, because the pool prepares a statement on
-    // any connection that needs it.
+    // If all messages so far have only prepared or described statements, the request can still be retried without them.
+    // The pool prepares a statement again on any connection that needs it.
     if (isWhole && this.#isWhole && this.#retained.every((message) => PREPARES.has(message[0]!)))
       this.isAnswered = false;
     else this.#isSeen = true;

@@ -2,9 +2,10 @@
  * A client's prepared statements, by the names that the client gave them. The client's messages are rewritten to use
  * the server connection's names. If Postgres skips a message after an error, its effect is undone here too.
  *
- * A statement on a server connection serves a client only if it has the description that the client's own Parse had,
- * and is not older than that Parse. Otherwise the pool parses it again, and waits for its description. If the result
- * columns have changed, the client gets the error that a direct connection would give, and nothing is executed.
+ * A client may use a statement that is already prepared on a server connection only on two conditions. The statement
+ * must have the parameter types and result columns that the client's own Parse returned, and it must not have been
+ * prepared before that Parse. Otherwise the pool parses the statement again, and waits for its description. If the
+ * result columns have changed, the client gets the error that a direct connection would give, and nothing is executed.
  */
 import { cstring, decodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
 import {
@@ -25,25 +26,28 @@ import { NAME_PREFIX, Prepared, type SharedStatements, Statement } from './state
 
 const HEADER_BYTES = 5;
 /**
- * A message that always fails, and so aborts the transaction. Its statement name explains the error in the Postgres
- * log.
+ * A Describe of a statement that does not exist, which the pool sends to make Postgres fail and abort the transaction.
+ * The statement's name is the real reason, so that the reason appears in the Postgres log.
  */
 const FAIL = encodeDescribe('strata: cached plan must not change result type');
 const UNDEFINED_STATEMENT = '26000';
 const IN_FAILED_TRANSACTION = '25P02';
-/** The name of an empty statement that is used to make Postgres report a duplicate name. */
+/**
+ * The pool prepares a statement twice under this name, to make Postgres produce its own error for a duplicate statement
+ * name.
+ */
 const DUPLICATE = `${NAME_PREFIX}duplicate`;
 /**
- * Matches the pool's statement names on server connections. A client that has not prepared such a name must not reach
- * another client's statement.
+ * Matches the names under which the pool prepares statements on server connections. If a client uses such a name
+ * without having prepared it, the name must not be passed on, because it could refer to another client's statement.
  */
 const POOL_NAME = new RegExp(`^${NAME_PREFIX}`);
 /** Postgres truncates an identifier to this length. */
 const NAME_BYTES_MAX = 63;
 
 /**
- * A version of the client's unnamed statement. If Postgres turns out to have skipped the message that created it,
- * `instead` applies.
+ * One definition of the client's unnamed prepared statement. After an error, Postgres may skip the message that made
+ * this definition. The definition in `instead` then stays in effect.
  */
 interface Unnamed {
   readonly prepared: Prepared | undefined;
@@ -58,8 +62,8 @@ export class ClientStatements {
   readonly #closing = new Map<Prepared, string>();
   #unnamed: Unnamed | undefined;
   /**
-   * Names of prepared statements with a Parse or Close whose outcome is still unknown, each with the number of the Sync
-   * by which it will be known.
+   * The names of prepared statements for which Postgres has not yet answered a Parse or Close. Each maps to the
+   * sequence number of the Sync after which the outcome will be known.
    */
   readonly #unsettled = new Map<string, number>();
   /** True if a DEALLOCATE was sent, and Postgres may not have reached it yet. */
@@ -87,10 +91,11 @@ export class ClientStatements {
       }
       this.#expectsDeallocate = false;
     }
-    // Wait if a Parse or Close before an earlier Sync is unanswered, because its outcome decides what the statement
-    // name refers to.
+    // If a Parse or Close of this statement name in an earlier batch (before an earlier Sync) is still unanswered,
+    // wait. Its outcome decides which statement the name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
-    // Earlier messages that Postgres has not processed yet may still drop the existing prepared statement of this name.
+    // A Parse that reuses an existing name must wait until earlier Syncs are answered, because the earlier messages may
+    // still drop the existing statement.
     if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered;
     const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.get(name) : undefined;
     if (prepared === undefined || isDecided(server, prepared)) return true;
@@ -129,8 +134,9 @@ export class ClientStatements {
   }
 
   /**
-   * Drops the prepared statement that has this name at the point of the pipeline that Postgres has reached. At that
-   * point, a statement whose Parse is unanswered does not exist yet, and one whose Close is unanswered still exists.
+   * Drops the client's prepared statement of this name for a DEALLOCATE, and returns whether it existed. Messages are
+   * pipelined, so only those that Postgres has already answered count. A statement whose Parse is unanswered does not
+   * exist yet, and one whose Close is unanswered still exists.
    */
   #drop(identifier: Buffer): boolean {
     let name = identifier.toString();
@@ -166,8 +172,9 @@ export class ClientStatements {
   }
 
   /**
-   * Handles a Parse. `settings` identifies the settings under which the text is parsed. It is undefined if the same
-   * text could mean something else for another client.
+   * Handles a client's Parse message. `settings` identifies the session settings under which the SQL text is parsed, so
+   * that clients with equal settings can share the statement. It is undefined if the statement must not be shared,
+   * because the same text could mean something else for another client.
    */
   parse(server: ServerConnection, message: Buffer, settings: string | undefined): void {
     const nameEnd = message.indexOf(0, HEADER_BYTES);
@@ -223,15 +230,15 @@ export class ClientStatements {
     const parsed = server.statements.find(prepared);
     if (parsed === undefined || !serves(parsed, prepared)) {
       if (type === FROM_CLIENT.describe && description?.returnsRows === false) {
-        // The pool answers the Describe itself, because Postgres would not revalidate a statement that returns no rows
-        // either.
+        // Answer the Describe from the stored description instead of reporting that the statement has changed.
+        // Postgres, too, does not revalidate a statement that returns no rows when it describes it.
         server.send(CLOSE_NOTHING, { isOwn: true, instead: Buffer.concat([description.encodeParameters(), NO_DATA]) });
       } else {
         rejectChanged(server, type, prepared);
       }
     } else if (prepared.isNamed) {
-      // Stop sharing the prepared statement between clients if the session's settings have changed, because Postgres
-      // may now analyze its text again under settings that other clients do not have.
+      // If the session's settings have changed since the Parse, reserve the prepared statement for this client.
+      // Postgres may now analyze its text again, under settings that other clients do not have.
       if (statement.settings !== settings) Object.assign(parsed, { owner: prepared, sentAt: 0 });
       server.statements.noteUsed(statement);
       const mapError = (error: Buffer): Buffer => withName(error, statement.name, name!);
@@ -273,7 +280,10 @@ export class ClientStatements {
     });
   }
 
-  /** Marks a name as pending until Postgres acknowledges or skips the Parse or Close that changes it. */
+  /**
+   * Marks the state of a prepared statement's name as unknown, until Postgres acknowledges or skips the Parse or Close
+   * for that name.
+   */
   #unsettle(
     server: ServerConnection,
     name: string,
@@ -314,8 +324,9 @@ function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boo
 }
 
 /**
- * Returns true if the server connection has a prepared statement that the client can use, or if a Parse since the last
- * Sync has shown that the statement's parameter types or result columns changed.
+ * Returns true if the pool need not parse the client's prepared statement again on this server connection. Either the
+ * connection has a version that the client can use, or a Parse since the last Sync has already shown that the
+ * statement's parameter types or result columns changed.
  */
 function isDecided(server: ServerConnection, prepared: Prepared): boolean {
   const parsed = server.statements.find(prepared);
@@ -330,8 +341,8 @@ function rejectChanged(server: ServerConnection, type: number, prepared: Prepare
 }
 
 /**
- * Builds the response to a failed Describe. Postgres sends the parameter types before it checks that the statement is
- * still valid.
+ * Builds the response to a failed Describe: the statement's parameter types, followed by the error. This imitates
+ * Postgres, which sends the parameter types before it checks that the statement is still valid.
  */
 function describeError({ description }: Prepared, error: Buffer): Buffer {
   if (description === undefined || codeOf(error) === IN_FAILED_TRANSACTION) return error;
@@ -339,8 +350,8 @@ function describeError({ description }: Prepared, error: Buffer): Buffer {
 }
 
 /**
- * Makes Postgres reject a duplicate statement name. The new text is sent too, because Postgres reports errors in it
- * before it reports that the name exists.
+ * Makes Postgres return its own error for a Parse that reuses a prepared statement's name. The client's new SQL text is
+ * sent too, because Postgres reports an error in that text in preference to the duplicate name.
  */
 function rejectDuplicate(server: ServerConnection, name: string, definition: Buffer): void {
   server.send(encodeClose(DUPLICATE), { isOwn: true });

@@ -76,8 +76,8 @@ test("the pool holds a client's next query until its cancel request has reached 
 });
 
 /**
- * A client with its own settings sends a query on a pooled connection that Postgres is still resetting after the
- * previous client.
+ * Sets up a test in which a client with its own settings has sent a query, and Postgres has not yet finished resetting
+ * the pooled connection. `answerCleanup` finishes that reset.
  */
 function startBehindCleanup() {
   const started = startClient();

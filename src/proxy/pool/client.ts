@@ -29,9 +29,9 @@ import type { SessionState } from './session/session-state.ts';
 import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 
 /**
- * Why the client's next message cannot be sent yet. A wait begins only when the client is not waiting, or when it gets
- * the connection that it waited for, so there is never more than one. An error that is held for a retry
- * (`Attempt.heldError`) also blocks messages, independently of these waits.
+ * The reason why the client's next message cannot be sent yet. There is at most one reason at a time: a new wait begins
+ * only when the client is not waiting, or when its wait for a connection ends. Independently of these waits, messages
+ * are also blocked while an error is held for a retry (`Attempt.heldError`).
  */
 type Wait =
   | 'none'
@@ -81,7 +81,10 @@ export class PooledClient implements Borrower, Served {
    * writes are forwarded.
    */
   #lender: ServerSource;
-  /** Undefined unless the client's writes are forwarded from a read replica. */
+  /**
+   * The state for forwarding this client's writes from a read replica to the primary. Undefined if its writes are not
+   * forwarded.
+   */
   readonly #forwarding: Forwarding | undefined;
   readonly #incoming = new MessageSplitter([FROM_CLIENT.copyData]);
   readonly #out = new Outgoing();
@@ -90,7 +93,10 @@ export class PooledClient implements Borrower, Served {
   readonly #sending: Sending;
   #server: ServerConnection | undefined;
   #wait: Wait = 'none';
-  /** Cancel requests that wait until the server connection has reached this client's messages. */
+  /**
+   * Callbacks that resume this client's cancel requests. A cancel request waits until Postgres has finished the pool's
+   * own queries on the server connection, so that it hits the client's query.
+   */
   #cancels: (() => void)[] = [];
   #hasEnded = false;
   /** The parameter values last reported to the client, including reports that are still buffered. */
@@ -102,7 +108,10 @@ export class PooledClient implements Borrower, Served {
   #hasGivenUp = false;
   /** True while the client's socket is full. */
   #isUnread = false;
-  /** The pool's unsent reply to the shim, which has asked about the client's prepared statements and is waiting. */
+  /**
+   * The pool's reply to the shim's request about the client's prepared statements, if it has not been sent yet. The
+   * shim waits for this reply.
+   */
   #owedAnswer: Buffer | undefined;
   /**
    * True if the server connection was taken only to query the read replica's replay LSN, and does not have this
@@ -149,7 +158,8 @@ export class PooledClient implements Borrower, Served {
       this.#process();
     };
     this.#stream.on('data', (chunk: Buffer) => {
-      // If a transaction was lost with its server connection, its remaining statements must not run outside it.
+      // Ignore input after the session has ended. If it ended because a server connection was lost during a
+      // transaction, the remaining statements would otherwise run outside that transaction.
       if (this.#hasEnded) return;
       this.#incoming.push(chunk);
       this.#process();
@@ -208,11 +218,12 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Fails a queued request that Postgres has not seen. Discards messages up to the first one that gets a ReadyForQuery,
-   * if that message has arrived.
+   * Returns an error for a request that is still queued in the pool, and has not been sent to Postgres. Discards the
+   * client's messages up to the first one that requires a ReadyForQuery, if that message has arrived.
    */
   #refuseWaiting(error: unknown): void {
-    // End the session instead if the client's transaction has already begun on the read replica.
+    // If the client has a transaction that began on the read replica, end its whole session instead of failing only
+    // this request.
     if (this.#forwarding?.begin !== undefined) return this.refuse(error);
     const waiting: Buffer[] = [];
     for (let bytes = this.#incoming.next(); bytes !== undefined; bytes = this.#incoming.next()) {
@@ -270,7 +281,8 @@ export class PooledClient implements Borrower, Served {
       server.pause();
       this.#stream.once('drain', () => server.resume());
     }
-    // A COPY FROM STDIN cannot end until the client's buffered messages are forwarded.
+    // Resume reading the client's messages once all results have arrived. Also resume during a COPY FROM STDIN, which
+    // cannot end until the client's buffered messages are forwarded.
     if (this.#wait !== 'results' || (server?.isQuiet === false && !server.isCopying)) return;
     this.#wait = 'none';
     this.#process();
@@ -307,8 +319,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Sends the pool's pending reply about prepared statements to the shim. It cannot be sent in the middle of a CopyData
-   * message.
+   * Sends the pool's pending reply to the shim's request about prepared statements. If one of the client's CopyData
+   * messages is only partly forwarded, the reply stays pending.
    */
   #sendOwedAnswer(): void {
     if (this.#owedAnswer === undefined || this.#incoming.isInsideMessage) return;
@@ -330,7 +342,8 @@ export class PooledClient implements Borrower, Served {
     const server = this.#server;
     if (server === undefined) return;
     if (server.cancelling !== undefined) {
-      // Wait for the pending cancel, which could otherwise hit the next client's query or one of the pool's own.
+      // Wait for the pending cancel request to finish before reusing the server connection. Otherwise it could cancel
+      // the next client's query, or one of the pool's own.
       void server.cancelling.then(() => {
         if (server === this.#server && server.isQuiet) this.allAnswered();
         this.responded();
@@ -391,7 +404,10 @@ export class PooledClient implements Borrower, Served {
     return this.#wait !== 'none' || this.#attempt.heldError !== undefined;
   }
 
-  /** True if no Postgres has received the client's request yet, so the pool can reject or cancel it. */
+  /**
+   * True if the client's request is still waiting in the pool and has not been sent to Postgres, so the pool itself can
+   * reject or cancel it.
+   */
   get #isQueued(): boolean {
     return this.#wait === 'writer' || this.#wait === 'connection' || this.#wait === 'replay';
   }
@@ -526,7 +542,10 @@ export class PooledClient implements Borrower, Served {
     return this.#wait === 'none' ? server : undefined;
   }
 
-  /** Returns true if the transaction on the read replica has only begun, so that it can be restarted on the primary. */
+  /**
+   * Returns true if the client's open transaction on the read replica is idle and can still be restarted on the
+   * primary.
+   */
   #hasOnlyBegun({ begin }: Forwarding, server: ServerConnection): boolean {
     return begin !== undefined && this.#lender === this.#source && server.isQuiet && !this.#left.isPinned;
   }
@@ -537,7 +556,10 @@ export class PooledClient implements Borrower, Served {
     return this.#attempt.unseen !== undefined && (begin !== undefined || !server.isInTransaction);
   }
 
-  /** Returns whether the next message may have to go to another compute once the server connection has responded. */
+  /**
+   * Returns true if the pending responses may show that the client's next message must go to the primary instead of the
+   * read replica, or the reverse.
+   */
   #mayGoElsewhere({ refused, writtenLsn }: Forwarding, server: ServerConnection): boolean {
     const isBehind = writtenLsn !== undefined && this.#lender === this.#source;
     return refused !== undefined || isBehind || !server.areSyncsAnswered;
@@ -554,8 +576,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Returns true if a read replica's message must not be forwarded as is: it rejects a write, or belongs to a response
-   * that ends in such a rejection.
+   * Handles a read replica's rejection of a write. Returns true if this message from the replica must not be passed on
+   * to the client unchanged, because it is such a rejection or follows one.
    */
   #isTakenBack(forwarding: Forwarding, message: MessageSplitter): boolean {
     if (forwarding.refused !== undefined) return true;
@@ -570,7 +592,9 @@ export class PooledClient implements Borrower, Served {
     this.#out.clear();
     this.#parameters = this.#knownParameters;
     if (server.hasOpenBatch) {
-      server.sendSync(); // Send a Sync, because the client may wait for the response before it sends its own.
+      // End the replica's batch with the pool's own Sync, because the client may wait for a response before it sends a
+      // Sync.
+      server.sendSync();
       server.flush();
     }
     return true;
@@ -675,7 +699,8 @@ export class PooledClient implements Borrower, Served {
   #finish(server: ServerConnection): void {
     if (this.#server !== server) return;
     if (server.awaitsClient) {
-      // Close the connection, because a Sync would commit work that the client has not finished.
+      // The client disconnected while Postgres was waiting for more of its messages. Close the server connection,
+      // because ending the batch with a Sync would commit the client's unfinished work.
       this.#server = undefined;
       server.abandon();
       return;

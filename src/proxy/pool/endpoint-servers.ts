@@ -21,12 +21,15 @@ import { encodeNotice, SessionError } from './session-error.ts';
 
 /** The pool's share of max_connections. The proxies that use a compute divide it equally. */
 const SHARE = 0.6;
-/** Up to this many server connections per role, database and startup parameters are opened on demand, without delay. */
+/**
+ * A connection group opens up to this many server connections as soon as clients need them. Further ones are opened
+ * only after a client has waited.
+ */
 const SOON_OPEN = 8;
 const PATIENCE_MS = 50;
 /**
- * If clients return server connections to the pool at least this often, CPU is the bottleneck, and more connections
- * would slow down every transaction.
+ * If server connections are returned to the pool at intervals this short or shorter, the pool assumes that CPU is the
+ * bottleneck. Opening more connections would then slow down every transaction.
  */
 const BRISK_MS = 0.5;
 const IDLE_MS = 10_000;
@@ -78,8 +81,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Returns the connection group for clients with these startup parameters. A login trigger must run for each client,
-   * so a client with one shares no connections.
+   * Returns the group of server connections for clients with these startup parameters. If the database has a login
+   * trigger, it must run for each client, so each client gets a new group and shares no connections.
    */
   async group(
     request: ClientRequest,
@@ -102,7 +105,8 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // Any idle server connection that is left cannot serve new clients. Close one to make room for a new connection.
+    // If the group still has an idle server connection, this client could not use it. Close it to make room for a new
+    // connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -213,7 +217,10 @@ export class EndpointServers implements GroupOwner {
     return this.#serverCount + this.#openingCount >= this.#limit;
   }
 
-  /** Opens the group's first connection, whose startup provides the parameters that Postgres reports. */
+  /**
+   * Opens the first server connection of a connection group. The group needs it to learn the ParameterStatus values
+   * that Postgres reports at startup.
+   */
   async #begin(group: ServerGroup, key: string): Promise<void> {
     try {
       const deadline = Date.now() + this.#waitMaxMs;
@@ -231,9 +238,10 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Opens connections for waiting clients. Beyond the first few, it opens one at a time, and only after a client has
-   * waited for a while. If transactions are short, it also requires that no connection was released in that time. More
-   * connections do not speed up short transactions, and opening one costs as much as a hundred of them.
+   * Opens server connections for waiting clients. Beyond the first SOON_OPEN, it opens one at a time, and only after a
+   * client has waited for PATIENCE_MS. If transactions are short, it opens one only if no connection was released
+   * during that time. More connections do not speed up short transactions, and opening one costs as much as a hundred
+   * such transactions.
    */
   #fill(group: ServerGroup): void {
     if (group.servers.size > 0 && Date.now() < group.opensAgainAtMs) return;
@@ -265,8 +273,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Makes room for a new connection, by closing another group's idle one if necessary. Returns false if all connections
-   * are in use.
+   * Makes room for a new server connection in `group`. If the pool is full, closes the connection of another group that
+   * has been idle longest. Returns false if no other group has an idle connection.
    */
   #makeRoom(group: ServerGroup): boolean {
     if (!this.#isFull) return true;
@@ -304,7 +312,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   async #logIn(group: ServerGroup, mayRetry = true): Promise<LoggedIn> {
-    // Log in with a waiting client's address, because the most recent client's address may no longer be allowed.
+    // Log in under the address of a client that is waiting, if any. The address stored in the group is that of its most
+    // recent client, and may no longer be allowed to connect.
     const [first] = group.waiting.keys();
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
@@ -323,8 +332,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Closes the idle connections of other groups that count towards the same connection limit. Returns false if there
-   * are none.
+   * Closes the idle connections of other groups with the same role or database, because they count towards the same
+   * CONNECTION LIMIT. Returns false if there are none.
    */
   async #closeRivals(group: ServerGroup): Promise<boolean> {
     const closing: Promise<void>[] = [];
@@ -348,8 +357,8 @@ export class EndpointServers implements GroupOwner {
       return;
     }
     if (error instanceof SessionError && error.response !== undefined && group.servers.size > 0) {
-      // After Postgres rejects a login, keep using the group's existing sessions, which outlive a changed password or
-      // NOLOGIN.
+      // Postgres rejected the login for a new connection. Pause opening connections, and let waiting clients use the
+      // group's existing ones, which stay valid after a password change or NOLOGIN.
       group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS;
       return;
     }
@@ -367,8 +376,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   #forget(group: ServerGroup, server: ServerConnection): void {
-    // `#forget` is called again when a closed connection's backend has exited, which frees its place under a CONNECTION
-    // LIMIT.
+    // This method runs a second time for a closed connection, once its backend has exited. Only then does the backend
+    // stop counting towards a CONNECTION LIMIT, so opening a connection is tried again.
     if (group.servers.delete(server)) this.#serverCount--;
     const at = group.idle.indexOf(server);
     if (at >= 0) group.idle.splice(at, 1);
@@ -376,8 +385,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Chooses the connection group to which `group` should give up a server connection: the longest-waiting one among
-   * those that have fewer connections than `group` would have afterwards.
+   * Chooses the connection group to which `group` should give up a server connection: of the groups with waiting
+   * clients, the one that has waited longest. If `group` has waiting clients too, only groups with at least two
+   * connections fewer than `group` qualify.
    */
   #poorerThan(group: ServerGroup): ServerGroup | undefined {
     let found: ServerGroup | undefined;

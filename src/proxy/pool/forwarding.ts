@@ -4,9 +4,10 @@
  * happened (compute/shim/sessions/forward.c). The statement text is used only to skip the attempt on the replica when a
  * statement obviously writes.
  *
- * A refused transaction is executed again as a whole, if the client has seen nothing that the transaction read. Reads
- * are valid only on the compute that performed them, so otherwise the client gets the error. It also gets the error if
- * the backend has contacted another server, because no rollback undoes that.
+ * A refused transaction is executed again on the primary from its beginning, but only if the client has not received
+ * any data that the transaction read. Otherwise the client gets the replica's error, because the primary could read
+ * different data. The client also gets the error if the backend has contacted another server, because a rollback cannot
+ * undo that.
  *
  * After a transaction on the primary, the client's next read waits until the replica has replayed that transaction.
  */
@@ -20,8 +21,8 @@ import type { Pin } from './session/carried-state.ts';
 import { SessionError } from './session-error.ts';
 
 /**
- * The startup parameter that makes the shim send the reports needed to forward writes from a replica to the primary. It
- * also keeps these backends apart from the pool's others.
+ * The startup parameter that makes the shim send the reports needed to forward writes from a replica to the primary.
+ * The pool groups connections by startup parameters, so only clients whose writes are forwarded share these backends.
  */
 export const FORWARDING_PARAMETER = 'strata.pool_forwards';
 export const REPLAY_POLL_MS = 2;
@@ -47,7 +48,7 @@ const WITHHELD_MS_MAX = 1_000;
 const ASK_POSITION = encodeQuery('');
 
 export class Forwarding {
-  /** Resolves to the connections to the primary. */
+  /** Resolves to the source of server connections to the primary. */
   readonly open: () => Promise<ServerSource>;
   writer: ServerSource | undefined;
   /** The messages that the replica has rejected, held until it has finished responding to them. */
@@ -55,16 +56,16 @@ export class Forwarding {
   /** True if the next messages must go to the primary. */
   isDue = false;
   /**
-   * The Query messages that recreate the client's open transaction on the primary, for as long as it can still be moved
-   * there from the replica. The replica reports them before each ReadyForQuery, so they never outlive their
-   * transaction.
+   * The Query messages that would recreate the client's open transaction on the primary. Undefined if there is no
+   * transaction that can still be moved from the replica. The replica's shim reports these messages before each
+   * ReadyForQuery, so they never belong to an earlier transaction.
    */
   begin: readonly Buffer[] | undefined;
   /** An LSN that covers the client's writes. Undefined once the replica has replayed them all. */
   writtenLsn: Lsn | undefined;
   /**
-   * True if the replica's backend had contacted another server before it last rejected a write. No rollback undoes
-   * that, so the messages must not be retried on the primary.
+   * True if the replica's backend had contacted another server before it last rejected a write. A rollback cannot undo
+   * such external effects, so the client's messages must not be retried on the primary.
    */
   hasOutsideEffects = false;
   #isRefusal = false;
@@ -91,7 +92,10 @@ export class Forwarding {
     if (this.writtenLsn !== undefined && lsn >= this.writtenLsn) this.writtenLsn = this.#replayDeadlineMs = undefined;
   }
 
-  /** Call for each ErrorResponse. Returns whether it is an error that only a standby raises. */
+  /**
+   * Call for each ErrorResponse. Returns true if the shim has reported it as an error that only a standby raises, such
+   * as a rejected write.
+   */
   noteError(): boolean {
     const isRefusal = this.#isRefusal;
     this.#isRefusal = false;
@@ -101,8 +105,8 @@ export class Forwarding {
   }
 
   /**
-   * Returns whether to withhold an incomplete response of `size` bytes from the client. `deliver` is called after the
-   * time limit.
+   * Returns true if an incomplete response of `size` bytes should be withheld from the client for now. A response is
+   * withheld only up to WITHHELD_BYTES_MAX and WITHHELD_MS_MAX. `deliver` is called when that time has passed.
    */
   withholds(size: number, deliver: () => void): boolean {
     if (size === 0 || size > WITHHELD_BYTES_MAX || this.#mustDeliver) {
@@ -118,15 +122,19 @@ export class Forwarding {
     return true;
   }
 
-  /** Begins the client's transaction again, on the primary. Until that is done, a lost connection ends the session. */
+  /**
+   * Restarts the client's transaction on the primary, by sending the queries in `begin`. If the server connection is
+   * lost before Postgres has run them, the client's session ends.
+   */
   beginAt(server: ServerConnection, begin: readonly Buffer[]): void {
     for (const query of begin) server.prepare(query);
     server.ask(ASK_POSITION, () => (this.begin = undefined));
   }
 
   /**
-   * Asks the replica how far it has replayed. The connection is released afterwards, because a waiting session could
-   * delay the replay. `goOn` is called when it is time to continue, or to ask again.
+   * Asks the read replica how far it has replayed the WAL. The server connection is not held between such polls,
+   * because a waiting session could delay the replay. `goOn` is called promptly if the client's writes have been
+   * replayed, and otherwise when the next poll is due.
    */
   askReplayed(server: ServerConnection, goOn: () => void): void {
     this.#replayDeadlineMs ??= Date.now() + REPLAY_TIMEOUT_MS;

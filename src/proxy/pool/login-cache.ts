@@ -51,8 +51,8 @@ export class LoginCache {
       const { endpointId } = compute;
       const entrance = { endpointId, isStandIn, defaultEndpointId, login: await this.#logins.ask(compute, request) };
       passage.settled();
-      // Do not cache the endpoint of a client that named none, because the default branch can change before the next
-      // client.
+      // If the client named no endpoint and got the default branch's, do not cache the result. The default branch can
+      // change before the next client connects.
       if (defaultEndpointId !== undefined) return entrance;
       this.#entrances.set(keyOf(request), { entrance, compute, untilMs: Date.now() + CACHE_TTL_MS });
       return entrance;

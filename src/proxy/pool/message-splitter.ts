@@ -67,7 +67,7 @@ export class MessageSplitter {
     this.#bulkLeft = 0;
   }
 
-  /** Puts whole messages back at the front of the input, so that the next call finds them. */
+  /** Puts whole messages back at the front of the input, so that `next` returns them again. */
   putBack(bytes: Buffer): void {
     const rest = this.#chunk.subarray(this.#at);
     if (rest.length > COPIED_BYTES_MAX) {

@@ -54,7 +54,10 @@ export const SYNC = encodeMessage('S');
 export const FLUSH = encodeMessage('H');
 export const READY = encodeMessage('Z', 'I');
 export const NO_DATA = encodeMessage('n');
-/** Closes a statement that never exists. Postgres responds with CloseComplete in every transaction state. */
+/**
+ * A Close message for a statement name that never exists. It has no effect, and Postgres answers it with CloseComplete
+ * in every transaction state.
+ */
 export const CLOSE_NOTHING = encodeClose('strata_');
 export const COPY_MESSAGES = new Set<number>([FROM_CLIENT.copyData, FROM_CLIENT.copyDone, FROM_CLIENT.copyFail]);
 

@@ -8,10 +8,13 @@ import type { Connection } from '../native/connections.ts';
 const COPIED_BYTES_MAX = 32 * 1024;
 
 export class Outgoing {
-  /** All buffers that are waiting to be written, except the last. */
+  /** The buffers that are waiting to be written, except the last one, which is `#chunk`. */
   #parts: Buffer[] = [];
   #bytes = 0;
-  /** The last buffer that is waiting to be written. Adjacent bytes may still extend it. */
+  /**
+   * The last buffer that is waiting to be written, of which the range `#from` to `#to` is pending. The range is
+   * extended if the next bytes to write directly follow it.
+   */
   #chunk: Buffer | undefined;
   #from = 0;
   #to = 0;

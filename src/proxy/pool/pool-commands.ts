@@ -6,12 +6,12 @@ import { CANCEL_BOUND, FIRST_PROCESS_ID, type Statement } from './statements.ts'
 const SHOW_POOL = /^\s*show\s+strata\.pool\s*(?:;\s*)?$/i;
 
 /**
- * Matches pg_cancel_backend as query builders send it. Their argument is a process ID from the pool, which Postgres
- * does not know.
+ * Matches `SELECT pg_cancel_backend(…)` in the form that query builders send. The pool must handle this call itself,
+ * because its argument is a process ID that the pool assigned, and that Postgres does not know.
  */
 const CANCEL = /^\s*select\s+pg_cancel_backend\s*\(\s*(\$1|\d+)\s*\)\s*(?:;\s*)?$/i;
 
-/** The longest message that can be SHOW strata.pool. Longer messages are not inspected for it. */
+/** Messages longer than this cannot be `SHOW strata.pool`, and are not checked for that command. */
 const LONGEST_SHOW = 32;
 
 export interface PoolView {

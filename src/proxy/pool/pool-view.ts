@@ -41,7 +41,10 @@ function rowsOf(groups: Iterable<ServerGroup>): Row[] {
   return rows;
 }
 
-/** Returns the pool's status as a SELECT of constants, for a client whose query goes to Postgres. */
+/**
+ * Returns the pool's status as the text of a SELECT of constants. The pool sends it to Postgres in place of a client's
+ * status query.
+ */
 export function describePool(groups: Iterable<ServerGroup>): string {
   const types = Object.entries(COLUMNS).map(([name, [type]]) => `${name}::${type}`);
   const nothing = types.map(() => 'NULL').join(', ');
@@ -78,7 +81,7 @@ function numbers(...fields: readonly (readonly [value: number, bytes: number])[]
   );
 }
 
-/** Summarizes how the connections are used, for clients that wait for one. */
+/** Describes who is using the pool's server connections, for messages to clients that are waiting for a connection. */
 export function describeUse(groups: Iterable<ServerGroup>, limit: number): string {
   let pinned = 0;
   const active: string[] = [];

@@ -58,11 +58,11 @@ export interface RoutedSession {
   readonly wakeHome: () => Promise<ComputeHandle>;
 }
 
-/** Serves the client from its first query on. */
+/** Starts serving a client of a sharded database through the router, beginning with the client's first query. */
 export type ServeRouted = (connection: Connection, processId: number) => Pick<PooledClient, 'cancel'>;
 export type OpenRouted = (session: RoutedSession) => Promise<ServeRouted>;
 
-/** The startup parameter that the shim requires of every session in a sharded database. */
+/** The shim requires this startup parameter in every session of a sharded database. */
 const ROUTING_PARAMETER = 'strata.pool_routes';
 /** The interval of the pool's periodic maintenance, which expires caches and closes idle connections. */
 const TEND_INTERVAL_MS = 1000;
@@ -82,8 +82,9 @@ export class Pool {
   readonly #closing = new AbortController();
   readonly #tending: NodeJS.Timeout;
   /**
-   * The counter for client process IDs. It starts at random, so that `pg_cancel_backend` through another proxy does not
-   * hit a client with the same ID.
+   * The counter from which the pool assigns process IDs to its clients. It starts at a random value, so that different
+   * proxies are unlikely to assign the same IDs. Otherwise `pg_cancel_backend` sent through another proxy could cancel
+   * the wrong client's request.
    */
   #clientCount = randomInt(FIRST_PROCESS_ID);
 
@@ -169,8 +170,8 @@ export class Pool {
     const proved = await this.#authenticate(client, session, signal);
     if (proved === undefined) return undefined;
     const { endpointId, isStandIn, login, keys } = proved;
-    // A pooled session stays on its branch when the project's default branch changes, and so do the server connections
-    // that it uses.
+    // If the client named no endpoint, record the current default one. The session and its server connections then stay
+    // on this branch even if the project's default branch changes.
     const request = { ...session.request, endpointId: session.request.endpointId ?? proved.defaultEndpointId };
     const parameters = new Map([...session.parameters].filter(([name]) => !name.startsWith('_pq_.')));
     if (login.isHomeShard === true) parameters.set(ROUTING_PARAMETER, 'on');
@@ -234,7 +235,10 @@ export class Pool {
     });
   }
 
-  /** Returns the connection group for an endpoint other than the client's own: its primary, or another shard. */
+  /**
+   * Returns the group of pooled server connections to an endpoint other than the one that the client connected to: the
+   * primary, for a client of a read replica, or another shard.
+   */
   async #groupOf(asked: ClientRequest, parameters: ReadonlyMap<string, string>, keys: ScramKeys): Promise<ServerGroup> {
     const { endpointId, login } =
       this.#entrances.known(asked) ?? (await this.#entrances.ask(asked, this.#closing.signal));
@@ -274,8 +278,8 @@ export class Pool {
 }
 
 /**
- * Rewrites the request as if the client had named this endpoint, so that it shares connections with that endpoint's own
- * clients.
+ * Rewrites a connection request as if the client had named `endpointId`, so that the client shares pooled connections
+ * with that endpoint's own clients.
  */
 function toEndpoint(request: ClientRequest, endpointId: string): ClientRequest {
   return { ...request, endpointId, serverAddress: '' };

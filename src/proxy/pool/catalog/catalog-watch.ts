@@ -1,9 +1,10 @@
 /**
- * Keeps the server connections of one endpoint consistent with its catalogs.
+ * Keeps the pool's server connections to one endpoint consistent with changes of roles and databases in its catalogs.
  *
- * A group of server connections belongs to the login that its role had when the group was created. After the login
- * changes, new clients get a new group, and the old one is *retired*. A retired group serves only its existing clients,
- * whose direct sessions would continue too. Its connections close when its last client leaves.
+ * A group of server connections is tied to the login details that its role had when the group was created. After those
+ * change, new clients get a new group, and the old one is *retired*. A retired group keeps serving its existing
+ * clients, just as their sessions would continue on direct connections. Its connections close when its last client
+ * leaves.
  */
 import type { RoleLogin } from '../../../api/wake.ts';
 import type { ScramKeys } from '../../../postgres/scram.ts';
@@ -14,8 +15,8 @@ import { SessionError } from '../session-error.ts';
 import { loginId, type Logins } from '../../../api/gateway/logins.ts';
 
 /**
- * The interval for polling the catalog signals. It equals the interval at which Postgres checks for other sessions in a
- * database that a statement needs exclusively.
+ * How often the pool checks whether a statement is waiting for exclusive use of a database, so that it can close its
+ * idle connections to that database. Postgres checks at the same interval whether the other sessions have left.
  */
 const CLAIMS_INTERVAL_MS = 100;
 const SETS_ROLE = /role=/i;
@@ -36,8 +37,8 @@ export class CatalogWatch {
   /** The number of proxies whose pools share the compute's connections. */
   proxyCount = 1;
   /**
-   * Server connections that started with older role and database settings than another connection of the same role and
-   * database.
+   * Server connections with outdated role and database settings: another connection of the same role and database has
+   * since started with newer settings.
    */
   readonly #outdated = new WeakSet<ServerConnection>();
 
@@ -54,8 +55,9 @@ export class CatalogWatch {
   /** Returns a grouping key. Pooled clients with equal keys can share server connections. */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
-    // If a startup parameter sets a role, the key includes the catalog version. Postgres checks the privilege to use
-    // that role only at login, and any catalog change may have revoked it.
+    // If a startup parameter sets a role, include the catalog version in the grouping key, so that new clients get new
+    // connections after any catalog change. The change may have revoked the privilege to use that role, and Postgres
+    // checks that privilege only at login.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
     const version = setsRole && (login.catalogVersion ?? this.#place?.catalogVersion());
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
@@ -82,15 +84,16 @@ export class CatalogWatch {
     if (login.databaseOid !== group.login.databaseOid) throw replaced('3D000', `database "${database}"`);
     if (login.roleOid !== group.login.roleOid) throw replaced('28000', `role "${user}"`);
     if (login.settingsId === group.settingsId) return;
-    // The default settings of the role or database have changed. Switch the connection group's clients to the new
-    // defaults once, so that they do not alternate between old and new.
+    // The default settings of the role or database have changed. Mark all of the group's existing server connections as
+    // outdated, so that its clients do not alternate between the old and the new defaults.
     group.settingsId = login.settingsId;
     for (const server of group.servers) this.#outdated.add(server);
     this.#endpoint.sweep(group);
   }
 
   /**
-   * Runs once a second. Stops using connection groups that have no clients and whose role's login details have changed.
+   * Runs once a second. For each group of server connections that has no clients, looks up its role's login details
+   * again, and retires the group if they have changed.
    */
   tend(): void {
     const groups = [...this.#endpoint.groups];
@@ -102,7 +105,9 @@ export class CatalogWatch {
           if (loginId(login) !== loginId(group.login)) group.isRetired = true;
           this.#endpoint.sweep(group);
         },
-        () => {}, // A failed login lookup is ignored: Postgres has stopped, and its connections close anyway.
+        // Ignore a failed login lookup. It means that Postgres has stopped, so the group's connections will close
+        // anyway.
+        () => {},
       );
     }
   }

@@ -1,13 +1,14 @@
 /**
- * A COPY FROM STDIN on a server connection, from CopyInResponse until the pool knows which responses are still to come.
+ * Tracks a COPY FROM STDIN on a server connection, from CopyInResponse until the pool knows which responses are still
+ * to come.
  *
  * Postgres ignores a Sync while it reads COPY data (CopyGetData in commands/copyfromparse.c). After an error it stops
- * reading, and responds to each Sync that it had not reached. The error does not say how many these are. The pool then
- * sends a *fence*: Sync, Close, Sync. Of the ReadyForQuery messages before CloseComplete, all but the last belong to
- * the client.
+ * reading COPY data, and responds to each Sync that it had not reached. The error does not say how many these are. To
+ * find out, the pool sends a *fence*: Sync, Close, Sync. Of the ReadyForQuery messages before the fence's
+ * CloseComplete, the last answers the fence's first Sync, and all others belong to the client.
  *
- * Postgres can also fail while a CopyData message is only partly sent. The rest of that message must follow before
- * any other message.
+ * Postgres can also fail while a CopyData message is only partly sent. The rest of that message must follow before any
+ * other message.
  */
 import { CLOSE_NOTHING, FLUSH, FROM_CLIENT, FROM_SERVER, SYNC } from '../messages.ts';
 import type { Outgoing } from '../outgoing.ts';
@@ -31,8 +32,9 @@ export class CopyIn {
   #hasSyncs: boolean;
   #isInsideMessage = false;
   /**
-   * The last ReadyForQuery since the pool sent its own Sync, Close, Sync sequence to resynchronize after a COPY. The
-   * next response shows whether it is for the pool or the client.
+   * The latest ReadyForQuery from Postgres, withheld from the client. After a COPY, the pool may send its own Sync,
+   * Close and Sync to resynchronize. Only the next response shows whether this ReadyForQuery answers the pool's Sync or
+   * the client's.
    */
   #heldReady: Buffer | undefined;
 
@@ -48,7 +50,7 @@ export class CopyIn {
     return this.#phase === 'over';
   }
 
-  /** True if only the client can end the COPY. */
+  /** True if the COPY cannot end until the client sends more input. */
   get awaitsClient(): boolean {
     return this.#phase === 'data' || this.#isInsideMessage;
   }
@@ -57,8 +59,8 @@ export class CopyIn {
   accepts(type: number): boolean {
     if (!this.awaitsClient) return false;
     if (DURING_COPY.has(type)) return true;
-    // Postgres ends the session on any non-COPY message, unless the COPY has already failed. A Sync-Close-Sync fence
-    // reveals which happened.
+    // The client has sent a non-COPY message during the COPY. Postgres would end the session on it, unless the COPY has
+    // already failed. Hold the message back, and send Sync, Close and Sync to find out which is the case.
     this.#phase = 'ended';
     this.#sendFence();
     return false;
@@ -81,7 +83,8 @@ export class CopyIn {
   /** Processes a message from Postgres during the COPY. Returns true if the message needs no further handling. */
   receive(type: number, bytes: Buffer): boolean {
     if (type === FROM_SERVER.commandComplete) {
-      // Postgres has read the COPY data up to CopyDone, so it has ignored every Sync sent during the COPY.
+      // The COPY has succeeded. Postgres ignores Sync messages during a COPY, so no ReadyForQuery will arrive for those
+      // that the client sent before CopyDone.
       this.#phase = 'over';
     } else if (type === FROM_SERVER.error) {
       this.#fail();

@@ -6,7 +6,8 @@
 import { cstring, encodeMessage } from '../../../postgres/wire.ts';
 
 /**
- * The fields after a column's name: table OID and attribute number, then type OID, length and modifier, then format.
+ * The sizes of the fields that follow a column's name in a RowDescription: its origin (table OID and attribute number),
+ * its type (OID, length and modifier), and its format.
  */
 const ORIGIN_BYTES = 6;
 const TYPE_BYTES = 10;
