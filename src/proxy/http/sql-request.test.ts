@@ -67,7 +67,7 @@ test('a request that exceeds a limit is rejected, and the error states the limit
   assert.throws(() => parse(nested(100_000)), { code: 'bad-request', message: /more than 10000 levels/ });
 });
 
-test('a long request body is parsed incrementally, and only until the client disconnects', async () => {
+test('a long request body is parsed in slices, and parsing can be aborted', async () => {
   const values = Array(200_000).fill('[]').join();
   for (const member of [`"params": [[${values}]]`, `"params": [${values}]`, `"other": [${values}]`]) {
     const work = readSqlRequest({}, Buffer.from(`{"query": "", ${member}}`));

@@ -27,7 +27,7 @@ async function pair(): Promise<Pair> {
   return { client, taken: connections.take(accepted) };
 }
 
-test('each connection gets its own bytes, even if another closes in the same epoll batch', async () => {
+test('a connection receives only its own bytes, even if another closes in the same epoll batch', async () => {
   const pairs: Pair[] = [];
   for (let count = 0; count < 10; count++) pairs.push(await pair());
   const got: string[] = pairs.map(() => '');

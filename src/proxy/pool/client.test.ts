@@ -47,7 +47,7 @@ function startClient(isPoolFull = false) {
 }
 
 // These tests use fake sockets, because a real Postgres cannot be forced into this order of events.
-test('the pool sends no write on a connection that it released after COMMIT and a cancel', async () => {
+test('a query sent during a pending cancel never runs on a released server connection', async () => {
   const { stream, postgres, server, client } = startClient();
   stream.receive(encodeQuery('BEGIN'));
   postgres.receive(...result('BEGIN', 'T'));
@@ -60,7 +60,7 @@ test('the pool sends no write on a connection that it released after COMMIT and 
   assert.ok(server.isQuiet || server.served === client, 'a statement is running on a connection that serves no client');
 });
 
-test("the pool holds a client's next query until its cancel request has reached Postgres", async () => {
+test("a client's next query is held until the pending cancel request has reached Postgres", async () => {
   const { stream, postgres, server } = startClient();
   const cancel = Promise.withResolvers<void>();
   stream.receive(encodeQuery('SHOW work_mem'));
@@ -91,7 +91,7 @@ function startBehindCleanup() {
   return { ...started, answerCleanup };
 }
 
-test("a cancel waits for the pooled connection's reset, but not for the query to finish", async (context) => {
+test("a cancel request is sent as soon as the pooled connection's reset has finished", async (context) => {
   const { server, client, answerCleanup } = startBehindCleanup();
   const { mock } = context.mock.method(server, 'cancel', async () => {});
   void client.cancel();
@@ -102,7 +102,7 @@ test("a cancel waits for the pooled connection's reset, but not for the query to
   assert.equal(mock.callCount(), 1);
 });
 
-test('settings reported while a pooled connection is reset do not reach its next client', () => {
+test("a settings report during a connection's reset does not replace the new client's settings", () => {
   const { server, answerCleanup } = startBehindCleanup();
   answerCleanup(encodeForShim(REPORT.settings, Buffer.from('\0\0\0\0reloaded')));
   assert.match(server.session.settings, /own$/);
