@@ -1,6 +1,6 @@
 /**
- * Classifies errors as transient. Ingest and repair share this, because ingest retries until the repair that it needs
- * succeeds.
+ * Decides which errors are transient. Ingest and layer repair must use the same definition, because ingest keeps
+ * retrying until the repair that it needs succeeds.
  */
 
 import { StrataError, toStrataError } from '../base/errors.ts';

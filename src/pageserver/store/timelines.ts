@@ -65,7 +65,10 @@ export interface StoreLimits {
   readonly blockCacheBytes: number;
   readonly pageCacheBytes: number;
   readonly openFilesMax: number;
-  /** Layers below the garbage collection horizon are rewritten once this many bytes have newly fallen below it. */
+  /**
+   * Garbage collection rewrites the layers below its horizon once they contain at least this many bytes that it has not
+   * processed yet.
+   */
   readonly collectBytesMin: number;
   /** A compaction above this size runs alongside smaller ones instead of blocking them. */
   readonly largeMergeBytes: number;
@@ -96,7 +99,10 @@ export interface TimelinesOptions {
   readonly limits?: Partial<StoreLimits>;
   /** Runs compactions, by default on this thread. It is closed together with the set of timelines. */
   readonly compactor?: Compactor;
-  /** Returns a timeline's LSN at a time in milliseconds since 1970. If absent, no garbage is collected. */
+  /**
+   * Returns a timeline's LSN at a time in milliseconds since 1970. If this option is omitted, garbage collection is
+   * disabled.
+   */
   readonly lsnAt?: (timeline: Timeline, timeMs: number) => Lsn | undefined;
   /** The restart LSNs of a timeline's replication slots, for garbage collection. */
   readonly slotLsnsOf?: (timeline: Timeline) => readonly Lsn[];
@@ -130,7 +136,10 @@ export interface NewImport {
   readonly lsn: Lsn;
   /** The start of the record that ends at `lsn`. */
   readonly recordLsn: Lsn;
-  /** For a major upgrade: the ancestor and LSN (below `lsn`) from which unwritten keys are inherited. */
+  /**
+   * Set for a major upgrade: the ancestor timeline and its LSN, which is below `lsn`. The new timeline inherits from
+   * there all keys that the import does not write.
+   */
   readonly ancestor?: TimelineIndex['ancestor'];
 }
 
@@ -247,12 +256,15 @@ export class Timelines {
     return timelines;
   }
 
-  /** Adds timelines whose ancestors are among them or are already loaded. Returns those that are intact. */
+  /**
+   * Loads timelines from their indexes. Each one's ancestor must be in the same call, or already be loaded. Returns the
+   * timelines that are intact.
+   */
   load({ indexes, broken }: TimelineDirectories, brokenInStore: ReadonlyMap<string, string> = new Map()): Timeline[] {
     for (const timelineId of indexes.keys()) this.#broken.delete(timelineId);
     for (const [timelineId, reason] of [...broken, ...brokenInStore]) this.#markBroken(timelineId, reason);
-    // Mark a missing ancestor as broken. Otherwise a new timeline with that ID (templates have fixed IDs) would be
-    // mistaken for the ancestor.
+    // If a timeline's ancestor is missing, mark the ancestor's ID as broken. Otherwise a new timeline could be created
+    // with that ID, and be mistaken for the ancestor. This can happen because templates have fixed IDs.
     for (const timelineId of missingAncestors({ indexes, broken })) {
       if (this.#timelines.has(timelineId)) continue;
       this.#markBroken(
@@ -307,8 +319,9 @@ export class Timelines {
   }
 
   /**
-   * Keeps `lsn` readable through this timeline, or throws `history-gone`. The ancestor retains a branch point, so a
-   * base (shared page cache) can be leased there even after the branch's own garbage collection has passed it.
+   * Takes a lease that keeps `lsn` readable through this timeline, or throws `history-gone`. As an exception, a base
+   * (shared page cache) may lease a branch point even after the branch's garbage collection horizon has passed it,
+   * because the ancestor still retains that LSN.
    */
   lease(timeline: Timeline, holder: string, lsn: Lsn): void {
     const owner = timeline.ownerOf(lsn);
@@ -330,7 +343,10 @@ export class Timelines {
     this.#moved.add(timeline);
   }
 
-  /** Returns the timelines whose safekeeper feedback has changed since the last call. */
+  /**
+   * Returns the timelines whose progress, which the pageserver reports to the safekeepers, has changed since the last
+   * call.
+   */
   takeMoved(): ReadonlySet<Timeline> {
     const moved = this.#moved;
     if (moved.size > 0) this.#moved = new Set();
@@ -372,8 +388,8 @@ export class Timelines {
   }
 
   /**
-   * Resolves when the object store has the new timeline, and an index of its ancestor that was written from this
-   * pageserver's disk.
+   * Resolves when the object store has the new timeline, and also has an index of its ancestor that this pageserver
+   * uploaded.
    */
   async #storedWith(timeline: Timeline, ancestor: Timeline): Promise<void> {
     if (this.#remote === undefined) return;
@@ -446,8 +462,8 @@ export class Timelines {
   }
 
   /**
-   * Removes a timeline whose local creation failed. Otherwise any files left of it would keep its branch point from
-   * being garbage-collected forever.
+   * Removes a timeline whose creation on the local disk failed. Its leftover files would otherwise prevent garbage
+   * collection of its branch point forever.
    */
   async #undoCreation(timeline: Timeline, remote: Remote | undefined): Promise<void> {
     const { timelineId, directory } = timeline;
@@ -461,9 +477,9 @@ export class Timelines {
   }
 
   /**
-   * Creates a timeline whose first state `write` puts into the target. If writing fails, nothing remains. Resolves when
-   * the timeline is durable on disk and in the object store. If only the upload fails, the timeline exists locally and
-   * is uploaded later.
+   * Creates a timeline by import. The callback `write` supplies its initial contents. If `write` fails, nothing of the
+   * timeline remains. Resolves when the timeline is durable on disk and in the object store. If only the upload fails,
+   * the timeline exists locally and is uploaded later.
    */
   async import(request: NewImport, write: (target: ImportTarget) => Promise<void>): Promise<Timeline> {
     const timeline = await this.#import(request, write);
@@ -545,8 +561,8 @@ export class Timelines {
   }
 
   /**
-   * Creates a temporary, unregistered timeline in which a repair rebuilds layers from WAL. It has its own directory,
-   * and branches from `of` at `lsn`.
+   * Creates a temporary timeline in which a repair rebuilds layers from WAL. It branches from the timeline `of` at
+   * `lsn`, has its own directory, and is not added to the pageserver's list of timelines.
    */
   async makeShadow(of: Timeline, lsn: Lsn): Promise<Timeline> {
     const directory = `${of.directory}${SHADOW_SUFFIX}`;
@@ -578,8 +594,8 @@ export class Timelines {
   }
 
   /**
-   * Frees memory while the pageserver is idle: flushes large open layers and clears the caches. Flush errors are
-   * reported in the usual way.
+   * Frees memory while the pageserver is idle: flushes the large in-memory layers and clears the caches. A failed flush
+   * does not make this method reject.
    */
   async rest(): Promise<void> {
     const large = [...this.#timelines.values()].filter(({ openBytes }) => openBytes >= RESTING_OPEN_BYTES_MAX);
@@ -590,8 +606,8 @@ export class Timelines {
   }
 
   /**
-   * Flushes the largest open layer if all memory layers together exceed the limit. Call between records, after many
-   * puts.
+   * Flushes the largest in-memory layer that still receives WAL, if all in-memory layers together exceed the limit.
+   * Call between WAL records, after storing many values.
    */
   relieveMemory(): void {
     const { memoryBytesMax } = this.#limits;
@@ -672,8 +688,8 @@ export class Timelines {
     const { directory, index, timelineId } = timeline;
     await mkdir(directory, { recursive: true, mode: 0o700 });
     this.#options.onStep?.('timeline folder made');
-    // The directory fsync and the index write can run concurrently: after a power cut, the timeline exists only if both
-    // survived.
+    // The directory fsync and the index write need no ordering. After a power failure, the timeline exists only if both
+    // its directory and its index survived.
     await allDone([
       syncDirectory(this.#directory),
       replaceFile(join(directory, TIMELINE_INDEX_NAME), encodeTimelineIndex(index)),

@@ -14,10 +14,14 @@ export class TenantRemotes implements Remotes {
   readonly #transfers = new Transfers();
   readonly #remotes = new Map<string, Remote>();
 
-  /** `generation` belongs to this process, and is used for the templates that it imports. */
+  /**
+   * `options.generation` is the generation of this pageserver process, not of a project's attachment. It is used for
+   * the templates that this process imports.
+   */
   constructor(options: Options) {
     this.#options = options;
-    // A template never changes, so an index from any pageserver is valid, and no generation check is needed.
+    // A template timeline never changes, so the index that any pageserver uploaded for it is valid. The generation
+    // check therefore always passes.
     this.#add(TEMPLATE_TENANT_ID, { ...options, since: 0, generations: { isLatest: async () => true } });
   }
 

@@ -1,8 +1,9 @@
 /**
- * The projects of a cluster's pageserver. It starts with none, and control attaches each under a new generation.
+ * Manages the projects that are attached to one pageserver of a cluster. The pageserver starts with none, and the
+ * control plane attaches each project under a new generation.
  *
- * An attachment always begins with the state in the object store. The local disk only saves downloads, and the
- * safekeepers have the WAL after that state.
+ * An attached project always starts from its state in the object store, and gets later WAL from the safekeepers. Files
+ * on the local disk serve only to avoid downloads.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -49,8 +50,8 @@ interface Tenant extends Attachment {
 }
 
 /**
- * The RPC parameters that identify a project's attachment to this pageserver, which the caller (cluster/pageservers/)
- * adds to each call, and those that name timelines.
+ * The RPC parameters that determine which project a call concerns: the timeline IDs, and the project's attachment to
+ * this pageserver. The caller (cluster/pageservers/) adds the attachment to each call.
  */
 interface RoutedParams {
   readonly attachment?: Attachment;
@@ -99,8 +100,8 @@ export class Tenants implements TenantService {
     return this.#locks.run(tenantId, async () => {
       if (this.#generationOf(tenantId) >= generation) return { storedGeneration: this.#generationOf(tenantId) };
       if (this.#attached.has(tenantId)) {
-        // Contact the object store before unloading the project's timelines, so that they are still served if the store
-        // is down.
+        // Check that the object store is reachable before unloading the project's timelines. If it is down, this
+        // throws, and the timelines are still served.
         await this.#newestIndexes(tenantId);
         await this.#unload(tenantId);
       }
@@ -115,7 +116,9 @@ export class Tenants implements TenantService {
   async handOver(attachment: Attachment): Promise<Handover> {
     const remote = this.#options.remotes.of(this.#tenant(attachment));
     const handover = await prepareHandover(this.#options, remote, attachment.tenantId);
-    await remote.settled(SWITCH_MS); // Wait for queued deletions, which would otherwise leave orphans.
+    // Wait for the queued deletions in the object store. Objects that are still undeleted when the project moves would
+    // become orphans.
+    await remote.settled(SWITCH_MS);
     return handover;
   }
 
@@ -192,7 +195,10 @@ export class Tenants implements TenantService {
     return Array.from((await listIndexes(this.#options.store, tenantId)).values(), (indexes) => indexes.at(-1)!);
   }
 
-  /** Returns the local timelines whose last uploaded index the store has lost, with no newer index in its place. */
+  /**
+   * Returns the IDs of the timelines on the local disk for which the object store has lost data: it has neither the
+   * last index that this pageserver uploaded, nor a newer one.
+   */
   async #lostByStore(tenantId: string): Promise<string[]> {
     const stored = await listIndexes(this.#options.store, tenantId);
     return (this.#onDisk.get(tenantId) ?? []).filter((timelineId) => {

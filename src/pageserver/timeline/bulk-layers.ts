@@ -1,7 +1,7 @@
 /**
- * Writes the layers of a record whose values are too large for memory. The values are streamed to files, and the
- * timeline adopts the layers when it ingests the record (timeline.ts). The record's other values have the same LSN
- * range and different keys, so all of them form one run.
+ * Writes the pages of a WAL record that is too large for memory directly to layer files. The timeline adds these layers
+ * to its index when it has ingested the record (timeline.ts). The record's remaining values are flushed from memory to
+ * layers with the same LSN range and different keys, so all these layers form one sorted run.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -18,7 +18,10 @@ const SLICE_MS = 2;
 export interface BulkOptions {
   readonly directory: string;
   readonly timelineId: string;
-  /** The LSN range of the layers to write for one very large record. All values are stored at the range's last LSN. */
+  /**
+   * The LSN range of the layer files that are written for a WAL record too large for memory. All of the record's values
+   * are stored at the last LSN of the range.
+   */
   readonly lsnStart: Lsn;
   readonly lsnEnd: Lsn;
   /** Called periodically while the layers are written. An exception from it aborts the writing. */

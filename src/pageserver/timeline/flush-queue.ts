@@ -12,8 +12,8 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 export interface FrozenLayer {
   readonly layer: MemoryLayer;
   /**
-   * If this in-memory layer holds one record too large for memory: the layer files to which that record's pages were
-   * written directly.
+   * The layer files to which the pages of a very large WAL record were written directly, bypassing memory. The record's
+   * other values are in `layer`. Empty if there is no such record.
    */
   readonly bulk: readonly LayerDescription[];
   readonly lastRecordLsn: Lsn;
@@ -89,8 +89,8 @@ export class FlushQueue {
   }
 
   /**
-   * Stops the queue, and resolves when no flush is running. Failed flushes are not retried. With `isGivenUp`, only the
-   * current flush is completed.
+   * Stops the queue, and resolves when no flush is running. Failed flushes are not retried. If `isGivenUp` is true,
+   * only the current flush is completed, and the other queued layers are not flushed.
    */
   async stop(isGivenUp: boolean): Promise<void> {
     this.#isStopped = true;

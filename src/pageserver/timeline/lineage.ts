@@ -21,7 +21,9 @@ import type { History, LineageStep } from './read.ts';
 /** The fewest ancestors for which Bloom filters are worth their memory. */
 const FILTERED_FROM = 8;
 const GROUP_SIZES = [256, 64, 16, 4];
-/** An ancestor or group with more keys than this gets no filter, and is always searched. */
+/**
+ * An ancestor timeline, or a group of ancestors, with more keys than this gets no Bloom filter. Reads always search it.
+ */
 const KEYS_MAX = 200_000;
 const ENTRY_BYTES_MIN = 32;
 const CACHED_FILTERS_MAX = 64;
@@ -39,7 +41,7 @@ export interface Ancestor {
  */
 export function makeLineage(own: History, ancestors: readonly Ancestor[]): LineageStep[] {
   const steps: LineageStep[] = [{ history: own, endLsn: Infinity, filter: undefined, groups: NO_GROUPS }];
-  // Skip an ancestor that has reached the branch point without storing any value.
+  // Reads can skip an ancestor that has ingested WAL up to the branch point and has no value at or before that point.
   const hasValues = ({ history, endLsn }: Ancestor): boolean =>
     history.lastRecordLsn < endLsn || oldestValueLsn(history) <= endLsn;
   if (ancestors.length < FILTERED_FROM) {
@@ -51,8 +53,9 @@ export function makeLineage(own: History, ancestors: readonly Ancestor[]): Linea
 }
 
 /**
- * Appends `ancestors` to the list of timelines that a read searches. The nearest is at `depth`, counting the root as 1.
- * Groups of `size` ancestors share a Bloom filter, and each group is divided recursively by the `smaller` sizes.
+ * Appends `ancestors`, nearest first, to the list of timelines that a read searches. `depth` is the nesting depth of
+ * `ancestors[0]`, where the root timeline has depth 1. Groups of `size` ancestors share a Bloom filter, and each group
+ * is divided recursively into groups of the `smaller` sizes.
  */
 function addSteps(
   steps: LineageStep[],
@@ -97,8 +100,8 @@ function oldestValueLsn({ memoryLayers, layerMap }: History): Lsn {
 const made = new WeakMap<History, Map<string, KeyFilter>>();
 
 /**
- * Returns one Bloom filter of the keys of all these ancestors, or undefined if they have too many keys or are still
- * ingesting.
+ * Returns a combined Bloom filter of the keys of the ancestor timelines in `members`. Returns undefined if they have
+ * too many keys, or have not yet ingested all the inherited WAL.
  */
 function filterOf(members: readonly Ancestor[], size: number): KeyFilter | undefined {
   const { history, endLsn } = members[0]!;

@@ -31,7 +31,7 @@ export class PageCache {
     this.#entries = new GenerationCache(maxBytes);
   }
 
-  /** Returns the key's cached value, if it dates from `lsn` or earlier. */
+  /** Returns the key's cached value, unless that value was written after `lsn`. */
   find(timelineNumber: number, key: Key, lsn: Lsn): CachedValue | undefined {
     const entry = this.#entries.get(hash(timelineNumber, key));
     if (entry === undefined || entry.fromLsn > lsn || entry.timelineNumber !== timelineNumber) return undefined;

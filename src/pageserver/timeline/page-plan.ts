@@ -121,8 +121,8 @@ export class PlanRunner {
   }
 
   /**
-   * Builds pages into `out` from the images and WAL records that the main thread collected in `plan`. Throws if a block
-   * is corrupt or a record cannot be replayed, and `out` is then invalid.
+   * Builds pages into `out` from the images and WAL records that the main thread collected in `plan`. Throws if a layer
+   * block is corrupt or a record cannot be replayed, and `out` is then invalid.
    */
   run(plan: Buffer, versions: WalVersions, out: Buffer): void {
     const view = viewOf(plan);

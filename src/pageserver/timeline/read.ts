@@ -41,8 +41,9 @@ export interface History {
 }
 
 /**
- * One timeline that a read searches (the timeline itself or an ancestor), with the LSN up to which it applies. These
- * objects must all have the same fields in the same order, because a read may iterate over hundreds of them.
+ * One timeline that a read searches (the timeline itself or an ancestor), with the LSN up to which it applies. A read
+ * may iterate over hundreds of these objects. For V8 to do that fast, they must all have the same fields in the same
+ * order.
  */
 export interface LineageStep {
   readonly history: History;
@@ -51,8 +52,8 @@ export interface LineageStep {
   /** A Bloom filter of this timeline's keys up to `endLsn`. If undefined, the timeline may have any key. */
   readonly filter: KeyFilter | undefined;
   /**
-   * Bloom filters for groups of ancestors, each covering the list entries from this one up to but excluding entry
-   * `next`. The largest group is first.
+   * Combined Bloom filters for the groups of ancestors that begin at this entry of the lineage, largest group first. If
+   * a filter excludes a key, the search can skip to the lineage entry at index `next`.
    */
   readonly groups: readonly { readonly filter: KeyFilter; readonly next: number }[];
 }
@@ -61,8 +62,8 @@ export interface LineageStep {
 export type Lineage = readonly LineageStep[];
 
 /**
- * Applies a record, init record or derived value with LSN `lsn` to a page in place. Throws if it cannot. An init record
- * overwrites the whole page, so the previous contents do not matter.
+ * Applies a stored change with LSN `lsn` to a page in place, and throws if it cannot. The change is a WAL record or a
+ * derived change (value.ts). If the record initializes the page, the page's previous contents do not matter.
  */
 export type Replay = (page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion) => void;
 
@@ -130,8 +131,10 @@ export class HistoryReader {
   }
 
   /**
-   * Searches for the key's values. Returns true if `chain` has changes to replay, on the image `#base` or on its own
-   * oldest value. Returns false if the result is just `#base`, which is undefined for a missing key.
+   * Collects the values needed to read the key at `lsn`. Stores the newest image, if any, in `#base`, and later changes
+   * in `chain`. Returns true if `chain` has changes to replay; without a `#base`, replay starts from the oldest value
+   * in `chain`. Returns false if `#base` alone is the result, in which case undefined means that the key does not
+   * exist.
    */
   #find(lineage: Lineage, key: Key, lsn: Lsn, chain: Collector): boolean {
     chain.clear();
@@ -255,8 +258,8 @@ export class HistoryReader {
   }
 
   /**
-   * Returns true for a large read of a fork that exceeds a quarter of the block cache. As in Postgres' buffer manager,
-   * such a scan bypasses the main cache.
+   * Returns true if a read of `count` pages counts as part of a scan: it is a large read, and the fork is larger than a
+   * quarter of the block cache. As in Postgres' buffer manager, such a scan bypasses the main cache.
    */
   isScan(lineage: Lineage, fork: RelationFork, count: number, lsn: Lsn, versions: WalVersions): boolean {
     if (count < SCAN_COUNT_MIN) return false;
@@ -300,8 +303,8 @@ export class HistoryReader {
 }
 
 /**
- * Replays the key's collected changes on the image `base`, or on the oldest collected value. A page that was never
- * written is all zeros.
+ * Builds a page in `page` by replaying the changes in `values`, oldest first. Replay starts from the oldest value if
+ * that is a page image, and otherwise from `base`. A page that was never written is all zeros.
  */
 export function buildPage(
   page: Buffer,

@@ -1,8 +1,11 @@
-/** Whether this process is advancing a download or a rebuild of a layer. Readers of pages then keep waiting. */
+/**
+ * Tracks whether a download or rebuild of a layer in this process is making progress. While it is, computes keep
+ * waiting for the pages that they requested.
+ */
 
 /**
- * How recently a layer repair must have advanced to count as progressing. A compute asks about this after it has waited
- * a minute for a page.
+ * A layer repair counts as progressing if it has advanced within this time. A compute that has waited a minute for a
+ * page asks whether a repair is progressing, and keeps waiting if it is.
  */
 const RECENT_MS = 30_000;
 

@@ -1,6 +1,6 @@
 /**
- * Reads are synchronous, so they throw when they meet a missing or corrupt layer. This module restores the layer and
- * retries the read until it succeeds.
+ * Page reads are synchronous, so they cannot wait for a download, and throw if a layer is missing or corrupt. This
+ * module catches the error, restores the layer and retries the read.
  */
 
 import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
@@ -11,8 +11,8 @@ export type Repair = (damage: LayerCorruptError) => Promise<void>;
 /** The most corrupt layers that one read may repair. */
 const REPAIRS_MAX = 16;
 /**
- * The most downloads for one read. It is high because a downloaded layer may be evicted again before the last one
- * arrives.
+ * The most layer downloads for one read. The limit is high because a downloaded layer may be evicted, and need another
+ * download, before all layers of the read have arrived.
  */
 const FETCHES_MAX = 100_000;
 

@@ -1,4 +1,7 @@
-/** Replays stored values on pages: redo for WAL records, and derived changes for their implied effects. */
+/**
+ * Applies a layer's stored changes to pages. A change is either a WAL record to redo, or a derived change: an effect of
+ * a record on a page that the record does not reference.
+ */
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -36,7 +39,9 @@ export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: Pg
   applyDerived(page, change.subtype, change.payload);
 }
 
-/** Returns views of the whole buffer that contains the value. */
+/**
+ * Returns a Buffer and a DataView over the whole ArrayBuffer that contains the given value. The last result is cached.
+ */
 function memoryOf({ buffer }: Buffer): Memory {
   if (memory.buffer !== buffer) memory = makeMemory(buffer);
   return memory;

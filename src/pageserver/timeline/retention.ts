@@ -21,7 +21,10 @@ export interface Horizon {
   readonly lsn: Lsn;
   /** The time that the garbage collection horizon corresponds to, by commit timestamps, in milliseconds since 1970. */
   readonly timeMs: number;
-  /** The oldest WAL that a replication slot needs, if it is below `lsn`. That WAL is kept, but its pages are not. */
+  /**
+   * The LSN of the oldest WAL that a replication slot needs, if it is below `lsn`. WAL is retained from this LSN, but
+   * page history only from `lsn`.
+   */
   readonly slotLsn?: Lsn | undefined;
 }
 

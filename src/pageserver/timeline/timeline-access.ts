@@ -29,38 +29,43 @@ export interface TimelineWriter extends Pick<TimelineReader, 'pgVersion' | 'last
    */
   putRecord(record: WalRecord, block: WalBlock, needsNoPrior: boolean): void;
   /**
-   * Stores values that are too large for memory, for the next record, which ends at `endLsn`. Keys must be strictly
-   * ascending, and the record itself must put no key between the first and the last. The values become visible with the
-   * `advance` to `endLsn`, and are dropped if that never happens. A second call replaces the first.
+   * Stores the values of the next WAL record that are too large for memory. That record ends at `endLsn`. Keys must be
+   * strictly ascending, and the record's other values must have no key between the first and the last of them. The
+   * values become visible with the `advance` to `endLsn`, and are dropped if that never happens. A second call replaces
+   * the first.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void>;
   /**
-   * Returns the newest image of `key`, including puts that are not visible yet, or undefined if the key does not exist.
-   * The caller must not modify it.
+   * Returns the newest image of `key`, or undefined if the key does not exist. This includes values that were stored
+   * since the last `advance`, and are not yet visible to readers. The caller must not modify the result.
    */
   get(key: Key): Buffer | undefined;
-  /** Returns the existing keys in the range in order, including puts that are not visible yet. */
+  /**
+   * Returns the existing keys in the range with their values, in key order. This includes values that were stored since
+   * the last `advance`, and are not yet visible to readers.
+   */
   scan(range: KeyRange): KeyImage[];
   /**
    * Makes everything up to `endLsn` visible, and wakes its waiters. `recordStartLsn` is the start of the record that
    * ends at `endLsn`.
    */
   advance(endLsn: Lsn, recordStartLsn: Lsn): void;
-  /** Discards the puts since the last `advance`, after a record has failed to ingest. */
+  /** Discards the values stored since the last `advance`. Call it after a WAL record has failed to ingest. */
   discard(): void;
   /**
-   * Set by ingest, and called between records before a flush. Ingest then stores the in-memory end of the WAL index
-   * (record boundaries and commit times) at `lastRecordLsn`, so that the flushed layer is self-contained.
+   * A callback that ingest sets, and that the timeline calls between records before a flush. It stores the newest,
+   * in-memory chunk of the WAL index (record boundaries and commit times) at `lastRecordLsn`, so that the flushed layer
+   * includes that chunk.
    */
   beforeFlush?: () => void;
   /**
-   * Set by ingest. Returns the end of the WAL index (record boundaries and commit times) that is still only in memory.
-   * The next record changes it, so use it immediately.
+   * A callback that ingest sets. It returns the newest chunk of the WAL index (record boundaries and commit times),
+   * which is still only in memory. The next record changes that chunk, so use the result immediately.
    */
   indexTail?: () => WalIndexChunk | undefined;
   /**
-   * For a branch with no records of its own yet, returns the last WAL index chunk up to the branch point. Otherwise
-   * returns undefined.
+   * For a branch with no records of its own yet, returns its ancestor's last WAL index chunk, truncated at the branch
+   * point. Otherwise returns undefined.
    */
   inheritedIndex?(): WalIndexChunk | undefined;
 }

@@ -58,7 +58,10 @@ export interface TimelineIndex {
   readonly layers: readonly LayerDescription[];
 }
 
-/** Returns the LSN after which the timeline's own values lie. It is below startLsn only after a major upgrade. */
+/**
+ * Returns the LSN after which the timeline stores its own values: its branch point, or `startLsn` if it has no
+ * ancestor. It is below `startLsn` only for a timeline created by a major upgrade.
+ */
 export function branchLsnOf({ ancestor, startLsn }: TimelineIndex): Lsn {
   return ancestor?.lsn ?? startLsn;
 }

@@ -87,7 +87,7 @@ export interface TimelineLimits {
   readonly frozenLayersMax: number;
 }
 
-/** An LSN above all others, for reading puts that are not visible yet. */
+/** An LSN above all others. A read at this LSN includes the values that ingest has stored but not yet made visible. */
 const UNCOMMITTED_LSN = Number.MAX_SAFE_INTEGER;
 let timelineCount = 0;
 
@@ -199,9 +199,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * The LSN of the oldest WAL that the timeline's uploaded index needs, as of the last confirmation of the generation.
-   * Before the first confirmation, it comes from the local index. That releases no WAL, because `remoteConsistentLsn`
-   * is still the timeline's start.
+   * The LSN of the oldest WAL that the timeline's index in the object store needs. It is updated when the control plane
+   * confirms this pageserver's generation. Until the first confirmation, it comes from the local index. That value
+   * cannot make safekeepers delete WAL, because `remoteConsistentLsn` is then still the timeline's start.
    */
   get remoteOldestLsn(): Lsn {
     return this.#remoteOldestLsn;
@@ -259,7 +259,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     if (this.#horizon !== undefined) return this.#horizon.lsn;
     let oldestLsn = this.branchLsn;
     for (const ancestor of this.ancestors()) {
-      // If an ancestor's horizon has passed the branch point, only that point is guaranteed to be readable.
+      // If the ancestor's garbage collection horizon is after the branch point, the branch point itself is still
+      // readable, but no earlier LSN is guaranteed to be.
       if (ancestor.#horizon !== undefined) return Math.min(oldestLsn, ancestor.#horizon.lsn);
       oldestLsn = ancestor.branchLsn;
     }
@@ -312,7 +313,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.onStep?.('horizon written');
   }
 
-  /** Throws when the timeline is closed or deleted. */
+  /** Throws if the timeline has been closed or deleted. */
   assertRunning(): void {
     if (this.#stopped !== undefined) throw this.#stoppedError();
   }
@@ -349,8 +350,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Writes the pages of a record that is too large for memory directly to layer files. The index lists them together
-   * with the record's other values. A crash before that leaves only unreferenced files.
+   * Writes the pages of a WAL record that is too large for memory directly to layer files. These files enter the
+   * timeline's index only when the record's other values are flushed. A crash before then leaves only unreferenced
+   * files.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void> {
     const done = this.#writeBulk(pieces, endLsn, signal);
@@ -364,8 +366,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // The temporary timeline of a layer repair does not continue its ancestor's last WAL index chunk. It begins where a
-    // flush ended, and that flush stored the complete chunk.
+    // An ancestor with the same ID means that this is the temporary timeline of a layer repair. It has no WAL index
+    // chunk to continue: it begins where a flush ended, and that flush stored the complete chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
@@ -635,9 +637,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Puts images of hot pages at the last record's LSN. Full-page writes are off, so a frequently changed page would
-   * otherwise build a long chain of records. The image shortens reads, but replaces no value. A page that cannot be
-   * read now is skipped, and its next reader gets the error.
+   * Stores a current image of each of these frequently changed pages, at the last record's LSN. Full-page writes are
+   * off, so a read of such a page would otherwise replay a long chain of records. The records stay stored too. A page
+   * that cannot be read now is skipped, and its next reader gets the error.
    */
   #putImages(keys: readonly Key[]): void {
     for (const key of keys) {

@@ -101,10 +101,7 @@ export function bucketOfChunkKey(key: Key): number {
   return key.spc * 2 ** 32 + key.db;
 }
 
-/**
- * What commit timestamps show about the clock at a position in the WAL: the latest time, and where the clock was last
- * set back.
- */
+/** The state of Postgres' clock at a position in the WAL, inferred from the commit timestamps up to that position. */
 export interface ClockState {
   /** The latest commit time since the clock was last set back; NO_TIME before any commit. */
   readonly latestUs: number;

@@ -82,9 +82,10 @@ export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): Time
 }
 
 /**
- * Like `lsnForTimestamp`, for callers that read or retain the state. It steps back to the end of the previous commit,
- * but not before the timeline's start or horizon. WAL after that commit is uncommitted, but may already be destructive:
- * DROP DATABASE removes its files before it commits.
+ * Like `lsnForTimestamp`, but moves the result back to the end of the preceding commit, though not before the
+ * timeline's start or garbage collection horizon. Use it if the state at that time will be read or retained. The WAL
+ * after that commit is uncommitted, but may already have destroyed data: DROP DATABASE removes its files before it
+ * commits.
  */
 export function stateOfTime(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
   const { kind, lsn } = lsnForTimestamp(timeline, timeUs);
@@ -96,9 +97,9 @@ export function stateOfTime(timeline: IndexedTimeline, timeUs: number): Timestam
 const CHUNKS_SEARCHED = 1000;
 
 /**
- * Returns the time of the state at `lsn`, in microseconds since 2000-01-01: that of its latest commit since the clock
- * was last set back. Returns undefined if no commit is known. Unless the clock was set back later, `lsnForTimestamp` of
- * the result includes all commits of that state.
+ * Returns the time of the state at `lsn`, in microseconds since 2000-01-01. This is the latest commit time up to `lsn`,
+ * counting only commits since the clock was last set back. Returns undefined if no commit is known. Passing the result
+ * to `lsnForTimestamp` gives a state with all commits up to `lsn`, unless the clock was set back later.
  */
 export function timestampOfLsn(timeline: IndexedTimeline, lsn: Lsn): number | undefined {
   const { latestUs } = clockAt(timeline, lsn);
@@ -106,8 +107,9 @@ export function timestampOfLsn(timeline: IndexedTimeline, lsn: Lsn): number | un
 }
 
 /**
- * Returns the end of the last commit at or before `lsn`. No change between there and `lsn` is visible to any
- * transaction. Returns `lsn` itself if the last CHUNKS_SEARCHED chunks have no commit.
+ * Returns the end of the last commit record at or before `lsn`. Changes between that commit and `lsn` are uncommitted,
+ * so a reader at `lsn` does not see them. Returns `lsn` itself if the last CHUNKS_SEARCHED chunks of the WAL index have
+ * no commit.
  */
 export function lastCommitEnd(timeline: IndexedTimeline, lsn: Lsn): Lsn {
   let upTo = lsn;
@@ -147,13 +149,13 @@ function ownerOf(timeline: IndexedTimeline, lsn: Lsn): IndexedTimeline {
 
 /** Returns the time of the commit that starts at `startLsn`, or undefined if the index no longer has it. */
 function timeOfCommit(timeline: IndexedTimeline, startLsn: Lsn): number | undefined {
-  // A record that starts exactly at a timeline's start belongs to that timeline.
+  // Add 1, because a record that starts exactly at a branch point belongs to the child timeline, not to its ancestor.
   const found = chunkAtOrBefore(ownerOf(timeline, startLsn + 1), walIndexBucket(startLsn));
   const record = found?.chunk.starts.indexOf(startLsn) ?? -1;
   return found?.chunk.commits.find((commit) => commit.record === record)?.timeUs;
 }
 
-/** The last record of a timeline, or of what it inherits, that ends at or before `lsn`. */
+/** Returns the last WAL record that ends at or before `lsn`, in the timeline or in the history that it inherits. */
 function lastRecord(timeline: IndexedTimeline, lsn: Lsn): RecordPosition | undefined {
   const { reader } = timeline;
   if (lsn >= reader.lastRecordLsn) return { startLsn: reader.lastRecordStartLsn, endLsn: reader.lastRecordLsn };
@@ -183,7 +185,7 @@ function firstLater(
   endLsn: Lsn,
   timeUs: number,
 ): { lsn: Lsn; timeBefore: number } {
-  // Find the oldest timeline in the ancestry that has a later commit.
+  // Among this timeline and its ancestors, find the oldest that has a commit later than `timeUs`.
   let owner = timeline;
   let ownEndLsn = endLsn;
   for (let at: IndexedTimeline | undefined = timeline; at !== undefined; at = at.ancestor) {
@@ -207,8 +209,8 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // The latest commit time before a WAL index chunk can exceed `timeUs` only at the beginning of the index: after an
-  // import, or at the garbage collection horizon.
+  // If a commit before this chunk is already later than `timeUs`, that commit precedes the WAL index, which begins at
+  // an import or at the garbage collection horizon. Return the LSN at which the index begins.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;
@@ -224,8 +226,8 @@ function firstLater(
 }
 
 /**
- * Returns the latest commit time up to the end of the WAL index chunk, among the commits between `fromLsn` and
- * `endLsn`.
+ * Returns the latest commit time in this WAL index chunk or before it. Only commits between `fromLsn` and `endLsn`
+ * count.
  */
 function latestIn(chunk: WalIndexChunk, fromLsn: Lsn, endLsn: Lsn): number {
   let latest = chunk.starts[0]! > fromLsn ? chunk.timeBefore : NO_TIME;

@@ -69,7 +69,7 @@ test("each record is replayed by its own Postgres version's rules after major up
   timelines = await open();
   assertReplayed();
 
-  // Write enough records that compaction builds an image from the whole history.
+  // Write enough records that compaction replays the page's whole history to build a page image.
   const missingRuns = RUNS_TO_MERGE - deltaRuns(latest().index.layers).length;
   for (let run = 0; run < missingRuns; run++) await write(latest(), TAIL_RECORDS_MAX);
   await timelines.compaction.settled();

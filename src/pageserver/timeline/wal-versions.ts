@@ -1,7 +1,7 @@
 /**
- * Which major of Postgres wrote each part of a timeline's history. After a major upgrade, one page can have records of
- * several majors, and each record must be replayed by the rules of its own. LSNs only rise along a lineage, so a
- * record's LSN identifies its major.
+ * Records which Postgres major version wrote each part of a timeline's history. After a major upgrade, one page can
+ * have WAL records from several versions, and each record must be replayed by the rules of the version that wrote it.
+ * LSNs only increase from ancestor to descendant, so a record's LSN determines its version.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -14,7 +14,7 @@ import type { TimelineIndex } from './timeline-index.ts';
  */
 export interface WalVersions {
   readonly pgVersion: PgVersion;
-  /** The LSN of the first state of this major version, or 0 if there was no upgrade. */
+  /** The LSN from which the history uses this major version: the LSN of the upgrade, or 0 if there was none. */
   readonly fromLsn: Lsn;
   readonly earlier: WalVersions | undefined;
 }

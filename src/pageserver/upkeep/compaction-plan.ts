@@ -38,8 +38,8 @@ export function deltaRuns(layers: readonly LayerDescription[]): LayerRun[] {
 }
 
 /**
- * Returns the sorted runs of image layers, which imports create. Compaction can treat them as delta layers of a single
- * LSN.
+ * Groups the image layers, which imports create, into sorted runs. Compaction can treat an image layer as a delta layer
+ * whose changes all have one LSN.
  */
 export function imageRuns(layers: readonly LayerDescription[]): LayerRun[] {
   return runsOf(layers, 'image');

@@ -236,7 +236,7 @@ describe("compaction of a timeline's layers", () => {
     };
     for (let i = 0; i < RUNS_TO_MERGE - 1; i++) await write();
     const before = new Set(readdirSync(root.directory));
-    // Block the temporary index file, so that the index on disk is certainly still the old one.
+    // Put a directory at the temporary index path, so that the index write fails before it can replace the old index.
     const next = join(root.directory, 'index.partial');
     mkdirSync(next);
     await assert.rejects(

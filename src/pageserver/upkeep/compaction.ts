@@ -62,8 +62,9 @@ export class Compaction {
     () => this.#waiting.size > 0,
   );
   /**
-   * The timeline with a running large compaction. `#small` tracks the small compactions that started alongside it. The
-   * next queued task that replaces or evicts layers waits for them.
+   * The timeline on which a large compaction is running, if any. Small compactions may run at the same time, and
+   * `#small` resolves when they end. The next queued task that replaces or evicts layers waits for those small
+   * compactions too.
    */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;
@@ -261,9 +262,9 @@ export class Compaction {
   }
 
   /**
-   * Returns a unique revision number for the file names of a compaction's layers. After an index write with an unknown
-   * outcome, the index on disk may list an earlier compaction's layers, which the next one must not overwrite or
-   * remove.
+   * Returns an unused revision number for the file names of a compaction's layers. Numbers are never reused, even after
+   * a failed compaction. If its index write had an unknown outcome, the index on disk may list its layers, so the next
+   * compaction must not overwrite or remove them.
    */
   #nextRevision(timeline: Timeline, runs: readonly LayerRun[]): number {
     const revisions = runs.flatMap((run) => run.layers.map((layer) => layer.revision ?? 0));
@@ -273,8 +274,8 @@ export class Compaction {
   }
 
   /**
-   * Runs the compaction. Evicted input layers are downloaded first, and other layers when they are needed. Nothing is
-   * evicted meanwhile.
+   * Runs a compaction. Evicted input layers are downloaded first. Any other evicted layer is downloaded when the
+   * compaction turns out to need it. No layer is evicted meanwhile.
    */
   async #mergeWhole(timeline: Timeline, job: MergeJob): Promise<LayerDescription[]> {
     const { compactor, fetch } = this.#options;

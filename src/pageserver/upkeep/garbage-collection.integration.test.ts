@@ -69,7 +69,7 @@ describe('garbage collection of page history', () => {
     return timelines.create({ ...ids, ancestorLsn: lsn, ancestorRecordLsn: lsn - 8 });
   }
 
-  /** Writes `count` records that each replace the first block. */
+  /** Writes `count` records, each with a new image of the page `BLOCKS[0]`. */
   function write(timeline: Timeline, count: number): void {
     for (let i = 0; i < count; i++) {
       const lsn = timeline.lastRecordLsn + 8;

@@ -44,8 +44,8 @@ export interface GarbageCollectionOptions {
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
   /**
-   * Garbage collection rewrites layers once the uncollected bytes below its horizon reach this size, and half the size
-   * of the layers that it has already rewritten.
+   * Garbage collection rewrites a timeline's layers only if the not yet collected layers below its horizon have at
+   * least this many bytes. They must also be at least half as large as the layers that it has already rewritten.
    */
   readonly collectBytesMin: number;
 }
@@ -73,7 +73,10 @@ export class GarbageCollection {
     this.#steadyStartMs = options.steadyNow();
   }
 
-  /** Suspends the project's garbage collection for one lease duration, as after a start. */
+  /**
+   * Suspends the project's garbage collection for one lease duration, so that readers can renew their LSN leases. The
+   * same pause follows a pageserver start.
+   */
   pause(tenantId: string): void {
     this.#pausedAtMs.set(tenantId, this.#elapsedMs);
   }
@@ -158,12 +161,12 @@ export class GarbageCollection {
       const slotLsns = await readWithRepair(() => slotLsnsOf(timeline), repair);
       const before = timeline.horizon;
       const { lsn, timeMs } = isMoving() ? wanted : before!;
-      // WAL is removed in whole segments. A replication slot that needs WAL before the oldest retained segment is
-      // already lost.
+      // Find the start of the oldest WAL that is still retained; WAL is removed in whole segments. A replication slot
+      // that needs earlier WAL is already lost, and is ignored.
       const retainedLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
-      // Do not retain WAL for replication slots that lag by more than twice the limit on slot WAL. A slot that was
-      // invalidated at a compute's start still looks valid here until that compute stops cleanly. The factor of two
-      // lets Postgres enforce the limit first, at a checkpoint.
+      // Do not retain WAL for a replication slot that lags by more than twice SLOT_LAG_MAX_BYTES. This bound is needed
+      // because a slot that was invalidated at a compute's start still looks valid to the pageserver until that compute
+      // stops cleanly. The factor of two lets Postgres enforce its own limit first, at a checkpoint.
       const oldestLsn = Math.max(retainedLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
       const needed = slotLsns.filter((each) => each > 0 && each >= oldestLsn && each < lsn);
       const next = { lsn, timeMs, ...(needed.length === 0 ? {} : { slotLsn: Math.min(...needed) }) };
@@ -174,9 +177,9 @@ export class GarbageCollection {
 }
 
 /**
- * Returns the sorted runs of layers at or below the garbage collection horizon if they are worth rewriting. Imported
- * image layers are included once those runs reach half their size. An import whose layers have overlapping key ranges
- * (a multi-part import) is never included.
+ * Returns the sorted runs of layers that garbage collection should rewrite, or undefined if that is not worthwhile yet.
+ * These are the runs at or below the horizon. The image layers of an import are added once those runs are at least half
+ * as large as the image layers. The layers of a multi-part import, whose key ranges overlap, are never added.
  */
 export function runsToCollect(
   runs: readonly LayerRun[],

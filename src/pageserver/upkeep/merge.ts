@@ -59,8 +59,8 @@ export interface MergeJob {
   /** The sorted runs of layers to compact, oldest first, each in key order. */
   readonly runs: readonly (readonly LayerDescription[])[];
   /**
-   * All layers of the timeline and then of its ancestors, each with its end LSN. Compaction needs them to build pages
-   * whose history begins before its input layers.
+   * The layers of the timeline and then of each ancestor, with the LSN up to which each timeline's history applies.
+   * Compaction needs them to build pages whose history begins before its input layers.
    */
   readonly lineage: readonly MergeLineageStep[];
   readonly retention: Retention | undefined;
@@ -116,8 +116,8 @@ class Merge {
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
   /**
-   * The oldest bucket (64 KiB of WAL) of the WAL index that lookups at the garbage collection horizon need.
-   * `#retainedBuckets` has those that branch points and leased LSNs need.
+   * The oldest WAL index bucket (64 KiB of WAL) that a lookup at the garbage collection horizon needs.
+   * `#retainedBuckets` lists the buckets that lookups at branch points and leased LSNs need.
    */
   #oldestBucket: number | undefined;
   #retainedBuckets: ReadonlySet<number> | undefined;
@@ -188,7 +188,8 @@ class Merge {
     for (let i = 0; i < entries.length; i++) {
       const { lsn, value } = entries[i]!;
       const nextLsn = entries[i + 1]?.lsn;
-      // Put a page's newest image into the layer file's separate section for such images, because most reads need it.
+      // A layer file has a separate section for the newest image of each page, which is what most reads need. If the
+      // page's last value is an image, write it to that section.
       const isNewest = chain !== undefined && nextLsn === undefined;
       if (isNewest && value[0] === VALUE_KIND.image) writer.addNewest(key, lsn, value);
       else writer.add(key, lsn, value);
@@ -226,8 +227,8 @@ class Merge {
       for (let point = 0; !isNeeded && point < lsns.length; point++) {
         isNeeded = lsn <= lsns[point]! && lsns[point]! < nextBaseLsn && isVisibleAt(point);
       }
-      // If any read at or after the garbage collection horizon needs a value below the horizon, a read exactly at the
-      // horizon needs it too.
+      // For a value at or below the garbage collection horizon, check only whether a read exactly at the horizon needs
+      // it. No read at a later LSN can need the value otherwise.
       if (lsn <= horizonLsn && nextBaseLsn > horizonLsn && isVisibleAt(lsns.length)) {
         lastOfHorizon ??= entry;
         if (!isNeeded) {
@@ -246,8 +247,8 @@ class Merge {
   }
 
   /**
-   * Replaces the page's changes that only a read at the garbage collection horizon needs with one image of the page at
-   * that LSN.
+   * Shortens a page's history below the garbage collection horizon. The changes that are needed only to read the page
+   * at the horizon are replaced with one page image.
    */
   #endAtHorizon(
     key: Key,
@@ -271,8 +272,8 @@ class Merge {
   }
 
   /**
-   * Returns the size of the block's fork at each retained LSN, and last at the garbage collection horizon. A missing
-   * fork has size 0.
+   * Returns the sizes of the relation fork that contains the block `key`: one for each retained LSN, followed by one
+   * for the garbage collection horizon. A missing fork has size 0.
    */
   #sizesAt(key: Key, { horizonLsn, lsns }: Retention): readonly number[] {
     const of = this.#sizesOf;
@@ -291,8 +292,8 @@ class Merge {
   }
 
   /**
-   * Returns the newest WAL index bucket (64 KiB of WAL) before that of `lsn` in which a record starts, and so has a
-   * record that ends at or before `lsn`. Returns the bucket of `lsn` if there is none.
+   * Returns the newest WAL index bucket (64 KiB of WAL) that precedes the bucket of `lsn` and in which a record starts.
+   * A search for the last record at `lsn` may need that bucket. Returns the bucket of `lsn` if there is none.
    */
   #bucketBefore(lsn: Lsn): number {
     const { versions } = this.#job;
@@ -331,8 +332,8 @@ class ImageChain {
   readonly #merge: Merge;
   readonly #key: Key;
   /**
-   * The page image on which `#values` are replayed. If undefined, that image is the page from before the compacted
-   * layers or, if `#isBaseKnown`, zeros.
+   * The page image on which `#values` are replayed. If undefined, replay starts from zeros when `#isBaseKnown` is true,
+   * and otherwise from the page as it was before the layers being compacted.
    */
   #page: Buffer | undefined;
   #isBaseKnown = false;
@@ -397,7 +398,7 @@ class RunCursor {
   readonly #entries: Iterator<KeyEntries, undefined>;
   /** Reusable block memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
-  /** The buffers of decoded layer blocks whose values the iterator has all returned. */
+  /** The buffers of the decoded layer blocks that the iterator has moved past. `recycle` makes them reusable. */
   readonly #left: ArrayBufferLike[] = [];
   current: KeyEntries | undefined;
 

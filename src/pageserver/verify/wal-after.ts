@@ -1,7 +1,8 @@
 /**
- * Distinguishes the end of WAL from corruption in the middle. After the true end, there are only zeros, recycled pages
- * with older addresses, or the start of a partly written record. If a page with the correct address or a record that
- * links back follows, then the WAL is corrupt at the stop.
+ * Decides whether an invalid record marks the end of the WAL, or corruption in the middle of it. The true end is
+ * followed only by zeros, recycled pages with older addresses, or the start of a partly written record. The WAL is
+ * corrupt if the invalid record is followed by a page with the correct address, or by a valid record that links back to
+ * it.
  *
  * This cannot classify the very last record, because a corrupt one looks the same as a partly written one.
  */
@@ -33,7 +34,7 @@ export function findWalAfter(stop: WalStop, lsn: Lsn, bytes: Buffer, version: Pg
   return findRecord(stop.goodUntil, lsn, bytes) ?? findPage(stop.errorLsn, lsn, bytes, version);
 }
 
-/** Searches the rest of the page for a complete, valid record. */
+/** Returns the LSN of the first complete, valid record that starts beyond `after` on the same WAL page, if any. */
 function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
   const pageEnd = pageStart(after) + WAL_PAGE_SIZE;
   for (let at = Math.max(maxAlign(after + 8), maxAlign(lsn)); at + RECORD_HEADER_SIZE <= pageEnd; at += 8) {
@@ -50,8 +51,8 @@ function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
 }
 
 /**
- * Finds a WAL page whose header has the correct address. The page on which reading failed counts only if it failed at
- * the page's very start.
+ * Returns the LSN of the first WAL page at or after `errorLsn` that has a valid header with the correct address. The
+ * page on which reading failed is thus considered only if the failure was at its very start.
  */
 function findPage(errorLsn: Lsn, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   const first = Math.max(nextPage(errorLsn), nextPage(lsn));

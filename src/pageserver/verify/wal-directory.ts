@@ -114,7 +114,9 @@ export async function openWalDirectoryAtCheckpoint(directory: string): Promise<W
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
-      break; // Stop searching for a checkpoint. The caller hits the same WAL error when it reads from the first record.
+      // Stop searching for a checkpoint, and fall back to the first record. The caller meets the same WAL error when it
+      // reads from there.
+      break;
     }
   }
   return openWalDirectory(directory);

@@ -8,8 +8,8 @@ export interface Mismatch {
   /** The start LSN of the record. */
   readonly lsn: Lsn;
   /**
-   * The block on which redo differed from Postgres. Absent if the problem is in the record's effects on pages that it
-   * does not reference.
+   * The block on which redo differed from Postgres. Absent if the problem concerns a page that the record changes
+   * implicitly, without a block reference.
    */
   readonly block?: Pick<WalBlock, 'id' | 'spc' | 'db' | 'rel' | 'fork' | 'blk'>;
   /** The redo error, or a description of how the replayed page differs from Postgres' page. */
@@ -29,14 +29,17 @@ export interface TypeReport {
   records: number;
   /** The number of replayed pages that were compared with the page image in their WAL record. */
   compared: number;
-  /** The number of pages that were restored from an image marked for applying. */
+  /** The number of pages that were restored from a full-page image that redo must apply (BKPIMAGE_APPLY). */
   restored: number;
   /**
    * The number of pages whose earlier contents were unknown, so that they were copied from the record's
    * consistency-check image instead of being verified.
    */
   trusted: number;
-  /** The number of pages for which the record has no image. They were replayed if known, and otherwise stay unknown. */
+  /**
+   * The number of pages that could not be compared, because their record has no image of them. The record was still
+   * replayed on such a page if the verifier had the page's earlier contents.
+   */
   unchecked: number;
   /** The number of unsupported records, which belong to unknown extensions or tablespaces. */
   refused: number;

@@ -67,7 +67,7 @@ export interface VerifyOptions {
   readonly memoryPages?: number;
   /** Called with the progress periodically, and at the end. */
   readonly onProgress?: (progress: VerifyProgress) => void;
-  /** Called at the end with the replayed pages. */
+  /** Called when the verification ends, with the pages that redo has produced. */
   readonly onPages?: (pages: VerifyPages) => void;
   readonly signal?: AbortSignal;
 }
@@ -101,11 +101,14 @@ class Verifier {
   readonly #types = new Map<number, TypeReport>();
   /** The relations that were created in this WAL. Their unseen pages are known to be zeros. */
   readonly #created = new Set<string>();
-  /** The visibility map pages whose last image omitted their bits. */
+  /**
+   * The visibility map pages whose contents are unknown, because their last full-page image omitted the map bits as its
+   * hole.
+   */
   readonly #mapsWithoutBits = new Set<string>();
   /**
-   * The extra visibility map bits that a later record must clear, keyed by relation and heap block, with the mismatch
-   * to report otherwise.
+   * The visibility map bits that are set in the replayed page but not in Postgres' page, keyed by relation and heap
+   * block. A later record must clear each bit. Otherwise its `mismatch` is reported.
    */
   readonly #pendingClears = new Map<string, { type: TypeReport; mismatch: Mismatch }>();
   readonly #replayed = Buffer.alloc(BLOCK_SIZE);
@@ -156,7 +159,8 @@ class Verifier {
       }
       await setImmediate();
     }
-    // If no later WAL was found in the stream, it may still resume after a missing segment.
+    // If no valid WAL was found after the point where reading stopped, use the LSN at which the source's WAL resumes
+    // after a missing segment file, if any.
     if (!isLimited) resumesAtLsn ??= this.#source.resumesAtLsn;
     this.#settlePendingClears();
     this.#progress();
@@ -240,7 +244,10 @@ class Verifier {
     this.#takeExpected(record, block, fork, page);
   }
 
-  /** Compares the unmasked bits of a visibility map page with its image. Returns a description of any missing bit. */
+  /**
+   * Compares the bits of a replayed visibility map page with those in the record's image of that page. Returns a
+   * description of a bit that Postgres set but redo did not, if any.
+   */
   #compareVisibilityBits(record: WalRecord, block: WalBlock, type: TypeReport): string | undefined {
     if (block.fork !== FORK_VM) return undefined;
     let lost: string | undefined;
@@ -330,7 +337,7 @@ class Verifier {
     this.#forgetPendingClears(`${relationName(relation)}/`);
   }
 
-  /** Applies a change to a visibility map page, if that page is known. */
+  /** Applies a change to a visibility map page. Does nothing if the verifier has no copy of that page. */
   #applyDerived(relation: RelationKey, change: DerivedChange): void {
     const page = this.#pages.get(forkName(relation, FORK_VM), change.page);
     if (page !== undefined) applyDerived(page, change.subtype, change.payload);
@@ -406,7 +413,10 @@ class Verifier {
   }
 }
 
-/** Returns true for records that Strata does not support, which are not redo faults. */
+/**
+ * Returns true for records that Strata does not support: those of custom resource managers and of tablespaces. A
+ * failure to replay them is not a bug in redo.
+ */
 function isRefused(record: WalRecord): boolean {
   return record.rmid >= RM_MIN_CUSTOM || record.rmid === RM_TBLSPC;
 }
@@ -434,7 +444,10 @@ function compareAllVisible(replayed: Buffer, expected: Buffer): string | undefin
   return ours === theirs ? undefined : `PD_ALL_VISIBLE is ${ours}, the primary had ${theirs}`;
 }
 
-/** Masks both pages. Returns the error message if either cannot be masked. */
+/**
+ * Masks the bytes that may legitimately differ between the replayed and the expected page, as wal_consistency_checking
+ * does. Returns the error message if either page cannot be masked.
+ */
 function maskBoth(
   replayed: Buffer,
   expected: Buffer,
