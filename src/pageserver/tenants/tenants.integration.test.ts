@@ -21,7 +21,7 @@ import { Tenants } from './tenants.ts';
 const TENANT = 'a'.repeat(32);
 const TIMELINE = `b${ROOT.slice(1)}`;
 
-describe('a project that moves between pageservers', () => {
+describe('moving a project between pageservers', () => {
   let root: string;
   let store: ObjectStore;
   let latest: number;
@@ -118,7 +118,7 @@ describe('a project that moves between pageservers', () => {
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
   });
 
-  test('WAL is released only up to an uploaded, confirmed GC horizon, even after a move', async () => {
+  test("WAL is released only below a GC horizon that the project's current pageserver uploaded", async () => {
     const [retained, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
     for (const lsn of [retained, end]) {
@@ -144,7 +144,7 @@ describe('a project that moves between pageservers', () => {
     assert.equal(await released(first), retained, 'it is fenced');
   });
 
-  test("a disk keeps a project's last copy after a failover, and the project can move back", async () => {
+  test("a pageserver keeps a project's files if the store lost them, and can take it back", async () => {
     await lose('');
     await attach(second);
     await first.tenants.detach(attachment);

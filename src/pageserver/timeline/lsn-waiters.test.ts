@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { LsnWaiters } from './lsn-waiters.ts';
 
-test('a wait for an LSN outlasts its timeout while ingest advances, and fails if it stalls', async () => {
+test('a wait for an LSN times out only if ingest stops making progress', async () => {
   const waiters = new LsnWaiters('timeline 1');
   const near = waiters.wait(2 ** 40, 20, undefined);
   const far = assert.rejects(waiters.wait(2 ** 41, 20, undefined), {

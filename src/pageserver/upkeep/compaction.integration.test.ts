@@ -177,7 +177,7 @@ describe("compaction of a timeline's layers", () => {
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test('a large compaction blocks small ones only on ancestors and descendants', { timeout: 60_000 }, async () => {
+  test('a large compaction delays small compactions only of ancestor and descendant timelines', { timeout: 60_000 }, async () => {
     const gate = Promise.withResolvers<void>();
     const begun = Promise.withResolvers<void>();
     const inline = inlineCompactor(replayPoke);
@@ -225,7 +225,7 @@ describe("compaction of a timeline's layers", () => {
     }
   });
 
-  test("a compaction's layers survive the next one if the index on disk may list them", async () => {
+  test("a failed compaction's layers are not removed while the index on disk may list them", async () => {
     await open();
     const root = await importRoot();
     const write = async (): Promise<void> => {

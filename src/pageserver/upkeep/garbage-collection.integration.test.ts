@@ -204,7 +204,7 @@ describe('garbage collection of page history', () => {
     );
   });
 
-  test('overwritten pages and dropped forks are freed, unless a branch point needs them', async () => {
+  test('garbage collection frees overwritten pages and dropped forks that no branch point needs', async () => {
     const root = await importRoot();
     write(root, 20);
     const branchLsn = root.lastRecordLsn;
@@ -232,7 +232,7 @@ describe('garbage collection of page history', () => {
     assert(bytes() < 1500, 'a dropped fork has no pages');
   });
 
-  test('overwritten imported pages are freed, unless a branch point needs them', async () => {
+  test('garbage collection frees overwritten imported pages unless a branch point needs them', async () => {
     const imported = Array.from({ length: 40 }, (_, blk) => relationBlockKey(1663, 5, 200, 0, blk));
     const root = await timelines.import(
       { tenantId: TENANT, timelineId: id(1), pgVersion: 17, lsn: LSN, recordLsn: LSN - 8 },
@@ -385,7 +385,7 @@ describe('garbage collection of page history', () => {
     assert.throws(() => root.getImage(BLOCKS[0]!, LSN + 80), { code: 'history-gone' }, 'the lease has expired');
   });
 
-  test('no history is dropped before the GC horizon is durable, even after a failed write', async () => {
+  test('garbage collection drops no history until its horizon has been written to disk', async () => {
     const root = await importRoot();
     write(root, 50);
     await root.flush();
