@@ -25,8 +25,8 @@ export class EagerPeers {
   readonly #latePauses: number[];
 
   /**
-   * `first` can be any number. It selects the safekeepers that initially get WAL first, so that different timelines
-   * spread their load.
+   * `first`, which can be any number, selects the safekeepers that initially form the preferred quorum. Timelines pass
+   * different numbers, to spread their load over the safekeepers.
    */
   constructor(peerCount: number, first: number) {
     this.#order = Array.from({ length: peerCount }, (_, index) => (first + index) % peerCount);
@@ -39,16 +39,17 @@ export class EagerPeers {
   }
 
   /**
-   * Replaces repeatedly late safekeepers in the quorum that gets WAL first. Call each time the proposer's batching
-   * timer fires. `isPrompt` reports whether a safekeeper has acknowledged everything sent before the timer started.
+   * Updates the quorum of safekeepers that gets new WAL before the others, by replacing members that are repeatedly
+   * late. Call each time the proposer's batching timer fires. `isPrompt` reports whether a safekeeper has acknowledged
+   * everything sent before the timer started.
    */
   choose(isPrompt: (index: number) => boolean): void {
     const late = this.#order.filter((index) => {
       this.#latePauses[index] = isPrompt(index) ? 0 : this.#latePauses[index]! + 1;
       return this.#latePauses[index]! >= LATE_PAUSES_MAX;
     });
-    // Only late safekeepers move to the back of the preference order, so one that gets WAL first keeps that role while
-    // it responds in time.
+    // Move the late safekeepers to the back of the preference order, and keep the order of the others. A safekeeper
+    // thus stays in the preferred quorum for as long as it responds in time.
     if (late.length > 0) this.#order = [...this.#order.filter((index) => !late.includes(index)), ...late];
   }
 }

@@ -50,14 +50,15 @@ const RECONNECT_MIN_MS = 20;
 const RECONNECT_MAX_MS = 1_000;
 const RECOVERY_RETRY_MS = 100;
 /**
- * How long a safekeeper that was corrupt or unresponsive is avoided as the source for catching up another. It may be
- * repaired by then, or the corruption may have happened in transit.
+ * After a safekeeper fails to supply WAL for another's catch-up, because it is unresponsive or sent corrupt WAL, it is
+ * avoided as a source for this long. It is tried again afterwards, because it may have been repaired, or the WAL may
+ * have been corrupted only in transit.
  */
 const SOURCE_RETRY_MS = 10_000;
 const NEWCOMER_RETRY_MS = 50;
 /**
- * The interval for reconnecting to a safekeeper that lacks the log. If a majority has lost the log, no leader can
- * restore it. It may be rebuilt, however, which the proposer learns only from a new greeting.
+ * The interval for reconnecting to a safekeeper that lacks the timeline's log. If a majority has lost the log, no
+ * leader can restore it, but a WAL rebuild can. The proposer notices such a rebuild only by reconnecting.
  */
 const ABSENT_RETRY_MS = 2_000;
 const NO_BYTES = Buffer.alloc(0);
@@ -65,8 +66,8 @@ const NO_BYTES = Buffer.alloc(0);
 export interface ProposerPeerOptions {
   readonly index: number;
   /**
-   * Returns the safekeeper's address. Returns undefined if the member is known only from other safekeepers, and is not
-   * in the safekeeper directory yet.
+   * Returns the safekeeper's address. Returns undefined if the proposer has learned of this safekeeper only from other
+   * safekeepers, and has no address for it yet.
    */
   readonly findAddress: () => SafekeeperAddress | undefined;
   readonly token: Token;
@@ -77,8 +78,8 @@ export interface ProposerPeerOptions {
   readonly state: ProposerState;
   readonly buffer: () => WalBuffer;
   /**
-   * Returns true if a small WAL append may be sent to this safekeeper now. Otherwise the WAL is batched until `catchUp`
-   * is called.
+   * Returns true if a small WAL append may be sent to this safekeeper now. If it returns false, the WAL accumulates
+   * until `catchUp` is called.
    */
   readonly mayBegin: () => boolean;
   readonly perform: (actions: readonly ProposerAction[]) => void;
@@ -177,9 +178,10 @@ export class ProposerPeer {
   }
 
   /**
-   * Returns `state`, changed so that the new log starts at the oldest record on another safekeeper's disk. Earlier WAL
-   * and its layers are in the object store, or are no longer retained. That WAL is committed and part of the leader's
-   * log, so the leader's term history applies to it.
+   * Returns `state`, changed so that the log being restored on this safekeeper starts at the oldest record that another
+   * safekeeper has on disk. Earlier WAL need not be copied: it is in the object store with its layers, or is no longer
+   * retained. The skipped WAL is committed and part of the leader's log, so the returned state uses the leader's term
+   * history for it.
    */
   async #resumed(state: AcceptorState): Promise<AcceptorState> {
     const { state: proposer, index, addressOf, token, timeline } = this.#options;
@@ -208,8 +210,10 @@ export class ProposerPeer {
   }
 
   /**
-   * Sends as much buffered WAL to the safekeeper as is allowed now. `what` gives the occasion: a new round of appends,
-   * the release of WAL that was delayed for batching, or closing, which sends all remaining WAL.
+   * Sends as much buffered WAL to the safekeeper as is allowed now. `what` is the reason for the call:
+   * - 'round': a new round of appends may begin.
+   * - 'held-back': the WAL that was delayed for batching is due.
+   * - 'rest': the proposer is closing, so all remaining WAL is sent.
    */
   pump(what: 'round' | 'held-back' | 'rest' = 'round'): void {
     const { state, index, mayBegin } = this.#options;
@@ -245,7 +249,7 @@ export class ProposerPeer {
     this.pump(maySend ? 'held-back' : 'round');
     const { state, index } = this.#options;
     const peer = state.peer(index);
-    // As long as WAL flows, the next append carries the commit LSN.
+    // Send the commit LSN separately only if no new WAL has arrived. Otherwise the next append carries it.
     if (isQuiet) this.sendCommitLsn();
     this.#sentLsn = peer.sendLsn;
     const isBehind = peer.sendLsn < this.#options.buffer().endLsn || peer.writtenLsn < peer.sendLsn;
@@ -363,8 +367,8 @@ export class ProposerPeer {
       perform(state.absent(index, greeting.incarnation));
       const { timelineId } = this.#options.timeline;
       if (state.peer(index).state !== 'absent') return;
-      // Do not create the log on a safekeeper that is joining the configuration: the code that changes the membership
-      // does that.
+      // If this safekeeper is joining the configuration, do not create the timeline's log on it here. The code that
+      // changes the membership creates that log.
       const isNewcomer = state.isNewcomer(index);
       if (isNewcomer || state.phase !== 'electing') {
         const connection = this.#connection;
@@ -457,7 +461,8 @@ export class ProposerPeer {
     const peer = state.peer(index);
     if (source === undefined) throw new StrataError('unavailable', 'no safekeeper with the WAL is connected');
     const { tenantId, timelineId } = timeline;
-    // Start at a record boundary, so that complete records can be verified. The needed WAL may begin later.
+    // Read from the last acknowledged LSN, which is a record boundary, so that the CRCs of complete records can be
+    // checked. This may be before the first byte that the safekeeper needs.
     const fromLsn = peer.ackedLsn;
     const whole = new WholeRecords(fromLsn, toPgVersion(timeline.pgVersion));
     let { sendLsn } = peer;
@@ -476,8 +481,8 @@ export class ProposerPeer {
         lsn += bytes.length;
         if (needed.length === 0) continue;
         while (!this.#hasRoom() && !signal.aborted) {
-          // While the proposer waits for the lagging safekeeper, it does not read from the safekeeper that supplies the
-          // WAL, so the supplier's timeout is suspended.
+          // Suspend the timeout for the safekeeper that supplies the WAL. The proposer does not read from it while
+          // waiting for the lagging safekeeper to accept more.
           this.#sourceSilentSinceMs = Infinity;
           await new Promise<void>((resolve) => {
             this.#roomWaiter = resolve;
@@ -485,7 +490,8 @@ export class ProposerPeer {
           this.#roomWaiter = undefined;
           this.#sourceSilentSinceMs = performance.now();
         }
-        // WAL read in one term is invalid after a new election, which may have chosen a different log.
+        // Stop if the term or the safekeeper's position has changed meanwhile. A new election may have chosen a
+        // different log, which invalidates the WAL read in the old term.
         if (signal.aborted || state.term !== term || peer.state !== 'streaming' || peer.sendLsn !== sendLsn) return;
         this.#append(sendLsn, needed);
         ({ sendLsn } = peer);

@@ -139,7 +139,7 @@ class Cluster {
       const { tenantId, timelineId } = this.timeline;
       const status = await client.status(tenantId, timelineId).catch((error: StrataError) => {
         if (error.code !== 'not-found') throw error;
-        return { flushLsn: 0, commitLsn: 0 }; // The safekeeper has not created the timeline yet.
+        return { flushLsn: 0, commitLsn: 0 }; // Treat a timeline that the safekeeper has not created yet as empty.
       });
       const { flushLsn, commitLsn } = status;
       if (flushLsn === lsn && commitLsn === lsn) break;
@@ -177,8 +177,8 @@ class Cluster {
 }
 
 /**
- * A TCP relay to a safekeeper. After `arm`, it silently stops forwarding once one connection has returned `bytes`
- * bytes.
+ * Starts a TCP relay to a safekeeper. After `arm` is called, the relay silently stops forwarding once the safekeeper
+ * has sent `bytes` bytes on one connection.
  */
 async function hangAfter(
   context: TestContext,
@@ -402,10 +402,11 @@ test('a safekeeper catches up from a second peer if the first hangs', async (con
   await append(wal.ends[10]!);
   await cluster.stopOne(0);
   for (let record = 11; record < 300; record++) await append(wal.ends[record]!);
-  // Of two safekeepers that have the WAL, the proposer normally catches up the third from the one with the lower index.
+  // Wait until both running safekeepers have the WAL. The proposer then normally chooses the one with the lower index
+  // as the source for catching up the third.
   for (const index of [1, 2]) await cluster.reaches(index, wal.ends[299]!);
-  // Make the TCP relay hang only now, because until now safekeepers 1 and 2 may have needed it to catch up from each
-  // other.
+  // Arm the TCP relay to hang only now. Until this point, safekeepers 1 and 2 may have needed a working relay to copy
+  // WAL from each other.
   hanging.arm();
   await cluster.startOne(0);
   await Promise.race([hanging.hangs, cluster.flushes(0, wal.ends[299]!)]);
@@ -489,7 +490,8 @@ test('a proposer can commit after a re-election discards WAL it was copying to a
   await first.close();
   for (const index of [1, 2]) await cluster.startOne(index);
 
-  // Safekeepers 0 and 1 elect the proposer, but its copy of the uncommitted WAL does not reach safekeeper 1.
+  // Safekeepers 0 and 1 elect the proposer. Then block the copying of the uncommitted WAL from safekeeper 0 to
+  // safekeeper 1.
   for (const index of [0, 2]) gates[index]!.hold();
   const holdCopy = (_: unknown, message: string) => message.startsWith('recovering') && gates[1]!.hold();
   const electing = cluster.elect({
@@ -498,7 +500,8 @@ test('a proposer can commit after a re-election discards WAL it was copying to a
     signal: AbortSignal.timeout(30_000),
   });
   while (!gates[1]!.isHolding()) await sleep(5);
-  // Safekeepers 1 and 2 elect a rival proposer, whose log lacks the uncommitted WAL.
+  // While the first proposer's election is held up, safekeepers 1 and 2 elect a rival proposer. The rival's log lacks
+  // the uncommitted WAL.
   await cluster.elect({ safekeepers: cluster.addresses.with(0, gates[0]!.address) });
   gates[1]!.release();
 
@@ -555,7 +558,7 @@ test('a safekeeper that lost its disk gets the WAL back, and only then votes aga
   await first.waitCommitted(wal.endLsn);
   await first.close();
 
-  // After a disk is lost, both other safekeepers are needed to tell which WAL was committed.
+  // After one safekeeper loses its disk, an election needs both of the others, to determine which WAL was committed.
   await cluster.wipeOne(0);
   await cluster.startOne(0);
   await cluster.stopOne(1);
@@ -598,7 +601,7 @@ test("a leader is fenced when its quorum's lost log is rebuilt under a higher te
     await cluster.wipeOne(index);
     await cluster.startOne(index);
   }
-  await sleep(1_500); // Let both safekeepers report the log as missing.
+  await sleep(1_500); // Wait until both wiped safekeepers have told the proposer that they lack the timeline's log.
   const { history } = await cluster.status(2);
   const state = { ...blankState(MID_SEGMENT_LSN), term: 1_000, commitLsn: wal.endLsn, history };
   const { endLsn } = wal;
@@ -680,7 +683,8 @@ test('old terms are pruned from the term history, and a safekeeper that missed t
   await last.waitCommitted(wal.endLsn);
   await cluster.reaches(2, wal.endLsn);
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
-  // One safekeeper may still have an old entry of the term history that another has pruned.
+  // Compare only the first entry and the newest entries of the term histories, because one safekeeper may still have an
+  // old entry that the other has pruned.
   const [told, known] = [(await cluster.status(2)).history, (await cluster.status(0)).history];
   const sharedCount = Math.min(told.length, known.length) - 1;
   assert.equal(told.at(-1)?.term, (await cluster.status(0)).term);

@@ -40,16 +40,16 @@ export interface ProposerOptions {
   /** How much committed WAL to retain in memory for lagging safekeepers. */
   readonly retainedBytes?: number;
   /**
-   * Set only if the caller knows from another source that nothing was ever committed to this timeline. The log is then
-   * created on safekeepers that lack it. Otherwise a missing log counts as lost, and is recreated only once that is
-   * certain to lose no commit.
+   * Whether the timeline's log may be created on safekeepers that lack it. Set this only if the caller knows from
+   * another source that nothing was ever committed to the timeline. If false, a missing log counts as lost, and is
+   * recreated only when that cannot lose a commit.
    */
   readonly mayCreate: boolean;
   /** The storage lag limits for throttling WAL. The defaults are in api/settings/backpressure-limits.ts. */
   readonly backpressure?: BackpressureLimits;
   /**
-   * If set, the election fails with `conflict` and raises no term unless a quorum of safekeepers has no leader
-   * connected.
+   * If true, the election proceeds only if a quorum of safekeepers has no leader connected. Otherwise it fails with
+   * `conflict`, without raising any safekeeper's term.
    */
   readonly yieldsToLeader?: boolean;
   /** How long a safekeeper may take to respond before the proposer reconnects. */
@@ -77,20 +77,20 @@ const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const RETAINED_BYTES = 8 * 1024 * 1024;
 /**
  * The period of the proposer's batching timer, which checks whether a quorum is late in acknowledging the last WAL
- * sent. It is also how long a new commit LSN waits for WAL that could carry it.
+ * sent. A new commit LSN is also delayed this long, in case it can be sent together with more WAL.
  */
 const PAUSE_MS = 5;
 /**
- * WAL is first sent only to a quorum. If that quorum has taken this long when the batching timer fires, the WAL is also
- * sent to the other safekeepers.
+ * WAL is first sent only to a quorum of the safekeepers. If the quorum has not acknowledged it after this long, the
+ * next tick of the batching timer sends it to the other safekeepers too.
  */
 const LATE_ROUND_MS = 2;
 /** How long WAL is batched for the safekeepers outside the quorum that gets it first, while more WAL keeps arriving. */
 const HOLD_BACK_MS = 20;
 const RETRY_MIN_MS = 20;
 /**
- * The range of the random retry delay. It doubles with each failed election, so that one of several candidates gets
- * enough time to catch up a quorum.
+ * The range of the random delay before an election is retried. It doubles with each failed election, so that one of
+ * several competing proposers eventually has enough time to bring a quorum up to date.
  */
 const RETRY_SPREAD_MS = 180;
 const MAX_RETRY_DOUBLINGS = 5;
@@ -134,7 +134,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   readonly #peers: ProposerPeer[];
   /** The indexes of the peers that have not been removed. */
   #active: readonly number[] = [];
-  /** Chooses the quorum of safekeepers that gets WAL first. It identifies them by their position in `#active`. */
+  /**
+   * Chooses the quorum of safekeepers that gets new WAL before the others do. Safekeepers are identified by their
+   * position in `#active`.
+   */
   #eager: EagerPeers;
   readonly #waiters = new Set<Waiter>();
   readonly #stallTimer: NodeJS.Timeout;
@@ -248,8 +251,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
     this.#buffer.append(bytes);
     this.#schedulePump();
-    // The buffer limit counts WAL that a quorum has not written, rather than uncommitted WAL, because a single record
-    // can exceed the limit.
+    // The buffer limit counts the WAL that a quorum has not written, not the uncommitted WAL. Only complete records are
+    // committed, so a record larger than the limit would otherwise block appends forever.
     this.#full = this.#pendingBytes() >= this.#maxPendingBytes;
     return !this.#full;
   }
@@ -405,8 +408,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       onAcknowledged: () => this.#acknowledged(),
       onFeedback: (told) => {
         const { ingestedLsn, remoteLsn } = this.#feedback ?? told;
-        // Each safekeeper relays the last progress report that it received from the pageserver. The highest LSNs are
-        // the newest.
+        // Each safekeeper relays the last progress report that it received from the pageserver, so some reports are
+        // stale. Keep the highest LSNs, which are the newest.
         this.#feedback = {
           ingestedLsn: Math.max(told.ingestedLsn, ingestedLsn),
           remoteLsn: Math.max(told.remoteLsn, remoteLsn),
@@ -432,17 +435,17 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Returns true if the safekeeper may get a small WAL append now. Such appends go in rounds to a preferred quorum. A
-   * member of that quorum may get one at the start of a round. It may also join the current round late, if others
-   * completed the previous round while it was still busy.
+   * Returns true if the safekeeper may be sent a small WAL append now. Small appends go only to a preferred quorum, in
+   * rounds of one append each. A member of that quorum may be sent its append at the start of a round. It may also be
+   * sent it later, if it was still busy with the previous round when the current one began.
    */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
   }
 
   /**
-   * Schedules sending to the peers once for all input that arrives from Postgres and the safekeepers in this event loop
-   * iteration.
+   * Schedules one call of `#pump` for the end of this event loop iteration. All input that arrives in the iteration,
+   * from Postgres and from the safekeepers, is thus handled by a single send to each safekeeper.
    */
   #schedulePump(): void {
     if (this.#pumpScheduled) return;
@@ -454,9 +457,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Sends WAL to the safekeepers. Small appends go to a preferred quorum in rounds: the next round begins when a quorum
-   * has written the previous one. A commit needs the whole quorum, so letting one safekeeper run ahead would only split
-   * the same WAL into more messages and writes.
+   * Sends WAL to the safekeepers. Small appends are sent to a preferred quorum in rounds: the next round begins only
+   * when a quorum has written the previous round's WAL. A commit waits for the whole quorum, so sending more to the
+   * fastest safekeeper would not speed it up. It would only split the same WAL into more messages and writes.
    */
   #pump(): void {
     this.#isBeginning = !this.#isRoundUnderWay;
@@ -481,8 +484,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Sends batched WAL to the safekeepers outside the preferred quorum if `HOLD_BACK_MS` has passed, no new WAL has
-   * arrived, or that quorum is late.
+   * Runs when the batching timer fires. Sends the batched WAL to the safekeepers outside the preferred quorum in any of
+   * three cases: `HOLD_BACK_MS` has passed, no new WAL has arrived, or the preferred quorum is late.
    */
   #pauseOver(): void {
     const nowMs = performance.now();
@@ -511,7 +514,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const retainedLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
     this.#buffer.trim(Math.min(lsn, retainedLsn), ackedByAll);
     this.#startPause();
-    this.#schedulePump(); // A lagging safekeeper may now have another safekeeper to catch up from.
+    // Try sending again, because the safekeepers that have this commit may now be able to catch up a lagging one.
+    this.#schedulePump();
   }
 
   #pendingBytes(): number {
