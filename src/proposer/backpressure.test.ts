@@ -5,7 +5,7 @@ import { allowedRate, DELAY_MS_MAX, delayMs, lagOf } from './backpressure.ts';
 
 const MB = 1024 * 1024;
 
-test('backpressure allows any WAL rate below the soft lag limit, falling to 0 at the hard one', () => {
+test('the allowed WAL rate is unlimited up to the soft lag limit, and 0 at the hard limit', () => {
   const { softBytes, hardBytes } = BACKPRESSURE_LIMITS.ingest;
   const rate = (ingestBytes: number): number => allowedRate({ ingestBytes, keepBytes: 0 });
   assert.equal(rate(0), Infinity);
@@ -31,7 +31,7 @@ test('the soft limit on safekeeper WAL scales with the configured hard limit', (
   assert.deepEqual(limits.ingest, BACKPRESSURE_LIMITS.ingest);
 });
 
-test('backpressure follows the worse of ingest and upload lag, and counts a negative lag as 0', () => {
+test('backpressure uses the lower of the rates that the ingest lag and the upload lag allow', () => {
   const { ingest, keep } = BACKPRESSURE_LIMITS;
   const half = { ingestBytes: (ingest.softBytes + ingest.hardBytes) / 2, keepBytes: 0 };
   assert.equal(allowedRate({ ...half, keepBytes: keep.hardBytes }), 0);

@@ -333,7 +333,7 @@ test('a restarted safekeeper catches up from another one while commits continue'
 });
 
 for (const where of ['in a small record', 'in a large record that is already partly copied']) {
-  test(`safekeeper catch-up does not copy a flipped byte ${where}`, async (context) => {
+  test(`catch-up from another safekeeper does not copy a corrupt byte ${where}`, async (context) => {
     const cluster = await Cluster.start(context);
     const proposer = await cluster.elect({ retainedBytes: 10_000 });
     const wal = makeWal(MID_SEGMENT_LSN, [
@@ -479,7 +479,7 @@ test('an election replicates WAL that only one safekeeper has to a quorum', asyn
   assert((await cluster.walOf(2, wal.endLsn)).equals(wal.bytes));
 });
 
-test('a proposer can commit after a re-election discards WAL it was copying to a safekeeper', async (context) => {
+test("a proposer still commits after a rival's election discards the WAL that it was copying", async (context) => {
   const cluster = await Cluster.start(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 1_000]);
   const gates = await Promise.all(cluster.addresses.map((address) => gateTo(context, address)));
@@ -589,7 +589,7 @@ test('a safekeeper that loses its disk gets the WAL back from the running leader
   assert.deepEqual(await cluster.walOf(1, wal.endLsn), wal.bytes);
 });
 
-test("a leader is fenced when its quorum's lost log is rebuilt under a higher term", async (context) => {
+test("a leader is fenced once a majority's lost log is rebuilt with a higher term", async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -615,7 +615,7 @@ test("a leader is fenced when its quorum's lost log is rebuilt under a higher te
   assert.deepEqual(await fenced, [1_000]);
 });
 
-test('an election does not recreate a log that a quorum has lost', async (context) => {
+test("an election fails if a majority of the safekeepers has lost the timeline's log", async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
