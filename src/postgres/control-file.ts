@@ -85,7 +85,7 @@ export interface ControlFile extends ControlFileParameters {
   readonly initialChecksumVersion?: number;
   /** Whether `char` is signed by default. Stored from Postgres 18, and decoded as true for earlier versions. */
   readonly defaultCharSignedness: boolean;
-  /** A nonce of 32 bytes. */
+  /** The 32 random bytes from which Postgres derives mock SCRAM exchanges for roles that do not exist. */
   readonly mockAuthenticationNonce: Buffer;
 }
 

@@ -52,7 +52,10 @@ function noPassword(): never {
 type SaslHandler = (message: { readonly data: string }) => unknown;
 
 interface PgInternals {
-  /** If the password was given as a function, `pg` has resolved it by the time the server answers the first message. */
+  /**
+   * The client's password. If it was configured as a function, `pg` has replaced it with the function's result by the
+   * time the server answers the first SASL message.
+   */
   readonly password: string;
   readonly saslSession: { readonly mechanism: string; readonly response: string } | null | undefined;
   readonly connection: EventEmitter & { readonly stream: TLSSocket; sendSCRAMClientFinalMessage(text: string): void };
@@ -61,8 +64,9 @@ interface PgInternals {
 }
 
 /**
- * `pg` normalizes every password, so it cannot log in with one that Postgres uses unchanged (auth/saslprep.ts). It has
- * no option for this, so two of its handlers are replaced. ASCII passwords are left to `pg`.
+ * Replaces two of `pg`'s SCRAM handlers, so that non-ASCII passwords are normalized as Postgres does it
+ * (auth/saslprep.ts). Postgres leaves some passwords unnormalized. `pg` always normalizes and has no option to prevent
+ * it, so it could not log in with such a password. ASCII passwords still use `pg`'s own handlers.
  */
 function usePostgresSaslprep(client: Client): void {
   const pg = client as unknown as PgInternals;

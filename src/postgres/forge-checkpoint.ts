@@ -33,7 +33,10 @@ export interface ForgeCheckpoint {
   readonly prevLsn: Lsn;
   /** The checkpoint's time, in seconds since 1970. */
   readonly time: number;
-  /** The settings of the server that will start, so that it need not write a parameter-change record. */
+  /**
+   * The settings of the Postgres that will start from this checkpoint. They go into the control file, so that Postgres
+   * need not write an XLOG_PARAMETER_CHANGE record at startup.
+   */
   readonly parameters?: Partial<ControlFileParameters>;
 }
 

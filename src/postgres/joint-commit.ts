@@ -25,10 +25,11 @@ const NOT_DECIDED =
 
 /**
  * Commits the clients' transactions atomically. Each client is a superuser session in a transaction that has written
- * something.
+ * something. The first client's commit decides the outcome, and the other transactions are prepared before it.
  *
- * `willCommit` receives the deciding xid before the commit, at a point when no crash can cause that xid to be reused.
- * `idle` is an extra session outside any transaction. `open` opens a new session, in the named database or else in any.
+ * `willCommit` receives the first client's xid before the commit, at a point when no crash can cause that xid to be
+ * reused. `idle` is an extra session outside any transaction. `open` opens a new session in the named database, or in
+ * any database if none is named.
  */
 export async function commitTogether(
   [first, ...others]: readonly Client[],
@@ -45,8 +46,8 @@ export async function commitTogether(
       await client.query(`PREPARE TRANSACTION ${name}`);
       prepared.push({ client, name });
     }
-    // Make the xid durable: flushing any later record flushes all earlier WAL. With several transactions, PREPARE has
-    // done that.
+    // Make the xid durable before reporting it, so that a crash cannot cause its reuse. Committing a message in another
+    // session flushes all earlier WAL. If there are other transactions, their PREPARE has already done that.
     if (others.length === 0) await idle.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
     await willCommit(xid);
   } catch (error) {
@@ -57,8 +58,8 @@ export async function commitTogether(
   try {
     await first.query('COMMIT');
   } catch (error) {
-    // Look up the outcome of the transaction that decides the cross-database commit. A user's deferred trigger may have
-    // rejected the commit, or the session may have been lost.
+    // The COMMIT that decides the outcome for all databases has returned an error, so look up whether it committed. A
+    // user's deferred trigger may have rejected it, or the session may have been lost after a successful commit.
     const client = await open();
     try {
       await endJointCommits(client, open, false);
@@ -82,8 +83,9 @@ function refusal(error: unknown): unknown {
 }
 
 /**
- * Resolves the prepared transactions that a crash or failure left behind. With `isUndone`, all are rolled back
- * regardless of the decision. Otherwise, throws `unavailable` if a deciding transaction is still in progress.
+ * Resolves the prepared transactions that an interrupted cross-database commit left behind. Each is committed if the
+ * transaction that decides that commit has committed, and is rolled back otherwise. Throws `unavailable` if a deciding
+ * transaction is still in progress. If `isUndone` is true, all are rolled back unconditionally.
  */
 export async function endJointCommits(
   client: Client,

@@ -66,7 +66,10 @@ export function readLsn(bytes: Buffer, offset: number): Lsn {
   return readU32(bytes, offset + 4) * TWO_32 + readU32(bytes, offset);
 }
 
-/** Like Buffer.readUInt32LE, but without its checks, which cost more than the loads. This runs twice per WAL record. */
+/**
+ * Like Buffer.readUInt32LE, but without its argument checks, which cost more than the read itself. Speed matters,
+ * because this runs twice per WAL record.
+ */
 function readU32(bytes: Buffer, at: number): number {
   return (bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24)) >>> 0;
 }

@@ -285,7 +285,7 @@ export function pageRepairFragmentation(page: Buffer): void {
   let unused = 0;
   let total = 0;
   let lastUsed = 0;
-  // Read the line pointers through a DataView, because every prune reads all of them.
+  // Read the line pointers through a DataView for speed, because redo of every prune record reads all of them.
   const view = new DataView(page.buffer, page.byteOffset, page.length);
   for (let i = 1, at = PAGE_HEADER_SIZE; i <= lineCount; i++, at += ITEM_ID_SIZE) {
     const id = view.getUint32(at, true);

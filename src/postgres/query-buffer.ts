@@ -18,7 +18,8 @@ export interface Scanned {
 export type ReadVariable = (name: string, as: 'text' | 'literal' | 'identifier') => string | undefined;
 
 /**
- * A psql variable whose substituted value is being scanned. The value ends where `left` characters of the line remain.
+ * A psql variable whose value has been substituted into the line and is being scanned. `left` is the number of
+ * characters of the line that follow the value.
  */
 interface Expansion {
   readonly name: string;

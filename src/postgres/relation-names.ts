@@ -15,7 +15,7 @@ export type RelationRole = 'heap' | 'index' | 'toast';
 export interface NamedRelation {
   readonly database: string;
   readonly schema: string;
-  /** The owning table, or the relation itself if it is a table. */
+  /** The table to which this index or TOAST relation belongs, or the relation itself if it is a table. */
   readonly table: string;
   readonly isCatalog: boolean;
   readonly role: RelationRole;
@@ -117,8 +117,8 @@ function addRelations(
       wasReplaced: isFirst,
       isRewritten: isMapped !== 't' && filenode !== oid,
     });
-  // Add each relation's current file number to the lookup map last, so that it takes precedence over another relation's
-  // original file number (its OID).
+  // Add the original file numbers (the relations' OIDs) first, and the current file numbers second. If a number occurs
+  // as both, the relation that uses it now wins.
   for (const row of rows) add(row, true);
   for (const row of rows) if (row[1] !== null) add(row, false);
 }

@@ -16,13 +16,13 @@ import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
 
 /**
- * The iteration count is limited because a role's owner chooses it, and hashing occupies a thread that all projects
- * share.
+ * The limit on a verifier's iteration count. A role's owner chooses the count, and hashing occupies a thread that all
+ * projects share.
  */
 const ITERATIONS_MAX = 1_000_000;
 /**
- * Postgres' default is 4,096 iterations. Hashes above this limit run one at a time, queued per role, which leaves the
- * other threads free for ordinary logins.
+ * Password hashes with more iterations than this run one at a time, queued per role, which leaves the other threads
+ * free for ordinary logins. Postgres' default is 4,096 iterations.
  */
 const QUICK_ITERATIONS_MAX = 20_000;
 const slowHashesBySalt = new KeyedMutex();
@@ -66,9 +66,9 @@ export class ScramClient {
   #serverSignature: Buffer | undefined;
 
   /**
-   * `secret` is the password, or the keys derived from it for the server's verifier. To continue an existing exchange,
-   * pass the `first` message that was sent and the `endPoint` that it binds to, if any. Postgres ignores the user name
-   * in that message.
+   * `secret` is the password, or the keys derived from it for the server's verifier. To continue an exchange that other
+   * code has begun, pass the `first` message that it sent and, with channel binding, the certificate hash `endPoint`.
+   * The default first message has an empty user name, because Postgres ignores that field.
    */
   constructor(secret: Password | ScramKeys, first = `n,,n=,r=${newNonce()}`, endPoint: Buffer = Buffer.alloc(0)) {
     this.#secret = secret;
@@ -80,7 +80,10 @@ export class ScramClient {
     return this.#first;
   }
 
-  /** Hashes the password off the event loop. Without this call, final() blocks for as long as the server dictates. */
+  /**
+   * Hashes the password off the event loop. Without this call, final() hashes it synchronously, and blocks the event
+   * loop for as many iterations as the server demands.
+   */
   async prepare(serverFirst: string): Promise<void> {
     if (!isPassword(this.#secret)) return;
     const fields = attributes(serverFirst);
@@ -225,8 +228,8 @@ function sha256(bytes: Buffer): Buffer {
 }
 
 /**
- * Caches the last SCRAM salted password. Every wake logs in with the same password and salt, and hashing would block
- * the compute agent's thread each time.
+ * Caches the last SCRAM salted password. At every wake, the compute agent logs in with the same password and salt, and
+ * hashing them again would block its thread.
  */
 let lastSalted: { readonly input: string; readonly salted: Buffer } | undefined;
 

@@ -1,6 +1,6 @@
 /**
- * Advances sequences by a number of steps, so that new rows in different copies of a database get different values. A
- * step is the number of values that a copy can use before it reaches another copy's range.
+ * Advances sequences, so that new rows in different copies of a database get different values. The distance is measured
+ * in *steps*. A step is the number of values that one copy can use before it reaches the range of another copy.
  */
 import type { Client } from 'pg';
 import { literal } from './sql-text.ts';

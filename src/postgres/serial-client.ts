@@ -23,8 +23,8 @@ export class SerialClient extends ExplicitClient {
     super(config);
     this.#timeoutMs = config.query_timeout;
     this.#statementTimeoutMs = config.statement_timeout;
-    // Only the `drain` event shows that the server is ready for the next query. A failed or timed-out query rejects
-    // earlier.
+    // Send the next query on `drain`, the only sign that the server is ready for it. A failed or timed-out query
+    // rejects its promise before the server is ready.
     this.on('drain', () => this.#sendNext());
     for (const event of [errorMonitor, 'end'] as const) this.once(event as 'end', () => this.#failWaiting());
   }
@@ -78,7 +78,10 @@ export class SerialClient extends ExplicitClient {
     send();
   }
 
-  /** Fails the queued queries by sending them, because `pg` rejects every query on a closed or broken connection. */
+  /**
+   * Fails the queued queries after the connection has closed or broken. Passing them to `pg` is enough, because it
+   * rejects every query on such a connection.
+   */
   #failWaiting(): void {
     this.#isClosed = true;
     while (this.#waiting.size > 0) this.#sendNext();

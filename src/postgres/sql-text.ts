@@ -25,7 +25,7 @@ export function ownRows(table: {
 
 export function literal(value: string | null): string {
   if (value === null) return 'NULL';
-  // Fast path: escapeLiteral() processes one character at a time.
+  // Call escapeLiteral() only if the value needs escaping, because it is slow: it processes one character at a time.
   return /['\\]/.test(value) ? escapeLiteral(value) : `'${value}'`;
 }
 

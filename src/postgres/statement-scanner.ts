@@ -27,8 +27,8 @@ type Quoted =
   | { readonly kind: 'comment'; readonly depth: number };
 
 /**
- * The alternatives of the regular expression for SQL tokens (TOKEN). Quoted text and block comments are represented by
- * their opening delimiters.
+ * BLANK and the patterns below it are the alternatives of TOKEN, the regular expression for one SQL token. For quoted
+ * text and block comments, they match only the opening delimiter.
  */
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y;
 const OPENING = /[eE]?'|"|\/\*/;
@@ -54,14 +54,14 @@ export class StatementScanner {
   #parenthesisDepth = 0;
   #bodyDepth = 0;
   /**
-   * The initials of the statement's first words, used to recognize CREATE FUNCTION or PROCEDURE. A word that is not in
-   * ROUTINE_WORD gives a space.
+   * The initials of the statement's first words, used to recognize CREATE FUNCTION or PROCEDURE. A word that does not
+   * match ROUTINE_WORD is recorded as a space.
    */
   #initials = '';
   #isRoutine = false;
   /**
-   * True if the last token was a string with backslash escapes. An adjacent string continues it, which also handles a
-   * doubled quote.
+   * True if the last token was a string literal with backslash escapes. If another literal follows directly, it is
+   * scanned with escapes too. This handles a doubled quote, which the scanner sees as two adjacent literals.
    */
   #mayContinueEscapes = false;
 

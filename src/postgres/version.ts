@@ -53,8 +53,8 @@ export interface RedoLayout {
   /** From 17: an XLOG_CHECKPOINT_REDO record marks the redo point of an online checkpoint. */
   readonly checkpointRedo: boolean;
   /**
-   * From 19: prune and multi-insert records set visibility-map bits, and there is no VISIBLE record. Inserts mark their
-   * page as prunable, so that a later scan can set it all-visible.
+   * From Postgres 19: prune and multi-insert records set visibility-map bits, and there is no VISIBLE record. Inserts
+   * mark their page as prunable, so that a later scan can set it all-visible.
    */
   readonly pruneSetsVisibility: boolean;
 }

@@ -167,8 +167,9 @@ export interface TwoPhaseState {
 }
 
 /**
- * Decodes a file in pg_twophase. After the parts that the header counts come records: u32 length, u8 resource manager,
- * and the data at offset 8. A lock's data is its 16-byte LOCKTAG and its mode (twophase.c, lock.c).
+ * Decodes a file in pg_twophase. The file has a header, then the arrays whose lengths the header gives, then a list of
+ * records. A record has a u32 length, a u8 resource manager ID, and its data at offset 8. The data of a lock record is
+ * the 16-byte LOCKTAG and the lock mode (twophase.c, lock.c).
  */
 export function decodeTwoPhaseFile(bytes: Buffer, version: PgVersion): TwoPhaseState {
   const { statsItemBytes } = versionFacts(version).redo;

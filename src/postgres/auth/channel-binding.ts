@@ -7,7 +7,10 @@ import { createHash, type X509Certificate } from 'node:crypto';
 /** Matches the hash function within OpenSSL's name for a signature algorithm. */
 const HASH_IN_NAME = /md5|sha3-\d+|sha512-\d+|sha\d+/i;
 const RSA_PSS = '1.2.840.113549.1.1.10';
-/** The encoded object identifier 2.16.840.1.101.3.4.2, whose next number selects one of NIST_HASHES, counted from 1. */
+/**
+ * The DER encoding, in hex, of the object identifier prefix 2.16.840.1.101.3.4.2. The byte that follows it is a 1-based
+ * index into NIST_HASHES.
+ */
 const NIST_HASH_PREFIX = '6086480165030402';
 const NIST_HASHES = 'sha256 sha384 sha512 sha224 sha512-224 sha512-256 sha3-224 sha3-256 sha3-384 sha3-512'.split(' ');
 /** The tag of `hashAlgorithm` in RSASSA-PSS-params (RFC 4055). */

@@ -33,7 +33,10 @@ export class WalBoundaryTracker {
   #lsn: Lsn;
   #endLsn: Lsn;
   #lastRecordStart: Lsn | undefined;
-  /** The end LSN of the current record, once only padding or the rest of a switched segment remains to be skipped. */
+  /**
+   * The LSN to skip to once all of the current record's data has been read. The skipped bytes are padding or, after an
+   * XLOG_SWITCH record, the rest of the segment.
+   */
   #skipTo: Lsn;
 
   #recordStart: Lsn | undefined;
@@ -48,8 +51,8 @@ export class WalBoundaryTracker {
   #pageHeaderLength = 0;
 
   /**
-   * `startLsn` is the end of a record or the start of any page. If a record continues onto that page, its end is the
-   * first boundary reported.
+   * `startLsn` must be the end of a record or the start of a WAL page. If a record continues onto that page, the end of
+   * that record is the first boundary reported.
    */
   constructor(startLsn: Lsn) {
     this.#lsn = startLsn;
@@ -121,8 +124,8 @@ export class WalBoundaryTracker {
   }
 
   /**
-   * Returns the number of bytes left in the current record. The 4-byte length field is always on the record's first
-   * page.
+   * Returns the number of bytes left in the current record. This works even if the record's header is incomplete,
+   * because the 4-byte length field is never split across pages.
    */
   #expected(): number {
     return this.#headerLength > 0 ? this.#header.readUInt32LE(0) - this.#headerLength : this.#left;

@@ -29,7 +29,10 @@ import { WalError } from './error.ts';
 
 export const XLP_FIRST_IS_CONTRECORD = 0x0001;
 export const XLP_LONG_HEADER = 0x0002;
-/** XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag. In Postgres 19 it moved to the bit of XLP_BKP_REMOVABLE. */
+/**
+ * The values of XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag of a WAL page header. In Postgres 19, it took the
+ * bit that XLP_BKP_REMOVABLE had before.
+ */
 const XLP_OVERWRITE_15 = 0x0008;
 const XLP_OVERWRITE_19 = 0x0004;
 const MAGIC_19 = versionFacts(19).walPageMagic;
@@ -88,7 +91,10 @@ export function pageHeaderInfo(bytes: Buffer, at: number): number {
   return bytes.readUInt16LE(at + 2);
 }
 
-/** Whether the page begins with a record that replaces one whose end was never written. */
+/**
+ * Returns true if the WAL page was expected to continue a record whose end was never written, and begins with a new
+ * record instead.
+ */
 export function pageOverwritesRecord(bytes: Buffer, at: number): boolean {
   return (pageHeaderInfo(bytes, at) & overwriteFlag(bytes.readUInt16LE(at))) !== 0;
 }

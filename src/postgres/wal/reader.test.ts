@@ -303,8 +303,8 @@ test('the WAL writer produces one valid record with the given fields', () => {
 });
 
 /**
- * Returns whether a byte is one that Postgres does not check either: padding after a record or at the end of a page
- * header.
+ * Returns true if corruption of the byte at `lsn` goes undetected, by this reader and by Postgres. That applies to the
+ * padding after a record, and at the end of a page header.
  */
 function isUnchecked(
   lsn: Lsn,

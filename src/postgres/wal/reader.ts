@@ -40,7 +40,10 @@ import type { WalRecord } from './record.ts';
 
 const XLOG_SWITCH = 0x40;
 const XLOG_OVERWRITE_CONTRECORD = 0xd0;
-/** Limits the initial allocation for a record whose length has not been validated yet. */
+/**
+ * Limits the initial buffer for reassembling a record. The record's length field has not been validated yet, and may be
+ * corrupt.
+ */
 const FIRST_ASSEMBLY_BYTES = 1024 * 1024;
 const NO_RECORD = -1;
 
@@ -74,7 +77,7 @@ export class WalReader {
   #partialLength = 0;
   #partialTotal = 0;
   #partialHeaderChecked = false;
-  /** The start of an unfinished record that the next record overwrites. */
+  /** The start LSN of a record whose end was never written, and in whose place Postgres wrote the next record. */
   #overwritten: Lsn | undefined;
   /** A validated record that is waiting for the bytes up to its end LSN: padding, or the rest of a switched segment. */
   #pending: WalRecord | undefined;

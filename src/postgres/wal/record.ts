@@ -128,8 +128,9 @@ export function decodeWalRecord(bytes: Buffer, startLsn: Lsn, endLsn: Lsn): WalR
 }
 
 /**
- * Decodes the record of `length` bytes at offset `base` of `bytes`. `view` must cover all of `bytes`, and is used
- * because it reads a u32 in a single load. A view of the record alone is created only on first access.
+ * Decodes the WAL record of `length` bytes at offset `base` of `bytes`. `view` must be a DataView of all of `bytes`,
+ * through which integers are read faster. The result creates a Buffer for just the record's bytes only when that is
+ * first accessed.
  */
 export function decodeWalRecordAt(
   bytes: Buffer,
@@ -215,7 +216,10 @@ export function decodeWalRecordAt(
   );
 }
 
-/** A record that refers to its position in the source buffer, because most consumers never need a view of its bytes. */
+/**
+ * A decoded WAL record. It stores only its position in the source buffer, and creates a view of its bytes on demand,
+ * because most consumers never need one.
+ */
 class DecodedRecord implements WalRecord {
   readonly source: Buffer;
   readonly sourceView: DataView;
@@ -295,8 +299,8 @@ interface MutableBlock extends WalBlock {
 }
 
 /**
- * Decodes the block reference at `start`. The result's `imageOffset` temporarily holds the offset where this header
- * ends.
+ * Decodes the block reference header at `start`. The result's `imageOffset` is not final yet: it holds the offset at
+ * which this header ends, for the caller to continue from.
  */
 function decodeBlockHeader(
   view: DataView,

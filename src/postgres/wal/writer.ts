@@ -131,8 +131,8 @@ function encodeImage({ spc, db, rel, fork, blk, page }: PageImage): { header: Bu
 }
 
 /**
- * Returns the longest run of zeroes that excludes the page's first byte. Postgres rejects a hole that starts at offset
- * 0 or covers the whole page.
+ * Returns the longest run of zeroes in the page, to be omitted from a full-page image as its hole. The run never
+ * includes the first byte, because Postgres rejects a hole that starts at offset 0 or covers the whole page.
  */
 function longestZeroes(page: Buffer): { start: number; end: number } {
   let longest = { start: 0, end: 0 };
