@@ -77,7 +77,7 @@ test('after a crash at any step of a cross-database commit, all databases commit
   }
 });
 
-test('the xid reported for a one-database commit is not reused if a crash loses the commit', async () => {
+test("commitTogether's xid for a single database is not reused after a crash before COMMIT", async () => {
   const client = await open('one');
   await client.query('BEGIN');
   let xid = '';

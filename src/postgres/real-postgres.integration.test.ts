@@ -59,7 +59,7 @@ async function workload({ sql, connect }: WorkloadSessions): Promise<void> {
 }
 
 for (const pgBinDir of BIN_DIRS) {
-  test(`real WAL is decoded (${pgBinDir === undefined ? 'npm' : 'installed'} Postgres)`, async (context) => {
+  test(`WAL written by ${pgBinDir === undefined ? 'npm' : 'installed'} Postgres is decoded`, async (context) => {
     using recorded = await recordWal(workload, pgBinDir === undefined ? {} : { pgBinDir });
     const { version } = recorded;
     const dataDir = dirname(recorded.directory);

@@ -67,7 +67,7 @@ test('a subtransaction assignment record is not parsed as a transaction end', ()
   assert.equal(parseXactRecord(decode(ASSIGNMENT_17), 17), undefined);
 });
 
-test('corrupt records are rejected with their LSN and never read out of bounds', () => {
+test('a corrupt transaction record fails with its LSN and is never read out of bounds', () => {
   const records = [COMMIT_DROPPING_17, COMMIT_PREPARED_17, ABORT_PREPARED_17, PREPARE_17];
   fc.assert(
     fc.property(fc.constantFrom(...records), fc.nat(), fc.nat(255), fc.boolean(), (real, at, value, cut) => {

@@ -214,7 +214,7 @@ for (const [version, flag] of [
   [17, 0x0008],
   [19, 0x0004],
 ] as const) {
-  test(`an overwrite contrecord replaces an unfinished record (Postgres ${version})`, () => {
+  test(`a record cut short by a crash is replaced by the one overwriting it (Postgres ${version})`, () => {
     const start = BASE + 8000;
     const lost = makeWal(start, [100, 500], version);
     const lostStart = lost.records[1]!.startLsn;
@@ -265,7 +265,7 @@ test('a bogus record length is rejected without a large allocation', () => {
   assert.throws(() => new WalBoundaryTracker(BASE + 40).push(Buffer.alloc(24)), /record length 0/);
 });
 
-test('a 1021 MB record, which Postgres 15 can write, is accepted, but not a 1 GiB record', () => {
+test('the WAL reader accepts a 1021 MB record from Postgres 15, but rejects a 1 GiB record', () => {
   const { bytes } = makeWal(BASE + 4096, [300]);
   const begin = (length: number): void => {
     bytes.writeUInt32LE(length, 0);

@@ -67,7 +67,7 @@ test('the CRC of every real record is correct and covers the whole record', () =
   }
 });
 
-test('a corrupt WAL record is rejected with its LSN or decodes to in-bounds offsets', () => {
+test('a corrupt WAL record either fails with its LSN or decodes without out-of-bounds offsets', () => {
   fc.assert(
     fc.property(
       fc.constantFrom(...REAL_RECORDS),
@@ -93,7 +93,7 @@ test('the WAL decoder rejects arbitrary bytes, or returns only in-bounds offsets
   );
 });
 
-test('a truncated WAL record is rejected, or decodes in bounds if its length field matches', () => {
+test('a truncated WAL record is never read out of bounds, even with a matching length field', () => {
   for (const real of REAL_RECORDS) {
     const bytes = Buffer.from(real.hex, 'hex');
     for (let length = 0; length < bytes.length; length++) {
