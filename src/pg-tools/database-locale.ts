@@ -48,7 +48,10 @@ export function createDatabaseSql(name: string, form: DatabaseForm): string {
 
 export interface EmptyDatabase {
   readonly name: string;
-  /** Connects to a database on the same server, as the owner of `name`. */
+  /**
+   * Runs `use` with a connection to `database`, which is on the same server. It logs in as the owner of the database
+   * `name`.
+   */
   readonly connect: <T>(database: string, use: (client: Client) => Promise<T>) => Promise<T>;
 }
 

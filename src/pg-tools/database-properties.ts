@@ -20,9 +20,15 @@ export interface DatabaseForm {
 }
 
 export interface DatabaseProperties extends DatabaseForm {
-  /** The numbers of the strings that test the collation (see `textOf`), in this database's sort order. */
+  /**
+   * The database's collation order: a fixed set of sample strings, sorted by this database. Each string is given by its
+   * number (see `textOf`).
+   */
   readonly order: readonly number[];
-  /** For each sample character, its code and the codes of its upper and lower case, separated by spaces. */
+  /**
+   * The database's case mapping. For each of a fixed set of sample characters, an element has its code and the codes of
+   * its upper and lower case, separated by spaces.
+   */
   readonly folding: readonly string[];
   readonly tablespace: string;
   readonly connectionLimit: number;
@@ -49,8 +55,8 @@ export interface PropertyStatement {
 }
 
 /**
- * The last character code of the sort and case samples. They cover Latin, Greek and Cyrillic in UTF-8, all codes in a
- * single-byte encoding, and ASCII otherwise.
+ * SQL for the highest character code in the samples that test a database's sorting and case mapping. The samples cover
+ * Latin, Greek and Cyrillic in UTF-8, all codes in a single-byte encoding, and only ASCII in other encodings.
  */
 const LAST_CHARACTER = `CASE
   WHEN pg_encoding_to_char(encoding) = 'UTF8' THEN 1327

@@ -1,9 +1,10 @@
 /**
- * Decides what a failed statement of a restore means. An owner who is not a superuser cannot restore everything, and
- * the import lists what is missing. The import fails if data is lost or violates a constraint.
+ * Decides whether a failed statement makes a restore fail. A project owner is not a superuser and cannot restore
+ * everything, so the import tolerates some failures and lists what is missing. The import fails if data is lost or
+ * violates a constraint.
  *
- * The decision uses the statement and Postgres' error code. pg_dump's comments only supply the names in the report,
- * because tools remove them and people append statements below them.
+ * The decision uses the statement and Postgres' error code. pg_dump's comments only supply the names in the report.
+ * They are unreliable, because tools remove them and people append statements below them.
  */
 import { DatabaseError } from 'pg';
 import type { DumpEntry } from './restore-item.ts';
@@ -22,8 +23,8 @@ export interface RestoredStatement {
   /** The dump entry (a database object or its data) named by the last header comment that pg_dump wrote. */
   readonly entry: DumpEntry | undefined;
   /**
-   * True if pg_dump wrote the statement. It is then valid, so a definition fails only for lack of a privilege, a role
-   * or an extension.
+   * True if pg_dump wrote the statement. Such a statement is known to be valid SQL, so if it defines an object, it can
+   * fail only because a privilege, a role or an extension is missing.
    */
   readonly isFromPgDump: boolean;
 }
@@ -52,8 +53,8 @@ const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOG
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;
 const STATISTICS = /^SELECT \* FROM pg_catalog\.pg_restore_\w+_stats\(/;
 /**
- * Statements that prepare a table for its data. If one failed, the dump's rows would be added to old rows, or be
- * changed by triggers.
+ * Matches the statements that prepare a table for loading: DROP TABLE, and disabling or enabling its triggers. If one
+ * failed, the dump's rows would be added to the old rows, or be changed by triggers.
  */
 const PREPARES_FOR_DATA = /^(?:DROP TABLE\s|ALTER TABLE .* (?:DIS|EN)ABLE TRIGGER ALL$)/i;
 const PUBLIC_SCHEMA = /^CREATE SCHEMA "?public"?$/i;
@@ -112,12 +113,14 @@ export function hasSeveralParts(sql: string): boolean {
 }
 
 function isHarmless(sql: string, code: string): boolean {
-  // A failed statement with several parts is not harmless, because its other parts are not applied either.
+  // Dropping an object that does not exist is harmless, unless the statement has several parts. Its other parts are
+  // then not applied either.
   if (UNDEFINED_OBJECT.test(code) && REMOVAL.test(sql)) return /^CREATE/i.test(sql) || !hasSeveralParts(sql);
   // Postgres before 18 cannot restore statistics. The import runs ANALYZE anyway.
   if (UNDEFINED_OBJECT.test(code) && STATISTICS.test(sql)) return true;
   if (code === DUPLICATE_SCHEMA) return PUBLIC_SCHEMA.test(sql);
-  // pg_dump sets the parameters of its own version, which may be newer than the server.
+  // A SET of an unknown parameter is harmless. pg_dump sets the parameters of its own Postgres version, which may be
+  // newer than the server's.
   return code === '42704' && SETTING.test(sql);
 }
 
@@ -129,7 +132,8 @@ function mayFail({ sql, isFromPgDump }: RestoredStatement): boolean {
 
 function describe({ sql, entry }: RestoredStatement): Pick<RestoreError, 'kind' | 'name'> {
   const name = sql.split('\n', 1)[0]!.trim().slice(0, QUOTED_MAX);
-  // A SET belongs to no entry, because pg_dump writes an entry's settings before that entry's comment.
+  // Do not attribute a SET to the current dump entry. pg_dump writes an entry's settings before that entry's header
+  // comment, so the SET may belong to the next entry.
   if (SETTING.test(sql)) return { kind: 'SET', name };
   if (entry !== undefined) return { kind: entry.kind, name: entry.name };
   const table = tableOf(sql);
@@ -155,7 +159,10 @@ export function describeFailure(errors: readonly RestoreError[], hasDefinitions 
   return `could not restore ${subjectOf(last)}: ${last.message}${causes.join('')}${hint}`;
 }
 
-/** Follows "does not exist" back to the statement that could not create the object. The root cause comes first. */
+/**
+ * For a "does not exist" error, returns the chain of earlier errors that kept the missing object from being created,
+ * with the root cause first.
+ */
 function causesOf(error: RestoreError, earlier: readonly RestoreError[]): RestoreError[] {
   const missing = missingName(error);
   if (missing === undefined) return [];

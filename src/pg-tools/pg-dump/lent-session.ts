@@ -76,7 +76,7 @@ async function greetingOf(client: Client): Promise<Buffer> {
   // Use the database's encoding, as a new libpq session does. The `pg` package had requested UTF-8.
   await client.query("SELECT set_config('client_encoding', getdatabaseencoding(), false)");
   const { rows } = await client.query<{ name: string; setting: string }>(
-    // pg_settings omits is_superuser, without which pg_dump skips subscriptions.
+    // Add is_superuser separately, because pg_settings omits it. If it is not reported, pg_dump skips subscriptions.
     `SELECT name, setting FROM pg_settings WHERE name = ANY ($1)
      UNION ALL SELECT 'is_superuser', current_setting('is_superuser')`,
     [REPORTED_SETTINGS],

@@ -95,9 +95,9 @@ function run(values: readonly string[]): number {
 }
 
 /**
- * Reads from the session. After a long message, libpq keeps reading for as long as data is available before it parses
- * anything, which would hang on a blocking socket. At a message boundary, the first read therefore reports no data, and
- * only the next one blocks.
+ * Implements pg_dump's read from its Postgres connection, which is a blocking socket. After a long message, libpq keeps
+ * reading until no data is available before it parses anything, so a blocking read would hang. At a message boundary,
+ * the first call therefore reports no data, and only the next call blocks.
  */
 function receive(at: number, size: number): number {
   if (border.isReached && !hasPaused) {
@@ -146,7 +146,10 @@ function callback(call: (at: number, size: number) => number): number {
 }
 
 function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
-  /** Implements setjmp and longjmp: a function that is called through `invoke` may end with a jump. */
+  /**
+   * Supports setjmp and longjmp in the WebAssembly program. Calls a function, and catches the exception that represents
+   * a longjmp out of it.
+   */
   const invoke = (index: number, ...values: number[]): number => {
     const stack = program.emscripten_stack_get_current();
     try {

@@ -63,8 +63,8 @@ export function filesData(open: OpenFile): ArchiveData {
   return {
     read: ({ fileName }) => read(fileName),
     async *readLargeObjects({ id, fileName }): AsyncGenerator<LargeObject> {
-      // Try the standard names for the list of large objects first, because in a tar archive the entry's own file name
-      // does not match that file.
+      // Find the file that lists the large objects. Try its standard names first, because in a tar archive the file
+      // name in the dump entry is not that of the actual file.
       const name = [`blobs_${id}.toc`, 'blobs.toc'].find((each) => open(each)?.destroy() !== undefined) ?? fileName;
       const list: Buffer[] = [];
       for await (const chunk of read(name)) list.push(chunk);
@@ -127,13 +127,14 @@ export async function* decompressed(
   pipeline(counted(), decompressor, () => {});
   try {
     for await (const chunk of decompressor) yield chunk as Buffer;
-    // Detect unread input, because Node's decompressor stops after the first zstd frame without an error.
+    // Node's decompressor silently stops after the first zstd frame. Fail if input is left, because that data would be
+    // lost.
     if (decompressor instanceof ZstdDecompress && decompressor.bytesWritten < readBytes) {
       throw new CliError('the dump has several zstd frames, which is not supported: decompress it first with unzstd');
     }
   } catch (error) {
     if (error instanceof CliError) throw error;
-    // pg_dump writes no zstd frame for an empty large object.
+    // Accept empty input, because pg_dump writes no zstd frame for an empty large object.
     if (isEmpty && decompressor instanceof ZstdDecompress) return;
     const reason = error instanceof Error ? error.message : String(error);
     throw new CliError(`the dump is corrupt or incomplete: ${reason}`, 1, { cause: error });

@@ -96,7 +96,8 @@ function passOf({ kind, name }: ArchiveEntry): number {
 function definitionOf({ kind, name, definition }: ArchiveEntry, entries: readonly ArchiveEntry[]): string {
   // Do not create the schema `public`, because every database already has it.
   if (kind === 'SCHEMA' && name === 'public' && definition.startsWith('CREATE')) return '';
-  // Since Postgres 17, one entry covers many large objects. It lists their OIDs, and has the grants of only the first.
+  // Since Postgres 17, one dump entry covers a group of large objects. It only lists their OIDs, and the group's ACL
+  // entry has the grants of only the first object. Expand both into statements for each object.
   const numbers = (of: string): string[] => of.match(/\d+/g) ?? [];
   if (kind === 'BLOB METADATA' && !definition.includes('lo_create')) {
     return numbers(definition)

@@ -7,7 +7,10 @@ import { CliError } from '../../base/cli-error.ts';
 
 const HEADER = '-- PostgreSQL database dump';
 const TRAILER = '-- PostgreSQL database dump complete';
-/** Every version of pg_dump writes this statement before the first object. It survives the removal of comments. */
+/**
+ * Matches a statement that every version of pg_dump writes before the first object. It identifies a script as pg_dump's
+ * output even if the comments were removed.
+ */
 export const PG_DUMP_PREAMBLE = /^SET check_function_bodies = false\b/;
 
 export class DumpBounds {

@@ -37,7 +37,8 @@ const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_time
   SET lc_monetary = 'C'`;
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
 /**
- * Matches the dump statements that a restore skips, because the database already exists and its owner owns everything.
+ * Matches the dump statements that a restore skips. CREATE and DROP DATABASE are skipped because the target database
+ * already exists. Changes of the session's user are skipped because the restoring role is to own every object.
  */
 const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;
 const CHANGES_OWNER = new RegExp(`^ALTER ([^]*)\\sOWNER TO ${NAME}$`, 'i');
@@ -152,8 +153,9 @@ class Restoration {
   }
 
   /**
-   * Skips dump statements that name the source database if the target database has another name, because the branch may
-   * have a different database with the source's name.
+   * Returns true if a dump statement must be skipped, and reports it as not applied. This is the case if it names the
+   * source database, and the target database has another name. The statement could otherwise change an unrelated
+   * database of the branch that has the source's name.
    */
   #skipsSourceDatabase(sql: string): boolean {
     const name = ON_DATABASE.exec(sql)?.[1];
@@ -181,8 +183,9 @@ function newOwnerOf(sql: string): string | undefined {
 }
 
 /**
- * Rewrites the statements of `pg_dump --disable-triggers`. They also disable foreign key triggers, which only a
- * superuser may do. Setting `session_replication_role` has the same effect on those.
+ * Rewrites the DISABLE TRIGGER ALL and ENABLE TRIGGER ALL statements of `pg_dump --disable-triggers`. ALL includes
+ * foreign key triggers, which only a superuser may switch. The result switches only user triggers, and sets
+ * `session_replication_role` to cover the foreign key triggers.
  */
 function triggerSwitchForOwner(bytes: Buffer): Buffer {
   const sql = bytes
@@ -198,7 +201,10 @@ function unquote(name: string): string {
   return name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name;
 }
 
-/** Batches a table's INSERT statements into one round trip. An error in any of them is fatal anyway. */
+/**
+ * Joins consecutive INSERT statements for one table, so that they take one round trip. They need no separate error
+ * handling, because an error in any of them fails the restore.
+ */
 async function* joinInserts(items: AsyncIterable<RestoreItem>): AsyncGenerator<RestoreItem> {
   let inserts: Buffer[] = [];
   let insertsTable: string | undefined;

@@ -2,7 +2,10 @@
 
 type ScriptEncoding = 'utf-8' | 'utf-16le' | 'utf-16be';
 
-/** Matches a line that pg_dump ends with a plain LF. Any CR in it was added afterwards, before every LF of the file. */
+/**
+ * Detects converted line endings. pg_dump ends this line with a plain LF, so any CRs before that LF were added later,
+ * and were added to every line of the file.
+ */
 const ADDED_RETURNS = /^SET check_function_bodies = false;(\r*)\n/m;
 const CR = 13;
 

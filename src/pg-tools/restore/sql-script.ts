@@ -107,7 +107,10 @@ class ScriptReader {
     }
   }
 
-  /** Returns the end of the buffered COPY data: the end marker, or the position where a marker may begin. */
+  /**
+   * Returns the position up to which the buffered bytes are certainly COPY data. That is the start of the `\.` end
+   * marker, or of a partial line that may become one. `markLength` is 0 unless the marker is complete.
+   */
   #endOfData(): { at: number; markLength: number } {
     const { bytes, isWhole } = this.#script;
     let line = this.#isLineStart ? 0 : bytes.indexOf(10) + 1;

@@ -111,8 +111,8 @@ export function readParameters(given: Iterable<readonly [name: string, value: st
   }
   if (ssl !== undefined) parameters['sslmode'] ??= ssl;
   if (certificateCheck === 'strict') {
-    // Prisma verifies against the system's certificate authorities, and uses `sslcert` for a file with other
-    // authorities.
+    // Translate Prisma's strict certificate check to libpq's parameters. Prisma trusts the system's certificate
+    // authorities by default, and its `sslcert` names a CA file, like libpq's `sslrootcert`.
     parameters['sslmode'] = 'verify-full';
     parameters['sslrootcert'] ??= parameters['sslcert'] ?? 'system';
   }

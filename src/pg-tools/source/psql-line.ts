@@ -47,7 +47,8 @@ export function readPsqlLine(line: string): PsqlLine {
       const value = longValue ?? (letterValue === '' ? words.shift() : letterValue);
       if (value === undefined) throw new CliError(`option ${word} in the ${program} command line requires a value`, 2);
       options.push([parameter, value]);
-      // Options such as `-t` and `-n` take a value in pg_dump, but not in psql.
+      // Skip the value of any other option that takes one. Options such as `-t` and `-n` take a value in pg_dump, but
+      // not in psql.
     } else if (
       WITH_VALUE.test(name) &&
       (isDump || !/^[tnNZEj]$/.test(name)) &&

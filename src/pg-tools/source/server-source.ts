@@ -42,8 +42,7 @@ const SOURCE_QUERY = `
     'is_standby', pg_is_in_recovery(),
     'properties', (${PROPERTIES_QUERY}))`;
 /**
- * Matches the error with which the router of a sharded database rejects the import's initial query about its source
- * (`SOURCE_QUERY`).
+ * Matches the error that shows an import's source to be a sharded Strata database, whose router rejects `SOURCE_QUERY`.
  */
 const ROUTER_REJECTION = /\bST-S\d{3}: /;
 const DATABASES_QUERY = `
@@ -86,8 +85,8 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
   return {
     ...{ major, database, tables, bytes, notes },
     properties: readProperties(properties),
-    // Dump in the target's encoding, so that the source validates or converts every byte. SQL_ASCII data is passed
-    // unchanged.
+    // Dump in the target database's encoding, so that the source server validates or converts every byte. SQL_ASCII
+    // data is passed unchanged.
     script: (encoding) => dump([`--encoding=${encoding}`]),
   };
 }

@@ -29,7 +29,10 @@ import {
  */
 const SETTINGS = `SET statement_timeout = 0; SET default_transaction_read_only = on; SET lc_monetary = 'C'`;
 const CONNECT_TIMEOUT_MS = 30_000;
-/** The SQLSTATE for a connection that the server does not authorize. It may accept one with, or without, TLS. */
+/**
+ * The SQLSTATE with which the server rejects a connection as unauthorized. The server may still accept a retry with the
+ * opposite TLS setting.
+ */
 const NOT_AUTHORIZED = '28000';
 const NO_DATABASE = '3D000';
 const NETWORK_ERROR = /^(?:ECONNREFUSED|ENOTFOUND|EAI_AGAIN|ETIMEDOUT|EHOSTUNREACH|ENETUNREACH|ENOENT|EACCES)$/;
