@@ -34,7 +34,7 @@ test('a restore fails on lost data or violated constraints, not on missing owner
   assert.equal(restoreError(grant, new Error('read ECONNRESET'))?.isFatal, true);
 });
 
-test("when restoring a script not from pg_dump, a statement's kind decides if it may fail", () => {
+test('an error in a non-pg_dump script fails the restore depending on the kind of statement', () => {
   const failed = (sql: string) => restoreError({ sql, entry: undefined, isFromPgDump: false }, failure('no', '42704'));
   const { kind, name, isFatal } = failed('grant SELECT ON t TO app')!;
   assert.deepEqual([kind, name, isFatal], ['GRANT', 'grant SELECT ON t TO app', false]);
