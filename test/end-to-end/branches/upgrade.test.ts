@@ -333,7 +333,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a crash at any step of ${method} leaves the branch either upgraded or unchanged`, { skip: unlessAll }, async () => {
+  test(`a crash during ${method} leaves the branch either upgraded or unchanged`, { skip: unlessAll }, async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -274,7 +274,7 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
     ),
   );
 
-  test("a replica releases the locks that it replayed when its primary's agent is killed", { skip: isShort }, async () => {
+  test("a replica releases replayed locks when its primary's agent is killed", { skip: isShort }, async () => {
     // Suspend the replica, so that it wakes on a different agent than the primary.
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);

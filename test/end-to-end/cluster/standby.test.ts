@@ -108,7 +108,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby control plane replaces a leader that cannot reach the other hosts', { skip: noNamespaces }, async (context) => {
+  test('a standby control plane replaces an isolated leader', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });
