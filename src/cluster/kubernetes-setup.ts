@@ -60,8 +60,9 @@ async function loadOrInitialize(
       data: readKeys(dataDir),
     });
   };
-  // After the Kubernetes Secret with the cluster's keys was emptied, a new pod may have stored new keys, which the
-  // metadata database rejects.
+  // Store this pod's keys in the Secret if it has none. Also do so if this pod has an initialized cluster but the
+  // Secret does not. That happens when the Secret was emptied and a new pod stored new keys, which the metadata
+  // database would reject.
   if (secret.data?.[NODE_FILE_NAME] === undefined || (isInitialized(dataDir) && !hasCluster(secret))) {
     await createClusterKeys(dataDir);
     await store();

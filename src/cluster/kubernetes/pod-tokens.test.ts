@@ -7,8 +7,8 @@ import { Issuer } from '../../base/trust/issuer.ts';
 import { IdentityForPods } from './pod-tokens.ts';
 
 /**
- * Uses self-signed tokens, to cover invalid ones that Kubernetes would not issue. `npm run test:kubernetes` uses real
- * tokens.
+ * The test signs its own tokens, to cover invalid ones that Kubernetes would not issue. `npm run test:kubernetes` uses
+ * real tokens.
  */
 test("a pod can join only with an unexpired token of one of Strata's service accounts", async () => {
   const [keys, otherKeys] = await Promise.all([generateKeyPair('ES256'), generateKeyPair('ES256')]);
