@@ -177,7 +177,7 @@ describe("compaction of a timeline's layers", () => {
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test('a large compaction delays small compactions only of ancestor and descendant timelines', { timeout: 60_000 }, async () => {
+  test('a large compaction blocks only ancestor and descendant timelines', { timeout: 60_000 }, async () => {
     const gate = Promise.withResolvers<void>();
     const begun = Promise.withResolvers<void>();
     const inline = inlineCompactor(replayPoke);
