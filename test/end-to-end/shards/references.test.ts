@@ -77,7 +77,7 @@ test('doctor reports a copy of a reference table that differs', async () => {
   assert.deepEqual(await findings(), []);
 });
 
-test('a shard key's IDs increase and stay unique if a split's undo succeeds, fails or is killed', async () => {
+test("a shard key's IDs increase and stay unique if a split's undo succeeds, fails or is killed", async () => {
   await shop.sql(`
     CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial);
     CREATE SEQUENCE job_ids;
