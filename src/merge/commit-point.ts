@@ -47,8 +47,8 @@ export async function commitsIn(
 }
 
 /**
- * Searches the cluster's own pg_wal for the commits, from `startLsn` on. Returns an empty map if that WAL has been
- * removed. Requires a superuser.
+ * Searches the Postgres server's local pg_wal for the commit records of the transactions `xids`, from `startLsn` on.
+ * Returns an empty map if that WAL has been removed. Requires a superuser.
  */
 export async function findCommits(
   client: Client,

@@ -122,8 +122,8 @@ async function editsBetween(base: Client, theirs: Client, table: Table): Promise
 }
 
 /**
- * The rows of an extension's configuration table that its pg_dump filter excludes as the extension's own. Without a
- * key, all columns identify a row.
+ * Reads the rows that an extension itself wrote to one of its configuration tables. These are the rows that the table's
+ * pg_dump filter excludes. They are keyed by the table's key, or by all columns if it has none.
  */
 async function readOwnRows(client: Client, table: Table): Promise<Rows> {
   const names = table.key ?? table.columns.map(({ name }) => name);

@@ -29,7 +29,7 @@ interface MergedCase extends Case {
 interface RefusedCase extends Case {
   /** The expected conflicts, each as its kind followed by its column, if any. */
   readonly conflicts: readonly string[];
-  /** Matches the message of the first conflict. */
+  /** A pattern that the message of the first conflict must match. */
   readonly message?: RegExp;
 }
 
@@ -928,7 +928,7 @@ const REFUSED: Readonly<Record<string, RefusedCase>> = {
   },
 };
 
-/** Conflicts that are detected only after all rows have been merged. */
+/** Test cases whose conflicts a merge detects only after it has written all rows, such as foreign key violations. */
 const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
   "a new child row in the source conflicts with the target's delete of its parent": {
     base: FAMILY,

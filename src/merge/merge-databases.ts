@@ -29,7 +29,7 @@ export interface DatabaseMerge extends RowMerge {
   readonly theirs: ComparedCluster;
 }
 
-/** Runs the merges, and returns their outcomes in the order of `merges`. */
+/** Merges each database in `merges` into the target, and returns the outcomes in the same order. */
 export async function mergeDatabases(
   ours: ComparedCluster,
   merges: readonly DatabaseMerge[],
@@ -177,7 +177,10 @@ function withoutSide(
   return { ...nothing, notes: wasThere && isHere ? [IS_GONE] : [] };
 }
 
-/** Runs a statement outside a transaction, in a private copy of a cluster. */
+/**
+ * Runs a statement outside a transaction, connected to the database `template1` of `cluster`, which is a private copy
+ * of a branch.
+ */
 async function execute(cluster: ComparedCluster, statement: string): Promise<void> {
   const client = await cluster.open('template1');
   try {

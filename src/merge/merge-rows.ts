@@ -94,7 +94,7 @@ class Merger {
   readonly #merge: AskedMerge;
   readonly #rights: UserPrivileges | undefined;
   readonly #alone: DoneAlone;
-  /** Switches the role of the target's session. */
+  /** The merge's temporary Postgres role, through which the session to the target also switches to a table's owner. */
   #role: MergeRole | undefined;
   readonly #conflicts: Conflicts;
   #renames: Omit<AlignedNames, 'conflicts'> = { statements: [], reverse: [], replaced: [] };
@@ -108,7 +108,10 @@ class Merger {
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
   readonly #conversions = new Conversions();
   #unmerged: UnmergedChanges | undefined;
-  /** The target's tables before the merge (`PairOptions.own`). */
+  /**
+   * The target's table definitions from before the merge. They show which columns only the target has
+   * (`PairOptions.own`).
+   */
   #own: ReadonlyMap<string, Table> = new Map();
 
   constructor(
@@ -369,8 +372,8 @@ class Merger {
   }
 
   /**
-   * Runs the merge's schema statements one at a time, so that each failure is reported as a conflict. With
-   * `isFirstLast`, stops at the first failure.
+   * Runs the merge's schema statements one at a time, so that each failure is reported as a conflict. If `isFirstLast`
+   * is true, no further statements run after the first failure.
    */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
     await this.#role?.actAsMergeRoleWithoutFunctions();

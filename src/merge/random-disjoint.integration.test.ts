@@ -1,4 +1,7 @@
-/** Random changes that touch different objects merge in any order. SQL compares the whole databases. */
+/**
+ * Tests that branches whose random changes touch different objects give the same database in any merge order. The
+ * results are compared in full with SQL queries.
+ */
 import { test } from 'node:test';
 import { disjointSchema } from './testing/random-disjoint.test-data.ts';
 import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';

@@ -1,4 +1,7 @@
-/** Random schemas and histories must merge to the same result in both directions. SQL compares the whole databases. */
+/**
+ * Tests that random changes to random schemas give the same database whichever branch is merged into the other. The
+ * results are compared in full with SQL queries.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { randomSchema } from './testing/random-schemas.test-data.ts';
@@ -19,8 +22,8 @@ test(`random changes merge the same way in both directions and can be undone (se
     for (const [side, name] of ['a', 'b'].entries())
       await make(['base', name], all, ({ changes }) => changes[side]!, true);
 
-    // If only the source changed, the merge result equals the source. If the source is unchanged, the merge has no
-    // effect.
+    // Check two trivial merges. Merging into an unchanged target must make it equal to the source. Merging an unchanged
+    // source must have no effect.
     await mergeAll(all, { base: 'base', theirs: 'a', ours: await copy('base', 'merged') });
     const { statements, tables } = await mergeAll(all, {
       base: 'base',
@@ -30,7 +33,8 @@ test(`random changes merge the same way in both directions and can be undone (se
     assert.deepEqual([statements, tables], [[], []]);
     await assertSame(all, ['merged', 'a'], 'only theirs has changed');
 
-    // Resolve every conflict in favour of `b`.
+    // Merge `a` into `b` and `b` into `a`, resolving every conflict in favour of branch `b`. Both must give the same
+    // result.
     await copy('b', 'merged');
     await copy('a', 'mirrored');
     const first = await mergeResolved(all, { base: 'base', theirs: 'a', ours: 'merged' }, 'ours');

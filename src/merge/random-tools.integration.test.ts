@@ -37,7 +37,10 @@ async function copy(from: string, to: string): Promise<void> {
   await execute('template1', `CREATE DATABASE ${to} TEMPLATE ${from} STRATEGY file_copy`);
 }
 
-/** Creates `database` from `template`. Returns the statements that succeeded. */
+/**
+ * Creates `database` as a copy of `template`, and runs each schema's statements in it. Returns the statements that
+ * succeeded.
+ */
 async function migrate(
   [template, database]: readonly [string, string],
   statements: Statements,
@@ -78,7 +81,10 @@ function withoutLinkIds(lines: readonly string[]): string[] {
   return lines.map((line) => line.replace(id, 'any').replace(/(?<=^links_id_seq .* at )\d+/, position)).sort();
 }
 
-/** Drops each schema that has a conflict, and merges the others. */
+/**
+ * Merges the database `theirs` into `ours`. If there are conflicts, drops each SQL schema that has one, and retries
+ * with the rest.
+ */
 async function merge(theirs: string, ours: string, onConflict: (schema: string, why: string) => void): Promise<void> {
   const side = (database: string) => ({ databases: ['all'], open: () => postgres.connect(database) });
   const options = {

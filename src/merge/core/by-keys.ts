@@ -57,7 +57,8 @@ export function isTrueOfAny(
  * key's values.
  */
 export function hasKey(key: readonly Compared[], prefix: string, texts: readonly string[]): string {
-  // Cast to the base type, because a domain over an enum has no operators.
+  // Cast both sides to the column's underlying type (`bareType`), because Postgres finds no equality operator for a
+  // domain over an enum.
   return key
     .map(
       ({ name, bareType, equals }, at) =>

@@ -42,7 +42,10 @@ export class Conflicts {
     this.#database = database;
   }
 
-  /** Adds a conflict and returns its index. `sides` are the sides that can resolve it through `sideOf()`. */
+  /**
+   * Adds a conflict and returns its index in `all`. `sides` lists the sides, ours or theirs, that the user can choose
+   * to resolve it.
+   */
   add(conflict: FoundConflict, sides: readonly MergeSide[] = []): number {
     const { idText, ...shown } = conflict;
     if (sides.length === 0 && idText === undefined && shown.message !== undefined)

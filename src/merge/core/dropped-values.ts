@@ -23,7 +23,7 @@ export class DroppedValues {
    * that are examined later cannot reverse this.
    */
   isCertain = false;
-  /** Whether a row was inserted with a value other than a default. */
+  /** True if an inserted row has a value other than the default in the dropped column. */
   isAnyInserted = false;
   readonly #at: number;
   readonly #matchedAt: readonly number[];

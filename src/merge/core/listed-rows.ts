@@ -10,7 +10,10 @@ export class ListedRows {
   readonly #keyAt: readonly number[];
   readonly #max: number;
 
-  /** All rows have their cells in the order of `columns`. */
+  /**
+   * `columns` has the column names, in the order of each row's cells. `keyAt` has the positions of the key columns, and
+   * `max` is the maximum number of rows to list.
+   */
   constructor(columns: readonly string[], keyAt: readonly number[], max: number) {
     this.#columns = columns;
     this.#keyAt = keyAt;

@@ -6,7 +6,7 @@
  */
 import type { Client } from 'pg';
 
-/** The OIDs of the catalogs whose objects can be outside a scope. */
+/** The OIDs of the system catalogs that are filtered by a merge's scope. */
 export const SCOPED_CATALOGS = {
   pg_type: 1247,
   pg_proc: 1255,

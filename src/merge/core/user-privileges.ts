@@ -17,8 +17,8 @@ import { OWN_PATH, type Owned, withOwnersPath } from './owners-path.ts';
 
 const KEEP = `LOAD 'strata: keep role'`;
 /**
- * A command to the shim. Like `KEEP`, it prevents the session from leaving its current role. It also makes calls fail
- * if they are to functions that users can influence.
+ * A LOAD statement that the shim intercepts as a command. Like `KEEP`, it prevents the session from leaving its current
+ * Postgres role. It also makes every call to a function that users can influence fail.
  */
 export const KEEP_ALONE = `LOAD 'strata: keep role, without functions'`;
 /** The SQLSTATE with which the shim rejects a call to a user function while a merge disallows them (`KEEP_ALONE`). */
@@ -26,11 +26,14 @@ export const FUNCTION_REFUSED = '38003';
 const FREE = `LOAD 'strata: free role'`;
 const ROLE_PREFIX = 'strata_merge_';
 /**
- * Matches the roles that merges create. Users could choose such a name too, so the password must also equal Strata's
- * marker, `$1`.
+ * Matches the temporary Postgres roles that merges create. A user could create a role with such a name too, so the
+ * role's password must also equal Strata's marker value, `$1`.
  */
 const IS_MERGE_ROLE = `(rolname ~ '^${ROLE_PREFIX}[0-9a-f]{16}$' AND rolpassword IS NOT DISTINCT FROM $1)`;
-/** Selects the project's most privileged non-superuser owner role. */
+/**
+ * Selects a Postgres role that has the privileges of `$2`, the group of the project's owners, and is not a superuser.
+ * Prefers a role with BYPASSRLS, and then the oldest.
+ */
 const OWNER = `SELECT rolname AS name FROM pg_catalog.pg_authid
   WHERE NOT rolsuper AND pg_catalog.pg_has_role(oid, $2, 'USAGE') AND rolname <> $2 AND NOT ${IS_MERGE_ROLE}
   ORDER BY rolbypassrls DESC, oid LIMIT 1`;
@@ -105,7 +108,10 @@ export interface UserPrivileges {
   dropRoles(open: (database?: string) => Promise<Client>): Promise<void>;
 }
 
-/** Switches the role that one merge transaction acts as. */
+/**
+ * Switches the Postgres role of one merge transaction, between the merge's temporary role and the owners of the objects
+ * that it changes.
+ */
 export interface MergeRole {
   /**
    * Switches the session to the object's owner until the next call. A superuser's table belongs to an extension and has
@@ -173,7 +179,7 @@ async function asPlatform<T>(clients: readonly Client[], work: () => Promise<T>)
 
 class Acting implements MergeRole {
   readonly #client: Client;
-  /** The merge role, which has the privileges of all user roles. */
+  /** The name of the merge's temporary Postgres role, which has the privileges of all user roles. */
   readonly #role: string;
   readonly #ownerOfAll: (client: Client) => Promise<string>;
   /** The table whose owner the session currently acts as. Undefined while it acts as the merge's temporary role. */
@@ -216,7 +222,8 @@ class Acting implements MergeRole {
       ...(owner.lacks_schema ? [`USAGE ON SCHEMA ${schema}`] : []),
     ];
     for (const right of lacks) await this.#client.query(`GRANT ${right} TO ${role}`);
-    // Update the catalog directly, because ALTER TABLE would wait for the table's readers.
+    // Turn FORCE ROW LEVEL SECURITY off and on by updating pg_class directly, because ALTER TABLE would wait for the
+    // table's readers.
     const forceRowSecurity = (isForced: boolean): string =>
       `UPDATE pg_class SET relforcerowsecurity = ${isForced} WHERE oid = ${literal(table)}::regclass`;
     if (owner.sees_some_rows) await this.#client.query(forceRowSecurity(false));
@@ -266,13 +273,16 @@ class Acting implements MergeRole {
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // Fire any further triggers that the deferred triggers have queued. Their tables' owners are unknown, so if the
-    // merge wrote as several owners, they run as a role without privileges.
+    // Fire any further triggers that the deferred triggers have queued. It is unknown which tables those are on. If the
+    // merge wrote to the tables of several owners, the triggers therefore run as a role without privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : UNPRIVILEGED_ROLE);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }
 
-  /** Returns the session to superuser, and revokes the temporary grants. */
+  /**
+   * Switches the session back to the superuser role, and revokes the privileges that were granted only for the duration
+   * of the merge.
+   */
   async #free(): Promise<void> {
     await this.#client.query(FREE);
     await this.#client.query(`${OWN_PATH}; SET LOCAL ROLE none`);

@@ -15,11 +15,17 @@ export interface DerivedCase {
 }
 
 export interface MergedCase extends DerivedCase {
-  /** A query, and its rows after the merge, with `|` between columns and a space between rows. */
+  /**
+   * A query to run in the target after the merge, and its expected rows, with `|` between columns and a space between
+   * rows.
+   */
   readonly sees?: readonly [query: string, rows: string];
   /** A pattern for the merge notes that the test case expects, one per line. By default, it expects none. */
   readonly notes?: RegExp;
-  /** Set if the merge must lock none of the case's tables. */
+  /**
+   * Set if the merge should not affect this test case. The test then checks that the merge locks none of the case's
+   * tables.
+   */
   readonly isUnaffected?: true;
 }
 
@@ -57,7 +63,10 @@ const INDEX_PROPERTIES = `SELECT relname, reloptions, indisclustered, obj_descri
   FROM pg_class c JOIN pg_index ON indexrelid = c.oid WHERE relnamespace = '$s'::regnamespace AND NOT indisprimary
     AND indisvalid ORDER BY 1`;
 
-/** Builds a case with two materialized views, where the older view reads the newer one through `link`. */
+/**
+ * Builds a test case with two materialized views, in which the older one reads the newer one indirectly. `link` returns
+ * the SQL that defines the object in between, for a given source relation.
+ */
 const views = (link: (source: string) => string, query: string): Pick<MergedCase, 'base' | 'theirs' | 'sees'> => ({
   base: `${link('t')}; CREATE MATERIALIZED VIEW report AS ${query}; CREATE MATERIALIZED VIEW stored AS TABLE t;
     ${link('stored')};
@@ -447,8 +456,8 @@ export const REJECTED: Readonly<Record<string, RejectedCase>> = {
 };
 
 /**
- * Cases that violate a foreign key. They are merged separately, because foreign keys are checked only if all else
- * succeeds.
+ * Test cases in which recomputing derived data violates a foreign key. They run in a merge of their own, because a
+ * merge checks foreign keys only if it has no other conflicts.
  */
 export const ORPHANED: Readonly<Record<string, RejectedCase>> = {
   'a recomputed generated column that violates its foreign key is a conflict': {

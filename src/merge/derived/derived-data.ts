@@ -53,7 +53,7 @@ const FIX_OR_ACCEPT = 'update or delete those rows, or resolve this conflict ind
 const NOT_RECOMPUTED = 'its generation expression may read a table whose rows were merged: recompute it if needed';
 
 export class DerivedData {
-  /** The statements that rebuilt indexes. */
+  /** The statements that the merge has run to rebuild stale indexes. */
   readonly statements: string[] = [];
   /**
    * The tables in which the merge recomputed generated columns or moved rows between partitions. Their foreign keys are

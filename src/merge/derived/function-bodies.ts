@@ -34,8 +34,8 @@ const bodiesWhere = (condition: string): string => `SELECT p.oid, proname AS nam
 const BODIES = bodiesWhere('prosqlbody IS NULL AND lower(prosrc) LIKE ANY ($1)');
 
 /**
- * Whether a function's body calls another function that `condition` selects. pg_depend does not record calls of
- * built-in functions.
+ * Returns a SQL condition that a function's body calls one of the functions that `condition` selects. It searches the
+ * body itself, because pg_depend does not record calls of built-in functions.
  */
 const calls = (condition: string): string => String.raw`CASE WHEN prosqlbody IS NULL
   THEN prosrc ~* (SELECT '\m(' || string_agg(DISTINCT proname, '|') || ')"?\s*\(' FROM pg_proc
@@ -93,7 +93,7 @@ export async function readOpaqueBodies(client: Client, skipsVolatile: boolean): 
   return (await client.query<StringBody>(OPAQUE_BODIES, [skipsVolatile])).rows;
 }
 
-/** The function bodies whose result can change when an enum gets a new label. */
+/** Returns the function bodies whose result can change when an enum gets a new label. */
 export async function readLabelReaders(client: Client): Promise<StringBody[]> {
   return (await client.query<StringBody>(LABEL_READERS)).rows;
 }

@@ -9,13 +9,17 @@ import type { Owned } from '../core/owners-path.ts';
 export interface StaleIndex {
   /** The table of the index. */
   readonly table: Owned;
-  /** The statements to run before the rows are merged. They drop the index, or reindex it if it must stay. */
+  /**
+   * The statements to run before the rows are merged. They drop the index, or run REINDEX on it if it must not be
+   * dropped.
+   */
   readonly before: readonly string[];
   readonly after: readonly string[];
 }
 
 /**
- * Condition that the merge maintains the derived data of relation `c`. Excludes extension tables and temporary tables.
+ * SQL condition that a merge rebuilds the stale indexes and other derived data of relation `c`. It excludes temporary
+ * tables and the tables of extensions.
  */
 export const IS_MAINTAINED = `c.relpersistence <> 't' AND NOT EXISTS (
   SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e' OFFSET 0)`;
@@ -29,7 +33,8 @@ const UNIQUE_ON_GENERATED = `SELECT indexrelid FROM pg_attrdef a JOIN pg_index O
     AND (adnum = ANY (indkey::int2[]) OR indexprs IS NOT NULL)`;
 
 /**
- * Selects whether an index must not be dropped, because rows are looked up through it or other objects depend on it.
+ * Selects true if a stale index must not be dropped during the merge, because rows are looked up through it or other
+ * objects depend on it.
  */
 const MUST_STAY = `SELECT bool_or(indisprimary OR indisreplident OR NOT indisvalid
     OR indexprs IS NULL AND indpred IS NULL AND (indexrelid NOT IN (TABLE on_generated)

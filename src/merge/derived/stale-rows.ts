@@ -29,8 +29,8 @@ export interface StaleRows {
 interface Found extends Omit<StaleRows, 'rows' | 'isStale'> {
   readonly condition: string;
   /**
-   * For a domain's constraint: the chain of expressions that lead from a row to the domain's values. Each is applied to
-   * `value`.
+   * For a domain's constraint: the SQL expressions that lead step by step from a table row to the domain values nested
+   * in it. Each expression refers to the result of the previous one as `value`.
    */
   readonly path: readonly string[] | null;
 }

@@ -239,7 +239,7 @@ export function isMoved(object: Named, side: Named): boolean {
   return !movesWithParent(object) && side.parent !== object.parent;
 }
 
-/** Returns true if the object moves with its table or type, as indexes and sequences do. */
+/** Returns true if the object always changes schema together with its table or type, as indexes and sequences do. */
 function movesWithParent({ kind, args }: Named): boolean {
   return PARTS.has(kind) || (kind === 'relation' && /^[iIS]$/.test(args));
 }

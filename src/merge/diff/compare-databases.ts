@@ -17,7 +17,7 @@ export interface ComparedCluster {
   readonly oids?: ReadonlyMap<string, number | undefined>;
   /** Opens a superuser session whose search path has no user functions ahead of the built-in ones. */
   open(database: string): Promise<Client>;
-  /** Controls the privileges of the sessions. If absent, they act as superuser throughout. */
+  /** Switches the sessions to a role with only user privileges. If absent, they act as superuser throughout. */
   readonly rights?: UserPrivileges;
 }
 

@@ -109,9 +109,12 @@ type Place = Pick<ObjectDifference, 'kind' | 'schema_name' | 'on' | 'name'>;
 interface SchemaObject {
   readonly place: Place;
   readonly attributes: Attributes;
-  /** The key by which the object is matched with the list of renames. */
+  /** The key under which this object is looked up in the list of renamed objects. */
   readonly key: string;
-  /** Set if this entry is a grant that Postgres gives a new object by default: the ID of that object. */
+  /**
+   * If this entry is one of the default grants that Postgres gives every new object, the ID of that object. Otherwise
+   * undefined.
+   */
   readonly impliedBy: string | undefined;
 }
 
@@ -126,7 +129,7 @@ interface SchemaObjects {
   readonly unknown: readonly Diagnostic[];
 }
 
-/** Roles and memberships are not compared, because they belong to the cluster and not to a database. */
+/** Roles and role memberships are not compared, because all databases of a Postgres server share them. */
 const NOT_COMPARED: ReadonlySet<string> = new Set(['membership', 'role']);
 /** Comments, defaults and security labels are reported as attributes of the object that they describe. */
 const ATTRIBUTES: ReadonlySet<string> = new Set(['comment', 'default', 'securityLabel']);
@@ -370,7 +373,10 @@ function snakeCase(text: string): string {
   return text.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 }
 
-/** Maps pg-delta's kinds to the kinds whose renames are tracked by OID. */
+/**
+ * Maps pg-delta's object kinds to the coarser kinds that rename detection uses. For example, tables and views are both
+ * `relation`.
+ */
 const NAMED_KINDS: Readonly<Record<string, RenamedObject['kind']>> = {
   ...{ table: 'relation', view: 'relation', materializedView: 'relation', foreignTable: 'relation' },
   ...{ sequence: 'relation', index: 'relation', type: 'type', domain: 'type', typeAttribute: 'attribute' },

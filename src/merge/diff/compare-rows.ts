@@ -18,8 +18,8 @@ const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
 
 /**
- * Yields the row changes in batches. Both clients must be in a transaction with the same output settings
- * (compare-databases.ts).
+ * Compares a table in two databases, and yields the row changes in batches. Both sessions must be in a transaction,
+ * with the same settings for printing values (compare-databases.ts).
  */
 export async function* compareRows(
   first: Client,
@@ -105,8 +105,8 @@ function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Gener
 }
 
 /**
- * Returns a subquery named `rows` with the rows to compare and their hash. Using an integer key as the hash gives an
- * order that is fast to sort and to write.
+ * Returns a subquery named `rows` with the rows to compare, and the hash by which they are ordered. With `isKeyHash`,
+ * the integer key itself serves as the hash, because rows in key order are faster to sort and to write.
  */
 function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): string {
   const names = columns.join(', ');
@@ -134,8 +134,8 @@ class HashedRows {
   #hashes: readonly bigint[] = [];
   #at = 0;
   /**
-   * Each buffered row before this index belongs to a hash value whose rows have all been fetched. The next fetch may
-   * bring more rows with the hash of the remaining ones.
+   * The end of the buffered rows that are ready to compare. For each row before this index, all rows with the same key
+   * hash have been fetched. The next fetch may bring more rows with the hash of the rows after it.
    */
   #end = 0;
 

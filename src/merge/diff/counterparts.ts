@@ -23,8 +23,9 @@ const ALL_OTHERS = '*';
 const SAME_UP_TO = '<=';
 
 /**
- * How to find the base's objects in another database: through the mapping of each merge in between, by OID (`past`), or
- * by name (undefined).
+ * How to match the merge base's objects with those of another database. A list has the object mappings that the merges
+ * in between recorded. `past` means that the database descends from the base, so objects match by OID. Undefined means
+ * that they match by name.
  */
 export type Correspondence = readonly Counterparts[] | 'past' | undefined;
 
@@ -92,7 +93,8 @@ export function withUnchanged(
 }
 
 /**
- * Returns the ID that an object of the base has in the other database, or null if the object has no known counterpart.
+ * Maps the ID of an object in the merge base to its ID in the source or target that `known` describes. Returns null if
+ * the object has no known counterpart there.
  */
 export function idInSide(known: Correspondence, id: string): string | null {
   return known === undefined ? null : known === 'past' ? id : known.reduce(counterpartOf, id);

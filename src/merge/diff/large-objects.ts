@@ -24,9 +24,9 @@ export const CLASS = '2613';
 const OBJECTS_AT_A_TIME = 1000;
 
 /**
- * Selects the state of large objects. Only the hash of each chunk (LOBLKSIZE, 2048 bytes) is sorted, and hashes are
- * combined in groups, so that no string grows with the object. Grants are JSON, with null for PUBLIC. They omit the
- * owner, which has all privileges.
+ * Selects each large object's size, content hash, owner, grants and comment. The content is hashed per chunk
+ * (LOBLKSIZE, 2048 bytes), so that only hashes are sorted. Those are then combined in groups, so that no string grows
+ * with the object. Grants are JSON, with null for PUBLIC. They omit the owner, which has all privileges.
  */
 const STATES = `SELECT m.oid,
     (SELECT concat_ws(', ', COALESCE(max(ending), 0) || ' bytes', md5(string_agg(hash, '' ORDER BY part))) FROM (
@@ -43,8 +43,8 @@ const STATES = `SELECT m.oid,
 export type LargeObjectComparison = Pick<PairOptions, 'changed' | 'isBase' | 'databaseOids'>;
 
 /**
- * Returns the OIDs of the large objects that may differ. Both sessions must be superuser sessions in a snapshot
- * transaction.
+ * Returns the OIDs of the large objects that may differ between two databases. Both sessions must be superuser
+ * sessions, in a transaction with a fixed snapshot.
  */
 export async function findLargeObjects(
   before: Client,
@@ -78,8 +78,8 @@ export async function findLargeObjects(
 }
 
 /**
- * Returns true if both compared databases have the same files for the large object catalogs, and none of them was
- * written.
+ * Returns true if the large objects cannot differ between the two compared databases: their catalogs are stored in the
+ * same files in both, and none of those files was written.
  */
 async function isUntouched(
   before: Client,

@@ -19,7 +19,9 @@ export interface Place {
 
 /** The maximum length of an identifier: NAMEDATALEN - 1. */
 const NAME_BYTES_MAX = 63;
-/** The `Named.args` of a constraint that has an index of the same name. */
+/**
+ * The value of `Named.args` that marks a constraint backed by an index. The index has the same name as the constraint.
+ */
 export const INDEXED = 'indexed';
 
 /**

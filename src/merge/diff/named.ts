@@ -7,13 +7,16 @@ export interface Named {
   readonly parent: string;
   readonly kind: keyof typeof RENAMES;
   readonly name: string;
-  /** Distinguishes overloaded functions, and the kinds of relations, types and constraints. */
+  /**
+   * Extra text that distinguishes objects with the same name: a function's argument types, or the kind of a relation,
+   * type or constraint.
+   */
   readonly args: string;
 }
 
 /**
- * The `format()` template that renames each kind. Its arguments are the object or its container, the old name and the
- * new name.
+ * For each kind of object, the `format()` template of the statement that renames it. The template's arguments are the
+ * object or its container, the old name and the new name.
  */
 export const RENAMES = {
   schema: ['ALTER SCHEMA %s RENAME TO %3$I', 'regnamespace'],

@@ -22,8 +22,8 @@ const RANGES_MAX = 1000;
 /** The minimum number of pages or rows to prefetch. For fewer, the prefetch statement costs more than it saves. */
 export const PREFETCH_MIN = 16;
 /**
- * The number of pages that an updated row changes: those of its old and new versions. A file with more changed pages
- * per row was probably vacuumed or newly built, and is not prefetched.
+ * The most pages that updating one row should change: those of its old and new versions. If a relation file has more
+ * changed pages per changed row, it was probably vacuumed or newly built, and it is not prefetched.
  */
 const PAGES_PER_ROW = 2;
 /**

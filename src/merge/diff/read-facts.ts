@@ -28,7 +28,10 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
 /** pg-delta supports only stored generated columns. This suffix on the expression marks a virtual one. */
 const VIRTUAL = ' /* virtual */';
 
-/** A table in the EXCEPT list of a publication is represented as a member with this row filter. */
+/**
+ * pg-delta does not know a publication's EXCEPT list. A table in that list is therefore presented to it as a published
+ * table with this row filter.
+ */
 export const EXCLUDED = 'false /* EXCEPT */';
 /** A publication FOR ALL SEQUENCES is represented by this entry among its published operations. */
 export const ALL_SEQUENCES = 'all sequences';

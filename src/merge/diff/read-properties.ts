@@ -8,7 +8,10 @@ import type { Client } from 'pg';
 import { IS_USERS, readJson } from '../core/tables.ts';
 import { inScope } from '../core/scope.ts';
 
-/** An object that has properties: a relation, a part of a relation, or a routine. */
+/**
+ * A schema object with properties that pg-delta does not read: a relation, a part of a relation such as a column, or a
+ * routine.
+ */
 export interface Holder {
   readonly id: StableId;
   /** The object that contains this one, if any. */
@@ -63,12 +66,18 @@ const properties = (...parts: readonly string[]): string =>
       ORDER BY name, value)
     FROM (${parts.join(' UNION ALL ')}) AS found (name, value, give, take_away))`;
 
-/** Combines property queries whose statements all start with `head`. */
+/**
+ * Combines queries that each return an object's properties with the SQL that sets and resets them. Prefixes that SQL
+ * with `head`, the start of an ALTER statement.
+ */
 const altering = (head: string, ...parts: readonly string[]): string =>
   `SELECT name, value, head || give, head || take_away
     FROM ${head} AS head, LATERAL (${parts.join(' UNION ALL ')}) AS parts (name, value, give, take_away)`;
 
-/** Builds the query for a comment. `text` is SQL for the comment, and `on` is SQL for the object after COMMENT ON. */
+/**
+ * Builds the query that reads an object's comment, with the statements that set and remove it. `text` is SQL for the
+ * comment, and `on` is SQL for the words that follow COMMENT ON.
+ */
 const comment = (text: string, on: string, condition: string): string =>
   `SELECT 'comment', to_jsonb(comment), head || quote_literal(comment), head || 'NULL'
     FROM ${text} AS comment, format('COMMENT ON %s IS ', ${on}) AS head WHERE comment IS NOT NULL AND (${condition})`;

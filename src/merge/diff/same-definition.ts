@@ -8,7 +8,10 @@ export const PRINTED_ATTRIBUTES: ReadonlySet<string> = new Set([
   ...['def', 'expr', 'default', 'generatedExpr', 'usingExpr', 'checkExpr', 'where', 'partitionKey', 'argSignature'],
 ]);
 
-/** A token, or the contents of a pair of parentheses or brackets, including the pair. */
+/**
+ * A part of a parsed SQL definition: one token, or a group in parentheses or brackets. A group includes its opening and
+ * closing token.
+ */
 type Part = string | readonly Part[];
 
 const NAME = '(?:"(?:[^"]|"")+"|[\\w$\\u0080-\\uffff]+)';
@@ -61,7 +64,10 @@ export function piecesOf(text: string): string[] {
   return outerTokenCount === 1 && text.startsWith('(') ? [text.slice(1, -1)] : pieces.filter((piece) => piece !== '');
 }
 
-/** Returns the elements of `(ARRAY[…])`, or undefined for any other part. */
+/**
+ * Returns the elements of a parsed SQL expression of the form `(ARRAY[…])`. Returns undefined if `part` has any other
+ * form.
+ */
 function elementsOf(part: Part | undefined): string[] | undefined {
   const [opening, word, list, closing] = typeof part === 'object' ? part : [];
   if (opening !== '(' || word !== 'ARRAY' || closing !== ')' || typeof list !== 'object' || list[0] !== '[') return;

@@ -15,7 +15,10 @@ export const DATA_CATALOGS: readonly string[] = [
   'pg_subscription_rel',
 ];
 
-/** Selects the database's own catalogs, except those that hold data or statistics. */
+/**
+ * Selects the system catalogs that describe the current database's schema. Omits those that hold data or statistics,
+ * and the shared catalogs other than pg_subscription.
+ */
 const CATALOGS = `SELECT relname::text FROM pg_class
   WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND (NOT relisshared OR relname = 'pg_subscription')
     AND relname <> ALL ('{${DATA_CATALOGS.join()}}')`;

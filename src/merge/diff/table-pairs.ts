@@ -42,12 +42,13 @@ export interface TablePair {
 
 export interface PairOptions {
   readonly databaseOids: readonly [before: number, after: number];
-  /** The changed pages, or the reason why they are unknown, as in `RowComparison`. */
+  /** The pages that differ between the two databases or, as a string, the reason why they are unknown. */
   readonly changed: ChangedPages | string;
   readonly isBase: boolean;
   /**
-   * For a merge: returns the target's column, to whose type the values are cast. Columns that only the second side has
-   * are then compared too. If undefined, values are compared in their own types.
+   * Set in a merge: returns the target's definition of a column. The compared values are cast to its type. Setting it
+   * also adds the columns that only the second database has to the comparison. Without it, values are compared in their
+   * own types.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
   /**
@@ -59,7 +60,9 @@ export interface PairOptions {
   readonly isCutOff?: boolean;
 }
 
-/** Options for tables without a known history: they are matched by name and scanned in full. */
+/**
+ * Comparison options for when it is unknown which pages changed. Tables are then matched by name and scanned in full.
+ */
 export const WHOLE: PairOptions = { changed: 'the whole table is compared', isBase: false, databaseOids: [0, 0] };
 
 const INTEGERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint']);
@@ -103,8 +106,8 @@ function nameOf({ schema, name }: Table): string {
 }
 
 /**
- * Builds the comparison for a table that only the second database has. `target` is set if the merge's target has
- * created the table too.
+ * Builds the row comparison for a table that exists only in the second of the two compared databases. In a merge,
+ * `target` is the target's table of the same name, if the target has created one too.
  */
 function newTable(table: Table, target: Table | undefined): TablePair {
   const { schema, name, isPartitioned, isReferenced, columns, key, parts } = table;
@@ -139,8 +142,9 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // Detect an added column that may already have had values: one that undoing a merge restores, or one that was
-  // generated. The changed pages do not show how such a column differs, so the table may need a full scan.
+  // A column that only the second table has may still have had values in the first: an undo of a merge can restore a
+  // dropped column, and a generated column can become a plain one. The changed pages do not show how such a column
+  // differs, so the table may need a full scan.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
@@ -166,7 +170,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
         read.set(name, asIn({ ...target!, type: common }, name, options.isCutOff));
       return name;
     });
-    // Adds a compared column that this database's table lacks, under an alias that no real column has.
+    // Adds a column to the comparison that this database's table lacks, with the SQL expression `cell` as its value.
+    // Its alias starts with a space, so that it does not collide with a real column.
     const addLacking = (name: string, cell: string): void => {
       names.push(quoteName(` ${name}`));
       read.set(names.at(-1)!, cell);
@@ -175,8 +180,8 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       if (which === 'after') names.push(quoteName(column.name));
       // The column was a generated column in the base, and is now a plain one. Use the values that it had in the base.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // Otherwise, use the value that existing rows got when the column was added. If its default computed a separate
-      // value for each row, use a value that no row has, so that every row counts as changed.
+      // For any other added column, use the value that existing rows got when it was added. If its default computed a
+      // separate value for each row, use a value that no row has, so that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);

@@ -37,7 +37,10 @@ export class AlreadyMerged {
    * rows are counted.
    */
   readonly #isShared: readonly boolean[];
-  /** For each row, as JSON, how many more copies the target has than the base. */
+  /**
+   * For each distinct row value, keyed by its JSON: the number of such rows in the merge's target minus the number in
+   * the merge base.
+   */
   readonly #more = new Map<string, number>();
 
   /** `translate` converts a source row change to the IDs that its rows have in the merge's target. */

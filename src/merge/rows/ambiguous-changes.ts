@@ -102,8 +102,9 @@ export class AmbiguousChanges {
   }
 
   /**
-   * Checks whether merging a source row change into the target's current row needs a note about an ambiguous result.
-   * `source` is the change before its IDs were renumbered.
+   * Inspects one row change from the merge's source, and records it for a note if it merges without a conflict but may
+   * give a wrong result. `ours` is the target's current row. `change.source` is the change before its IDs were
+   * renumbered.
    */
   seeRow(change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     if (change.kind === 'delete') {

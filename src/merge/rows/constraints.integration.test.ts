@@ -205,7 +205,7 @@ async function run(database: string, sql: string): Promise<void> {
 }
 
 interface Merging {
-  /** A client of the target, in a transaction. */
+  /** A session of the merge's target that plays a concurrent client, with an open transaction. */
   readonly other: Client;
   readonly outcome: Promise<MergeOutcome>;
   /** Resolves when the merge is waiting for a lock of the test's client session, or has ended. */

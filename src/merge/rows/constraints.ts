@@ -214,8 +214,8 @@ export function writtenRows(table: WrittenTable): string[] {
 }
 
 /**
- * Returns conditions for the written rows that must satisfy the foreign key. An old row may violate a NOT VALID key as
- * long as its reference is unchanged.
+ * Returns SQL conditions that select the written rows which must satisfy the foreign key. For a NOT VALID foreign key,
+ * they omit updated rows whose referencing columns are unchanged, because such rows may violate it.
  */
 function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] {
   if (child === undefined) return [];
@@ -233,7 +233,8 @@ function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] 
 }
 
 /**
- * Returns conditions for the child rows that referenced a deleted or updated parent row, and must still have a parent.
+ * Returns SQL conditions that select the rows whose foreign key referenced a row that the merge deleted or updated.
+ * Those rows must be checked for a missing parent.
  */
 function referringRows(key: ForeignKey, parent: WrittenTable | undefined): string[] {
   if (parent === undefined) return [];

@@ -1,7 +1,8 @@
 /**
- * A cherry-pick does not advance the merge base, but it acts as the base for its own rows. Any later edit of those rows
- * is a change, even one that reverts them. The cherry-picked cells are therefore recorded: numbers as values, which the
- * `sum` rule needs, and other cells as hashes.
+ * Tracks the rows that earlier cherry-picks copied. A cherry-pick does not advance the merge base, so a later merge
+ * must compare those rows with their cherry-picked values instead. Otherwise it would miss an edit that reverts a row
+ * to its state in the merge base. The values are therefore recorded: numbers in full, because the `sum` rule needs
+ * them, and other cells as hashes.
  */
 import { hash } from 'node:crypto';
 import type { Client } from 'pg';

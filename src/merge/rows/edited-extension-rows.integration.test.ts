@@ -54,8 +54,8 @@ async function run(database: string, sql: string, query = 'SELECT 1'): Promise<s
 }
 
 /**
- * Returns a function that merges the source into the target, and returns the conflicts, the row counts and the target's
- * rows.
+ * Creates a base, a source and a target database from `statements`. Returns a function that merges them, and resolves
+ * to the conflicts, the row counts and the target's rows.
  */
 async function createSides(name: string, statements: Record<'base' | 'theirs' | 'ours', string>) {
   for (const [side, sql] of Object.entries(statements)) {

@@ -88,15 +88,18 @@ export interface ChangesToMerge {
   readonly sides: MergedSides;
   readonly merge: RowMerge;
   readonly conflicts: Conflicts;
-  /** The time zone of all three sessions. */
+  /** The time zone of the sessions to the merge's base, source and target. */
   readonly timeZone: string;
-  /** Switches the role of the target's session. */
+  /** The merge's temporary Postgres role, through which the session to the target also switches to a table's owner. */
   readonly role: MergeRole | undefined;
   /** The columns that the schema merge adds (`SchemaStep.newColumns`). */
   readonly newColumns: ReadonlySet<string>;
   readonly retyped: RetypedColumns;
   readonly conversions: Conversions;
-  /** The target's tables before the merge (`PairOptions.own`). */
+  /**
+   * The target's table definitions from before the merge. They show which columns only the target has
+   * (`PairOptions.own`).
+   */
   readonly own: ReadonlyMap<string, Table>;
 }
 
@@ -159,9 +162,9 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // Record again the renumbering of an earlier merge into the target, if that merge took a later state of the source
-    // than this one does (`isOfLater`). Future merges would otherwise lose it, because their merge base comes after
-    // that earlier merge.
+    // An earlier merge into the target may have merged a newer state of the source than this merge does (`isOfLater`).
+    // Copy its record of renumbered IDs into this merge's record. Future merges ignore the records from before their
+    // merge base, so they would otherwise lose those IDs.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -420,8 +423,8 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // In a cherry-pick, only inserts count towards the limit on changed rows here. All inserts count, because the
-        // cherry-picked rows are not known yet and may reference any of them.
+        // Count the changes against the limit on changed rows. A cherry-pick counts only inserts. It counts even those
+        // that it may not copy, because the cherry-picked rows are not known yet and may reference any of them.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message =
@@ -437,9 +440,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if rows that both sides inserted with equal values but different keys may be merged into one row. The
-   * user must have preferred a side or set the `renumber` rule, because a later merge in the opposite direction changes
-   * those rows' keys in the source.
+   * Returns true if the merge may treat two rows as one when both sides inserted them with equal values but different
+   * keys. This needs the user's consent, through `--ours`, `--theirs` or the `renumber` rule, because a later merge in
+   * the opposite direction changes those rows' keys in the source.
    */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
@@ -483,8 +486,8 @@ export class ChangeMerge {
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
-      // With the `renumber` rule, an inserted row gets a new ID if the target uses its ID. With or without the rule, it
-      // gets one if a merge has assigned that ID to another source row.
+      // A row that the source inserted needs a new ID in two cases. One is that the target already uses its ID, which
+      // applies only with the `renumber` rule. The other is that a merge has assigned its ID to another source row.
       const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
       for (const id of [...ids.values(), ...same.values()]) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
@@ -512,8 +515,9 @@ export class ChangeMerge {
   }
 
   /**
-   * For a merge in the opposite direction of one that renumbered rows: reports a conflict and returns true if the
-   * target has since written rows under their old IDs. This merge gives those IDs to other rows (renumber.ts).
+   * Checks a merge that goes in the opposite direction of an earlier merge that renumbered rows. This merge changes
+   * those rows to their new IDs in the target, and gives their old IDs to other rows (renumber.ts). If the target has
+   * written rows under the old IDs since, reports a conflict and returns true.
    */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;

@@ -5,7 +5,7 @@ import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { Settlement } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 
-/** In a case's SQL, `@` stands for its table. */
+/** A test case. In its SQL, `@` stands for the name of the case's table. */
 interface Case {
   /** The type of the `id` column, in a table that starts with two rows. */
   readonly type: string;
@@ -14,8 +14,8 @@ interface Case {
   /** The sequence's expected next value after the merge, whichever side ran the migration. */
   readonly next: number;
   /**
-   * The sequence's expected next value if the source ran the migration, and the target uses the next disjoint range of
-   * sequence values.
+   * The sequence's expected next value when the source ran the migration and the target has disjoint sequences, one
+   * range of values ahead of the source.
    */
   readonly apart?: number;
 }

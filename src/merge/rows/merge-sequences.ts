@@ -25,10 +25,13 @@ export interface SequenceMerge {
   readonly notes: readonly string[];
 }
 
-/** The columns that have sequences on each side, before the target's schema changes. */
+/**
+ * The columns that take their values from a sequence in the merge's base, source and target, as read before the
+ * target's schema changes.
+ */
 export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, NumberedColumn>> {
   readonly baseTables: readonly Table[];
-  /** The states of the target's sequences that the merge may drop. */
+  /** The current values of those sequences in the target that the merge's schema statements may drop. */
   readonly states: ReadonlyMap<string, SequenceState>;
   readonly hasStatements: boolean;
 }
@@ -145,8 +148,9 @@ export async function mergeSequences(
 }
 
 /**
- * Returns true if the source moved the sequence backwards. The base is read from the WAL, so it can be ahead of a
- * running source by the values that Postgres logs in advance.
+ * Returns true if the merge's source has moved the sequence backwards since the merge base. A small difference is
+ * ignored: Postgres logs sequence values in advance, so the base, which is rebuilt from the WAL, can be ahead of a
+ * running source.
  */
 async function isSetBack(
   theirs: Client,
@@ -226,8 +230,8 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
 
 /**
  * Returns SQL that advances a sequence to the given state, but never moves it back. With disjoint sequences, each
- * branch has its own range of values, and the state is first moved `steps` ranges ahead if the sequence's bounds allow
- * that.
+ * branch has its own range of values. `steps` is then the number of such ranges to add to the given value, which is
+ * done only if the sequence's bounds allow it.
  */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;

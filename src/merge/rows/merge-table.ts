@@ -89,7 +89,10 @@ export type MergedChange = RowChange & {
 export interface TableMergeOptions {
   /** The merge rule of each compared column. */
   readonly rules: readonly (MergeRule | undefined)[];
-  /** True if the branches may share changes beyond the merge base (`RowMerge.isBaseUnsure`). */
+  /**
+   * True if both branches may contain the same changes from after the merge base, because an earlier merge copied them
+   * (`RowMerge.isBaseUnsure`).
+   */
   readonly isBaseUnsure: boolean;
   /** The columns that the schema merge adds, as `columnKey()` values. */
   readonly newColumns: ReadonlySet<string>;
@@ -124,7 +127,7 @@ export class TableMerge {
    */
   readonly #onlyIn: readonly (MergeSide | undefined)[];
   readonly #keyAt: readonly number[];
-  /** The indexes of the compared columns that the target had before the merge. */
+  /** The positions, among the compared columns, of those that the target already had before the merge. */
   readonly #sharedAt: readonly number[];
   readonly #ownRows: string;
   readonly #columns: string;
@@ -141,7 +144,10 @@ export class TableMerge {
    */
   readonly #ambiguous: AmbiguousChanges | undefined;
   readonly #backfills: Backfills;
-  /** Sets the owner's search path for statements that can run the table's user code. */
+  /**
+   * Runs statements with the search path of the table's owner. It is needed for statements that can call user-defined
+   * functions.
+   */
   readonly #withPath: WithPath;
 
   constructor(
@@ -252,8 +258,8 @@ export class TableMerge {
   }
 
   /**
-   * The fast path: applies updates whose cells the target has not changed and no unique index covers. Returns the
-   * remaining changes.
+   * The fast path: applies updates in bulk, without reading the rows first. It handles an update only if the target has
+   * not changed the same cells, and no unique index covers their columns. Returns the changes that it did not apply.
    */
   async #updateUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
     const written = new Set<RowChange>();
@@ -295,7 +301,8 @@ export class TableMerge {
   }
 
   async #applyBatch(changes: readonly MergedChange[]): Promise<void> {
-    // Lock and write the rows in the same subtransaction. Otherwise each row would need a multixact.
+    // Lock the rows and write them in the same subtransaction. If different subtransactions did so, Postgres would
+    // allocate a multixact for each row.
     await this.#client.query('SAVEPOINT merged');
     const present = await this.#present(changes);
     const statements: Statement[] = [];
@@ -498,8 +505,8 @@ export class TableMerge {
   }
 
   /**
-   * Converts a row's cells from being keyed by compared column to being keyed by their index in the target table's
-   * columns.
+   * Re-keys a row's cells: from each column's position among the compared columns to its position in the target's
+   * table.
    */
   #inTarget(cells: ReadonlyMap<number, MergedCell>): ReadonlyMap<number, MergedCell> {
     const found = new Map<number, MergedCell>();
@@ -674,7 +681,7 @@ interface Statement {
   readonly left?: {
     readonly leave: RowSql;
     readonly comeBack: RowSql;
-    /** Updates the row in place. Absent if the row changes a column that UPDATE cannot set. */
+    /** The UPDATE that changes the row in place. Absent if the change affects a column that UPDATE cannot set. */
     readonly stay?: RowSql;
     /** The row's new values in the columns of unique indexes. */
     readonly place: string;
@@ -687,8 +694,8 @@ interface Statement {
 }
 
 /**
- * Returns the indexes of an update's changed columns, each preceded by a comma. Empty for other changes and for
- * cherry-picked rows.
+ * Returns the positions of the columns that an update changes, as a string such as `,1,3`. Returns an empty string for
+ * an insert, a delete or a cherry-picked row.
  */
 function changedPlaces(change: MergedChange): string {
   if (change.kind !== 'update' || change.isPicked === true) return '';

@@ -10,7 +10,9 @@ import type { Table } from '../core/tables.ts';
 /** The cells of a row, by column name. */
 export type NamedCells = Readonly<Record<string, string | null>>;
 
-/** The rows of a migration tool's table that only one branch has added since the merge base. */
+/**
+ * For each side of a merge, the rows that only that side has added to a migration tool's table since the merge base.
+ */
 export interface AddedRows {
   readonly theirs: readonly NamedCells[];
   readonly ours: readonly NamedCells[];
@@ -28,11 +30,14 @@ export interface ToolTable {
   readonly identity: (row: NamedCells) => Cells;
   /** The column that names a migration. Absent if the rows are not migrations. */
   readonly migration?: string;
-  /** Columns that differ between two runs of one migration. The target keeps its values. */
+  /**
+   * The columns whose values differ between two runs of the same migration, such as timestamps. A merge leaves the
+   * target's values in them unchanged.
+   */
   readonly incidental?: readonly string[];
   /**
-   * The column that numbers the migration tool's invocations. A merge numbers the source's invocations after the
-   * target's.
+   * The column with the batch number, which is shared by the migrations that one run of the tool applied. A merge
+   * numbers the source's batches after the target's.
    */
   readonly batch?: string;
   /** Set if the migration tool's table has a single row, with the columns `version` and `dirty`. */
@@ -96,7 +101,8 @@ const TOOL_TABLES: readonly ToolTable[] = [
         ];
       }),
   },
-  // Rails. The recorded environment protects a production database from db:drop, so a merge must not replace it.
+  // The two tables of Rails. `ar_internal_metadata` records the environment, which protects a production database from
+  // db:drop, so a merge must not replace that value.
   { name: /schema_migrations[^.]*$/, columns: ['version'], identity: by('version'), migration: 'version' },
   {
     name: /ar_internal_metadata[^.]*$/,

@@ -12,8 +12,8 @@ export function namesOf({ schema, name, columns }: Table): NonNullable<Remembere
 }
 
 /**
- * Returns what earlier merges recorded about tables, translated to current OIDs and attribute numbers. Records of
- * dropped tables are omitted.
+ * Returns the records of the rows that earlier merges cherry-picked or renumbered, translated to the tables' current
+ * OIDs and attribute numbers. Records of dropped tables are omitted.
  */
 export async function asOfNow(
   earlier: readonly EarlierTable[],

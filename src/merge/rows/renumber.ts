@@ -165,8 +165,8 @@ export class RenumberedKey {
   }
 
   /**
-   * Allocates new IDs for `ids`, preserving their order. `avoided` has the IDs of all new source rows. The IDs come
-   * from `nextval`, so no concurrent client gets the same one.
+   * Allocates new IDs for the rows with the IDs `ids`, preserving their order. The new IDs come from `nextval`, so no
+   * concurrent client gets the same one. IDs in `avoided`, which has those of all new source rows, are skipped.
    */
   async draw(ids: readonly string[], avoided: ReadonlySet<string>): Promise<Renumbered['ids']> {
     const { schema, name } = this.#table;

@@ -23,7 +23,7 @@ import type { Column, Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
-  /** Switches the role of the target's session. */
+  /** The merge's temporary Postgres role, through which the session to the target also switches to a table's owner. */
   readonly role: MergeRole | undefined;
   /** The options for comparing the base with the source. */
   readonly comparison: PairOptions;
@@ -191,9 +191,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Adds a note that the other side's new values get a plain cast, if the side that changed the column's type rewrote
-   * the table. The rewrite may have had a `USING` clause. Its results equal those of a plain cast, but the values may
-   * be too few or too simple to show a difference.
+   * If one side changed a column's type and rewrote the table, adds a note that the other side's new values are
+   * converted with a plain cast. The type change may have had a `USING` clause that went undetected, because the
+   * existing values were too few or too simple to differ from a plain cast.
    */
   async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
@@ -212,8 +212,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Determines whether the target has left unwritten a column whose type the source changed
-   * (`RetypedColumns.unwritten`). The table stays locked, so that the result remains true.
+   * Returns true if only the source changed the column's type, and the target has written no value in the column, so
+   * that the source's values can replace the target's (`RetypedColumns.unwritten`). The table stays locked against
+   * writes, so that the result remains true.
    */
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
@@ -227,9 +228,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * After a column's type change, decides whether the values that differ from a plain cast can be treated as ordinary
-   * updates rather than as the result of a `USING` clause. If so, returns a note that says this. Most of the column's
-   * values must equal the plain cast.
+   * After a column's type change, some values differ from a plain cast of the merge base's. They come either from
+   * ordinary updates or from a `USING` clause. Returns a note if they can be treated as ordinary updates, and undefined
+   * otherwise. That requires most of the column's values to equal the plain cast.
    */
   async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
     const { columns, remadeIn } = retyped;
@@ -303,8 +304,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * For a column whose type one side changed, returns a sample of that side's values that are not the plain cast of the
-   * merge base's. Undefined if the base's values cannot be cast.
+   * Returns a sample of the values of a column on one side of the merge that differ from a plain cast of their value in
+   * the merge base. Such values suggest that the side changed the column's type with USING. Returns undefined if the
+   * base's values cannot be cast.
    */
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;
@@ -353,8 +355,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Builds the comparison of two versions of a table. The column with the name of `as` is cast to the type of `as`. The
-   * other columns are cast to their types in the second version.
+   * Builds the row comparison of two versions of a table. `as` is the definition of the column whose type changed, and
+   * that column is compared in the type of `as`. The other columns are compared in their types in `is`.
    */
   #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
     const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {

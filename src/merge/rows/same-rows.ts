@@ -11,7 +11,10 @@ import { type Column, readCells, type Table } from '../core/tables.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findCollidingKeys } from './unique-collisions.ts';
 
-/** Returns the table's key column if it is a sequence value or a UUID, and the table has another unique index. */
+/**
+ * Returns the table's key column if it is a surrogate key: a single column that is a UUID or comes from a sequence, in
+ * a table that also has another unique index. Otherwise returns undefined.
+ */
 export async function surrogateKeyOf(ours: Client, pair: TablePair, target: Table): Promise<Column | undefined> {
   const [name, ...others] = pair.table.key;
   const column = target.columns.find((each) => each.name === name);

@@ -12,7 +12,10 @@ import { findCollidingRows, type RefusedRow } from './unique-collisions.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
 
-/** Maximum number of merge conflicts of each kind for which the cause is looked up. */
+/**
+ * The maximum number of conflicts of each kind for which the merge runs extra queries to explain the cause, such as
+ * finding the colliding row.
+ */
 const EXPLAINED_MAX = 1000;
 
 /** Message prefixes for conflicts that show whole rows. The names of the differing columns follow. */

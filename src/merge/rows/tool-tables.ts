@@ -61,8 +61,8 @@ export class ToolTables {
   }
 
   /**
-   * Reads the migration tools' tables that changed or that a changed table references. Returns the table pairs to
-   * compare, with row IDs translated to the target's.
+   * Reads each migration tool's table that changed or that a changed table references, and assigns its rows their IDs
+   * in the merge's target. Returns `pairs`, adjusted so that the row comparison sees those IDs.
    */
   async translate(pairs: readonly TablePair[], targetOf: (table: Table) => Table | undefined): Promise<TablePair[]> {
     const { sides, merge, role } = this.#context;
@@ -94,7 +94,10 @@ export class ToolTables {
     return this.#matched.get(pair.afterTable)?.tool;
   }
 
-  /** Whether a row of the table can have different keys in the two branches. */
+  /**
+   * Returns true if one row of the table can have different keys in the two branches. That is so for a migration tool's
+   * table, and for a table whose key includes a reference to one.
+   */
   translatesKeyOf(pair: TablePair): boolean {
     const columns = this.#numbering.columnsOf(pair.afterTable);
     return this.#matched.has(pair.afterTable) || columns.some(([name]) => pair.table.key.includes(name));
@@ -241,12 +244,14 @@ async function readVersions(sides: MergedSides, pair: TablePair, target: Table):
 
 interface IdOptions {
   /**
-   * True if both branches count IDs up from the same value. Other IDs, such as UUIDs, identify a row in all branches.
+   * True if the IDs are integers that each branch counts up independently, so that the same ID can mean different rows.
+   * False for IDs such as UUIDs, which identify one row in all branches.
    */
   readonly isCounted: boolean;
   /**
-   * For each side of the merge, whether it descends from the merge base. If so, a row of a migration tool's table that
-   * has kept its ID but changed its name is treated as renamed.
+   * For each side of the merge, true if renames in a migration tool's table can be detected, which requires that side
+   * to descend from the merge base. A row that has the same ID as in the base but a different name then counts as
+   * renamed.
    */
   readonly followsRenames: Readonly<Record<'theirs' | 'ours', boolean>>;
   readonly isReferenced: boolean;
@@ -294,7 +299,10 @@ function assignIds(tool: ToolTable, { base, theirs, ours }: Versions, options: I
   return ids;
 }
 
-/** Pairs rows that are equal by the first criterion, then the remaining rows by the next criterion. */
+/**
+ * Maps each of `rows` to a distinct row of `others` for which the first function in `criteria` returns the same value.
+ * Rows that are still unmatched are then matched with the next function.
+ */
 function match(
   rows: readonly NamedCells[],
   others: readonly NamedCells[],
@@ -314,8 +322,9 @@ function match(
 }
 
 /**
- * Copies the cells that differ between two runs of one migration, such as timestamps, from another version of each row.
- * A null is preserved, because it marks an unfinished migration.
+ * Returns `rows` with their `incidental` cells, such as timestamps, taken from the version of each row that `otherOf`
+ * returns. Two runs of one migration then compare as equal. A cell is not replaced if it is null in either version,
+ * because null marks an unfinished migration.
  */
 function withIncidental(tool: ToolTable, rows: RowsById, otherOf: (id: string) => NamedCells | undefined): RowsById {
   return new Map(
@@ -338,7 +347,10 @@ function greatest(rows: readonly NamedCells[], column: string): bigint {
   return rows.map((row) => BigInt(row[column] ?? 0)).reduce((a, b) => (a > b ? a : b), 0n);
 }
 
-/** Returns the changes from `before` to `after`, omitting those that the target already has. */
+/**
+ * Returns the row changes that turn `before` into `after`, two versions of a migration tool's table. Omits the changes
+ * that the target's version, `ours`, already has.
+ */
 function changesBetween(columns: readonly string[], before: RowsById, after: RowsById, ours: RowsById): RowChange[] {
   const cellsOf = (row: NamedCells): Cells => columns.map((name) => row[name] ?? null);
   const isEqual = (a?: NamedCells, b?: NamedCells): boolean =>

@@ -50,7 +50,10 @@ export class RowVerifier {
     this.#keyed = keyed;
   }
 
-  /** Adds the expected values of rows that have already been written. */
+  /**
+   * Records the values that rows should have after the merge has written them. The rows are read back and compared
+   * later, or now if the buffer is full.
+   */
   async expect(rows: readonly ExpectedRow[]): Promise<void> {
     let alike: ExpectedRow[] = [];
     for (const row of rows) {

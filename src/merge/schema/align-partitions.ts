@@ -61,8 +61,8 @@ const REFUSED = /^(?:0A|2[23B]|38|42|55000)/;
 const CHECK_VIOLATION = '23514';
 
 /**
- * Attaches and detaches partitions so that the three databases agree. `roles` belong to the sessions of the base, the
- * source and the target, in that order.
+ * Attaches and detaches partitions, so that a table is a partition in all or none of the merge's base, source and
+ * target. `roles` has the temporary Postgres role of each of those three sessions, in that order.
  */
 export async function alignPartitions(
   { base, theirs, ours }: MergedSides,
@@ -76,7 +76,8 @@ export async function alignPartitions(
   let isAnyMoved = false;
   const created = [...their].flatMap(([name, table]) => (was.has(name) || our.has(name) ? [] : table));
   for (const [name, is] of their) {
-    // pg-delta creates a new foreign table as a standalone table, so it still has to be attached.
+    // pg-delta creates a new foreign table as a standalone table, even if it is a partition in the source. Treat it as
+    // an existing standalone table here, so that it gets attached.
     const [before, here] = [was, our].map((all) => all.get(name) ?? (is.isForeign ? { ...is, of: null } : undefined));
     if (before === undefined || here === undefined || was.has(name) !== our.has(name)) continue;
     const detach = (client: Client, { of }: Partition): Step[] =>
@@ -175,7 +176,10 @@ function isSame(a: Partition, b: Partition): boolean {
   return parentOf(a) === parentOf(b) && a.of?.bound === b.of?.bound;
 }
 
-/** Runs all of the partition statements or none. Returns false if Postgres rejected one. */
+/**
+ * Runs statements that attach or detach partitions, each in its own session. If Postgres rejects one, rolls all of them
+ * back and returns false.
+ */
 async function tryAll(steps: readonly Step[], roles: readonly (MergeRole | undefined)[]): Promise<boolean> {
   const clients = [...new Set(steps.map(([client]) => client))];
   const inAll = (text: string) => Promise.all(clients.map((client) => client.query(text)));

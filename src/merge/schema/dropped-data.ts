@@ -116,7 +116,7 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   const narrow = pairOf(before && withoutOthers(before, column), withoutOthers(now, column)!);
   const { isAnyNew, isAnyInserted } = await valuesIn(narrow);
   if (isAnyNew || !isAnyInserted || narrow.table.key.length === 0) return isAnyNew;
-  // The inserted rows may be old rows whose key changed. Compare all columns to find out. This is left until last
-  // because the other columns can be large.
+  // Inserted rows have values in the column, but they may be existing rows whose key changed. To find out, compare all
+  // columns with those of the deleted rows. This is done last because the other columns can be large.
   return (await valuesIn(pairOf(before, now))).isAnyNew;
 }

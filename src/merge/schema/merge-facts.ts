@@ -202,7 +202,10 @@ class FactMerge {
     else this.#conflicts.add(conflict, take === undefined ? ['ours'] : BOTH_SIDES);
   }
 
-  /** Drops the parts that one side added to an object that the other side dropped, and reports them as conflicts. */
+  /**
+   * Handles a part, such as a column, that one side added to an object that the other side dropped. Removes the part
+   * from the merged schema, and reports a conflict.
+   */
   #dropOrphans(): void {
     for (let found = true; found;) {
       found = false;

@@ -28,7 +28,10 @@ interface Wanted {
   readonly properties: ReadonlyMap<string, Property & Pick<Holder, 'sqlName'>>;
 }
 
-/** Matches the relations that this transaction has altered, judging by its locks. */
+/**
+ * SQL condition that this transaction has altered the relation `c`. It is inferred from holding a lock on it that is
+ * stronger than reads and row writes take.
+ */
 const IS_ALTERED = `c.oid IN (
   SELECT relation FROM pg_locks
   WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock'))`;
@@ -56,8 +59,9 @@ export async function mergeProperties(
   const differing = new Set<number>();
   const grantees = new Set<string>();
   for (const [key, { id, isInherited }] of new Map([...ours, ...theirs])) {
-    // If the source lacks the object, treat its properties as unchanged there. An object that only the target has must
-    // be included, because the merge may recreate it and must then restore its properties.
+    // If the source lacks the object, use the merge base's properties for the source, so that they count as unchanged.
+    // The loop also covers objects that only the target has, because the merge may recreate one and must then restore
+    // its properties.
     const all = [base.get(key), theirs.get(key) ?? base.get(key), ours.get(key)];
     const properties = new Map<string, Property & Pick<Holder, 'sqlName'>>();
     wanted.set(key, { isInherited, properties });
@@ -85,8 +89,8 @@ export async function mergeProperties(
 }
 
 /**
- * Returns the NOT OF statements to run before `statements`. A typed table forbids changing its columns or dropping its
- * type. The table becomes typed again at the end.
+ * Returns the `ALTER TABLE … NOT OF` statements to run before `statements`. While a table is typed (`CREATE TABLE …
+ * OF`), Postgres forbids changing its columns or dropping its type. The merge makes the table typed again at the end.
  */
 export function untypingFor({ ours, wanted }: MergedProperties, statements: readonly string[]): string[] {
   return [...ours].flatMap(([key, { id, properties }]) => {
@@ -118,8 +122,9 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // If the table was merged as a standalone table and has since been attached as a partition (align-partitions.ts), do
-  // not reset its grants or the column properties in `OF_OWN_COLUMNS`.
+  // The merge may have treated the table as standalone and attached it as a partition afterwards (align-partitions.ts).
+  // The wanted properties of a standalone table omit its grants and the column properties in `OF_OWN_COLUMNS`, so do
+  // not reset those.
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);

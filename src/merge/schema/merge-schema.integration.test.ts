@@ -103,7 +103,7 @@ test("the source's schema changes of many kinds are merged together with its row
     `UPDATE customers SET name = 'ours', visits = 7 WHERE id = 1; ALTER TABLE customers ADD note text DEFAULT 'ours'`,
   );
   await run('all_of_it_theirs', "ALTER TYPE feeling ADD VALUE 'fine'");
-  // A merge must not fire event triggers.
+  // Add an event trigger that rejects all DDL, to show that a merge does not fire event triggers.
   for (const side of ['base', 'theirs', 'ours']) {
     await run(
       `all_of_it_${side}`,
@@ -203,7 +203,8 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
     ['schema', 'unused', 'more', 'column: added in the target branch to an object that the source branch dropped'],
   ]);
   assert.deepEqual([outcome.conflicts[0]!.ours, outcome.conflicts[0]!.theirs], ['smallint', 'bigint']);
-  // A preview that resolves each conflict by ID, and a merge that prefers the source, must both leave no conflict.
+  // Resolve the conflicts for the source in two ways: each by its ID in a preview, and then all at once with `prefer`.
+  // Neither may leave a conflict.
   const settled = new Map(outcome.conflicts.map(({ id }) => [id, { take: 'theirs' }] as const));
   assert.deepEqual(told(await merge('both', { settled, isPreview: true })), []);
   assert.deepEqual(told(await merge('both', { prefer: 'theirs' })), []);
@@ -263,8 +264,8 @@ test('a merge skips a row update that violates a constraint if resolved for the 
      INSERT INTO orders (customer, total) VALUES (1, 51); CREATE UNIQUE INDEX ON orders (total);
        ALTER TABLE unused ADD CHECK (n < 100)`,
   );
-  // The conflict in `unused` remains despite `--ours`. That table has no key, so the update is a delete and an insert,
-  // and skipping the insert would lose the row.
+  // The conflict in the table `unused` remains despite `--ours`. That table has no key, so the source's update is
+  // merged as a delete and an insert. Skipping only the insert, which violates the check, would lose the row.
   const { conflicts } = await merge('stays', { prefer: 'ours' });
   assert.deepEqual(
     conflicts.map(({ kind, table }) => `${kind} ${table}`),

@@ -1,6 +1,7 @@
 /**
- * Creates a role of the source in the target if a merged object is owned by it or granted to it. The role gets only its
- * name and its members. It cannot log in, and has no privileges beyond the merged ones.
+ * Creates a Postgres role in the merge's target if only the source has it, and it owns a merged object or has
+ * privileges on one. Only the role's name and members are copied. It cannot log in, and has no privileges beyond the
+ * merged ones.
  */
 import type { FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
@@ -10,7 +11,7 @@ import type { Sides } from './merge-facts.ts';
 /** Before Postgres 16, `admin` is the only option of a role membership, and its grantor has no effect. */
 interface Membership {
   readonly member: string;
-  /** The name of the role that granted the membership. Null if that is the platform's role. */
+  /** The name of the role that granted the membership. Null if Strata's own superuser role granted it. */
   readonly grantor: string | null;
   readonly admin: boolean;
   readonly inherit: boolean | null;
@@ -71,7 +72,7 @@ export async function creationOf(theirs: Client, role: string, present: readonly
 function inGrantOrder(memberships: readonly Membership[]): Membership[] {
   const ordered = new Set(memberships.filter(({ grantor }) => grantor === null));
   const creator = [...ordered].find(({ admin }) => admin)?.member ?? null;
-  // This loop also visits the elements that are added to the collection while it runs.
+  // Iterating over a Set also visits the elements added meanwhile, so this loop follows chains of grants.
   for (const { member, admin } of ordered) {
     for (const each of memberships) if (admin && each.grantor === member) ordered.add(each);
   }

@@ -110,8 +110,8 @@ async function refreshedInTheirs({ base, theirs }: MergedSides, changed: RowComp
 }
 
 /**
- * Returns the populated views in the order in which they were last refreshed. That order also respects dependencies
- * through dynamic SQL.
+ * Returns the populated materialized views in the order in which they were last refreshed. Refreshing them in that
+ * order also respects dependencies through dynamic SQL, which pg_depend does not record.
  */
 export async function readViews(client: Client): Promise<View[]> {
   const { rows } = await client.query<View & { schema: string }>(inScope(client, VIEWS));

@@ -1,6 +1,6 @@
 /**
- * Converts pg-delta's plan to a merge's statements, which truncate no values, need only an owner's privileges, and show
- * no secrets.
+ * Converts the plan of pg-delta, the schema diff library, to the statements that a merge runs. They are rewritten so
+ * that they truncate no values and need only an owner's privileges. Secrets in them are redacted for display.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { FactBase, StableId } from '@supabase/pg-delta/core';

@@ -10,10 +10,10 @@ export interface SchemaSides {
   readonly theirs: Client;
   readonly ours: Client;
   readonly rights: UserPrivileges | undefined;
-  /** Switches the role of the target's session. */
+  /** The merge's temporary Postgres role, through which the session to the target also switches to a table's owner. */
   readonly role: MergeRole | undefined;
   readonly baseTables: readonly Table[];
-  /** The source's tables. */
+  /** The tables of the merge's source. */
   readonly tables: readonly Table[];
 }
 
@@ -25,7 +25,10 @@ export interface SchemaStep {
   readonly after: readonly string[];
   /** The object properties that pg-delta does not handle, to be set after all other schema statements. */
   readonly properties?: MergedProperties;
-  /** The target's schema, as pg-delta reads it, before and after all of the merge's statements (verify-schema.ts). */
+  /**
+   * The input for verifying the merged schema (verify-schema.ts): the target's schema before the merge, the schema that
+   * it should have afterwards, and a function that reads the actual result.
+   */
   readonly verification?: { readonly before: FactBase; readonly expected: FactBase; readAgain(): Promise<FactBase> };
   /**
    * The statements to commit in a separate transaction before the merge. They add enum labels, which Postgres cannot

@@ -82,8 +82,9 @@ export async function typeChangeStatements(
       describeType(ours, TYPE_OF_COLUMN, [table!, column!]),
       describeType(theirs, 'to_regtype($1)', [type!]),
     ]);
-    // Cast only to the base type, so that the assignment rejects overlong values. Enums go through text, because
-    // Postgres has no cast between them.
+    // Cast to the new type without its length limit. An explicit cast would truncate overlong values, whereas the
+    // assignment to the column rejects them. One enum is cast to another through text, because Postgres has no direct
+    // cast.
     const through = before.isEnum === true && after.isEnum === true ? '::text' : '';
     const needsCast = after.bareType === null || before.bareType !== after.bareType;
     statements.set(sql, needsCast ? `${change} USING ${column}${through}::${after.bareType ?? type}` : change);

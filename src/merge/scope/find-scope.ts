@@ -43,8 +43,8 @@ export interface Scope {
   /** Whether the source may have changed the schema. */
   readonly hasCatalogChanges: boolean;
   /**
-   * Adds to the merge's scope the objects that the session has created since the scope was computed. They are found by
-   * the names that they have in another database.
+   * Adds to the merge's scope the objects that `client` has created since the scope was computed. They are found by
+   * name: the scope already has objects of those names from the merge's other databases.
    */
   refresh(client: Client): Promise<void>;
 }
@@ -139,8 +139,8 @@ export async function findScope({
 }
 
 /**
- * Returns every substring between dots that could be a table's name, because the name may be qualified and may itself
- * contain dots.
+ * Returns every run of dot-separated parts of `given`, as candidates for a table's name. `given` may include a schema
+ * or a column, and the table's name may itself contain dots.
  */
 function tableNamesIn(given: string): string[] {
   return [given, unquoted(given)].flatMap((text) => {

@@ -46,7 +46,7 @@ export const LINKED_SCHEMA: readonly string[] = [
 /** Returns a random SQL statement, which may fail because earlier statements changed the objects that it uses. */
 export function linkedChange(dice: Dice): string {
   const [t, u] = [`t${dice.roll(TABLE_COUNT)}`, `t${dice.roll(TABLE_COUNT)}`];
-  // Use few names, so that both sides often choose the same one.
+  // Choose among only three names for new objects, so that both sides of the merge often use the same one.
   const name = `n${dice.roll(3)}`;
   const n = 10 + dice.roll(180);
   return dice.one([

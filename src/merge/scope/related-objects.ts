@@ -68,8 +68,9 @@ const PASSES_ON_IDS = `(
   OR (SELECT relname FROM pg_class WHERE oid = confrelid) = 'django_content_type')`;
 
 /**
- * In pg_depend, type `n` is a reference, and `e` and `x` concern extensions. The other types make an object a part of
- * another.
+ * The recursive query for the objects that a merge must read together with the starting objects. It follows pg_depend
+ * by `deptype`: `n` is a plain reference, `e` and `x` concern extensions and are ignored, and the other types make an
+ * object a part of another.
  */
 const RELATED = `WITH RECURSIVE schemas AS (SELECT oid FROM pg_namespace WHERE nspname = ANY ($6::name[])),
   related (catalog, object, is_affected) AS (

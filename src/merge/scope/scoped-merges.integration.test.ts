@@ -1,4 +1,7 @@
-/** A merge that reads only its scope has the same result as a merge that reads the whole schema. */
+/**
+ * Tests that a merge which reads only the changed and related objects (its scope) gives the same result as one that
+ * reads the whole schema.
+ */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
@@ -96,7 +99,10 @@ function withoutScope(changed: ChangedPages): ChangedPages {
   };
 }
 
-/** Returns the object mappings that the scoped merge and the full merge recorded, unless they had conflicts. */
+/**
+ * Runs the same merge twice, once limited to its scope and once reading the whole schema. Returns the object mappings
+ * that the two recorded, unless they had conflicts.
+ */
 async function mergeBothWays(
   history: History,
   sides: readonly [scoped: Sides, whole: Sides],

@@ -143,7 +143,8 @@ class Side {
 
   #rename({ name, keeper }: ApartTable, named: (sql: string) => string): string[] {
     const isTable = keeper === this.#side && this.#dice.roll(2) === 0;
-    // Rename either the table, or the column that the next of the generated branches writes.
+    // Rename either the table, or one of its columns. The column is the one that the next branch in `SIDES` writes, so
+    // that the merge must follow the rename.
     const from = isTable ? name : `${name}_c${(this.#side + 1) % SIDES.length}`;
     if (this.#names.has(from)) return [];
     const to = `renamed_${this.#next++}`;

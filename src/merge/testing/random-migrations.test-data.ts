@@ -8,7 +8,7 @@ export interface Migrations {
   /** The name of the schema that contains all objects. */
   readonly name: string;
   readonly base: readonly string[];
-  /** Successive rounds of schema and row changes. */
+  /** The statements that change schema and rows, as one list for each successive round of the test. */
   readonly rounds: readonly (readonly string[])[];
   /** Random schema statements that change no row, except through a column type change. */
   readonly schemaOnly: readonly string[];
@@ -16,8 +16,8 @@ export interface Migrations {
 }
 
 /**
- * In a statement template, an upper-case word in braces is replaced by one of these values. The same word with a digit
- * appended is chosen independently.
+ * The values for the placeholders in statement templates. A placeholder such as `{T}` is replaced by a random value
+ * from its list. With a digit appended, as in `{T2}`, it gets an independently chosen value from the same list.
  */
 const WORDS: Readonly<Record<string, readonly string[]>> = {
   T: ['t', 't', 'u', 'u', 'p', 'w'],

@@ -96,7 +96,10 @@ export function randomSchema(seed: number): RandomSchema {
   return { name, base, changes };
 }
 
-/** Creates an index that depends on `inner_key()` through a function with a string body. */
+/**
+ * Returns SQL that creates an index on `outer_key()`, a PL/pgSQL function that calls `inner_key()`. Postgres does not
+ * record that the index depends on `inner_key()`.
+ */
 function derivedIndex(dice: Dice, schema: string, { name, key, columns }: RandomTable): string[] {
   const value = `outer_key(${(key[0] ?? columns[0]!).name}::text)`;
   return [
@@ -160,7 +163,8 @@ function insert(dice: Dice, { name, key, columns }: RandomTable, at: number): st
 }
 
 /**
- * Returns a condition for one of the initial rows. In a table without a key, it matches all rows with the same value.
+ * Returns a SQL condition that selects a random one of the table's initial rows. In a table without a key, it selects
+ * all rows that have a random value in the first column.
  */
 function some(dice: Dice, { key, columns }: RandomTable): string {
   const at = dice.roll(ROWS);

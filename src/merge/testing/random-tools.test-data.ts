@@ -8,13 +8,13 @@
 import { Dice, type RandomSchema } from './random-schemas.test-data.ts';
 
 /**
- * Migrations by the object that they change. Each is one transaction, and is skipped if an earlier one made it
- * impossible.
+ * Migrations as SQL, keyed by the schema object that they change. Each runs as one transaction, and is skipped if it
+ * fails because of an earlier one.
  */
 type Migrations = Readonly<Record<string, readonly string[]>>;
 
 interface Tool {
-  /** The type of `id` columns. */
+  /** The SQL type that this migration tool gives to `id` columns. */
   readonly id: string;
   /** The SQL that this tool writes after REFERENCES in a foreign key. */
   readonly foreignKey: string;
@@ -333,7 +333,7 @@ function applicationOf({ id, foreignKey, linkKey }: Tool): string[] {
   ];
 }
 
-/** Returns the row changes of one side of the merge. Each side writes different rows. */
+/** Returns the SQL statements with which one side of the merge writes rows. Each side writes different rows. */
 function writesOf(side: number): string[] {
   const [own, added, other] = [`'${1 + side}'`, `'${100 + side}'`, `'${3 + side}'`];
   return [

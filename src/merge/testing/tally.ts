@@ -1,4 +1,7 @@
-/** Counts how the rounds of a random merge test ended. A round is one database schema, named `s` and its seed. */
+/**
+ * Counts the outcomes of the rounds of a randomized merge test. Each round merges one SQL schema, whose name is `s`
+ * followed by the round's seed.
+ */
 import assert from 'node:assert/strict';
 
 /**

@@ -155,8 +155,9 @@ test('merge handling is defined for every system catalog column, and for no unkn
 });
 
 /**
- * Returns false for a column of a cluster-wide catalog. These tests cannot cover those, because the base, source and
- * target are in one cluster. merge-cases.integration.test.ts covers the database's own properties.
+ * Returns false for a column of a shared catalog, such as pg_authid. These tests cannot cover those, because the base,
+ * source and target are databases of one Postgres server. merge-cases.integration.test.ts covers the database's own
+ * properties.
  */
 const isLocal = (column: string): boolean => CATALOGS[column.split('.')[0]!]!.isShared !== true;
 

@@ -40,8 +40,8 @@ export interface Reported {
    */
   readonly aspect?: string;
   /**
-   * Set if a change back to the default is merged, although other changes to these catalog columns are only reported.
-   * After such a change, the catalog row no longer matches `where`.
+   * Set if a merge does apply a change that resets these catalog columns to their default, although it only reports
+   * other changes to them. After a reset, the catalog row no longer matches the condition `where`.
    */
   readonly isResetMerged?: true;
   /**
@@ -225,7 +225,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   pg_default_acl: { merged: 'defaclrole defaclnamespace defaclobjtype defaclacl' },
   pg_depend: {
     object: 'classid, objid, objsubid',
-    // Only OWNED BY and DEPENDS ON EXTENSION are merged directly. Other dependencies follow from definitions.
+    // Of the dependencies in pg_depend, a merge sets only OWNED BY and DEPENDS ON EXTENSION explicitly. Postgres
+    // creates the others from the definitions of the merged objects.
     merged: 'classid objid objsubid refclassid refobjid refobjsubid deptype',
     reported: [created('extension membership', 'refobjid', `refclassid = 'pg_extension'::regclass AND deptype = 'e'`)],
   },
@@ -348,8 +349,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   },
   pg_seclabel: {
     object: 'classoid, objoid, objsubid',
-    // Report all security labels. pg-delta does merge the labels of some kinds of objects, but a change that reached
-    // the target gets no note.
+    // Classify all security labels as reported in a note rather than merged. pg-delta does merge the labels of some
+    // kinds of objects. That causes no false note, because a change that reached the target is never reported.
     reported: [aspect('security label', 'objoid classoid objsubid provider label', 'true')],
   },
   pg_sequence: {

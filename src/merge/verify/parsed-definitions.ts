@@ -42,8 +42,8 @@ export async function compareParsed(
   fact: Fact,
   definitions: readonly [string, string],
 ): Promise<Equivalence> {
-  // The expressions of rules and routines cannot be parsed alone, because they depend on the statements and parameters
-  // around them.
+  // The expressions in a rewrite rule, function or procedure cannot be parsed on their own, because they depend on the
+  // statements and parameters around them. The result is therefore `unknown`.
   if (fact.id.kind === 'rule' || 'args' in fact.id) return 'unknown';
   const view = quoteName(('schema' in fact.id ? fact.id.schema : null) ?? 'public', 'strata_merge_expression');
   const from = fromClauseOf(facts, fact);

@@ -33,7 +33,10 @@ const columnsOf = (
     LEFT JOIN pg_get_catalog_foreign_keys() ON fktable = attrelid AND fkcols[cardinality(fkcols)] = attname::text
   WHERE attrelid = ANY ('{${catalogs.join()}}'::regclass[]) AND attnum > 0 GROUP BY attrelid, attname, atttypid`;
 
-/** SQL that reads a catalog column in comparable form, for the columns whose type does not determine how to do that. */
+/**
+ * By catalog column name, the SQL that reads the column in a form that is comparable between databases. It lists only
+ * the columns for which that SQL cannot be derived from the column's type.
+ */
 const EXPRESSIONS: Readonly<Record<string, string>> = {
   adbin: 'pg_get_expr(adbin, adrelid)',
   attoptions: `ARRAY(SELECT item FROM unnest(attoptions) AS item WHERE item !~ '^pg_attver=' ORDER BY 1)`,
@@ -61,7 +64,10 @@ const EXPRESSIONS: Readonly<Record<string, string>> = {
   typdefaultbin: 'pg_get_expr(typdefaultbin, 0)',
 };
 
-/** SQL for an object's description. Null for a temporary object, and for one that no longer exists. */
+/**
+ * SQL for an object's type and name, such as `table public.t`. Null for a temporary object, and for one that no longer
+ * exists.
+ */
 const OBJECT_NAME = `CASE WHEN class = 'pg_database'::regclass THEN 'the database' ELSE (
   SELECT type || ' ' || identity FROM pg_identify_object(class, id, part)
   WHERE identity !~ '\\mpg_(toast_)?temp(_\\d+)?\\.') END`;

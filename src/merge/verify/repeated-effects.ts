@@ -43,8 +43,9 @@ export async function notesOnFiredTriggers(
 }
 
 /**
- * Returns notes on a migration that both sides seem to have run and no tool recorded. `own` has the target's tables
- * before the merge, and `notes` the notes so far.
+ * Returns notes if both sides seem to have run the same migration, and no migration tool recorded it. The sign is that
+ * both added the same table or column. `own` has the target's tables from before the merge, and `notes` has the merge's
+ * notes so far.
  */
 export function notesOnSharedMigration(
   base: readonly Table[],

@@ -94,8 +94,8 @@ test('verification rejects a cast in a merged definition only if it changes the 
        EXECUTE FUNCTION suppress_redundant_updates_trigger();
      CREATE FUNCTION public.f(x int) RETURNS bool RETURN ${half('x')} > 1`;
   await create('plain', 'template0', 'CREATE DOMAIN amount int; CREATE TABLE t (id int PRIMARY KEY, n int, d numeric)');
-  // The source also sets a statistics target, because a merge runs that statement last. The event trigger below fires
-  // on it, and so alters the objects after the merge has created them.
+  // The source also sets a column's statistics target, only to give the event trigger below a statement to fire on. A
+  // merge runs that statement last, so the trigger alters the objects after the merge has created them.
   await create('halves', 'plain', `${objects((value) => `${value} / 2`)}; ALTER TABLE t ALTER id SET STATISTICS 7`);
   await create('retyped', 'plain', 'ALTER TABLE t ALTER n TYPE numeric');
   const retyped = await merge('plain', 'halves', 'retyped');

@@ -22,7 +22,10 @@ interface Mismatch {
   readonly similar?: readonly (readonly [string, string])[];
 }
 
-/** Cluster-wide kinds of objects, which the verified statements do not change. */
+/**
+ * The kinds of objects that schema verification skips. They are shared by all databases of the server, and the
+ * statements being verified do not change them.
+ */
 const NOT_VERIFIED: ReadonlySet<string> = new Set(['membership', 'role', 'subscription']);
 /**
  * Matches the temporary role that owns what the merge creates (user-privileges.ts). Its name is random, and a
@@ -40,7 +43,8 @@ const LOCKED = `SELECT relation AS oid, nspname AS schema, relname AS name
     AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')`;
 
 /**
- * Adds a conflict for each mismatch. `attaching` has the statements that attached tables which the facts still treat as
+ * Compares the target's actual schema with the expected merge result, and adds a conflict for each mismatch.
+ * `attaching` has the ATTACH PARTITION statements that the merge ran. The expected schema still shows those tables as
  * standalone.
  */
 export async function verifySchema(
@@ -87,8 +91,8 @@ export async function verifySchema(
         'branch first, or resolve this conflict individually with ours to accept the result',
       idText: `schema verification ${core.encodeId(id)}`,
     };
-    // Only a resolution of this specific conflict accepts a merged schema that differs from the expected one. `--ours`
-    // does not cover a result that neither branch has.
+    // The merged schema differs from the expected one here. Accept that only if the user resolved this conflict by its
+    // ID. A general `--ours` is not enough, because the result is not the version of either branch.
     if (conflicts.isResolvedIndividually(conflict) && conflicts.sideOf(conflict) === 'ours') conflicts.notes.push(what);
     else conflicts.add(conflict, ['ours']);
   }
@@ -150,8 +154,9 @@ function isAsExpected(core: Core, name: string, before: Fact | undefined, expect
   const texts = printedTexts(name, expected, found);
   if (texts === undefined) return core.canonicalize({ value: wanted }) === core.canonicalize({ value: is });
   if (isSimilarDefinition(...texts)) return stableDefinition(texts[0]) === stableDefinition(texts[1]);
-  // A definition with a query cannot be compared exactly, because the aliases that Postgres prints depend on the tables
-  // that it reads. Accept it if it differs from the definition before the merge.
+  // A definition that contains a SELECT cannot be compared exactly, because the aliases that Postgres prints depend on
+  // the tables that it reads. Assume that it was merged correctly if it differs from the target's definition before the
+  // merge.
   return /\bSELECT\b/.test(texts[0]) && is !== was;
 }
 
@@ -168,7 +173,7 @@ function isVerified(facts: FactBase, { id, payload }: Fact): boolean {
   const object = 'target' in id ? id.target : id;
   if (facts.outgoingEdges(object).some(({ kind }) => kind === 'memberOfExtension')) return false;
   if (id.kind !== 'acl') return true;
-  // Skip the owner's own privileges, which change with the owner.
+  // Do not verify the privileges that an object's owner has on it, because they change when the owner changes.
   const owners = ownersOf(facts, object);
   return (payload['privileges'] as readonly string[]).length > 0 && owners.length > 0 && !owners.includes(id.grantee);
 }

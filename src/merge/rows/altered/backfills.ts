@@ -16,7 +16,7 @@ import type { ComparedColumns } from '../ambiguous-changes.ts';
  */
 const SAMPLED_ROWS = 1000;
 
-/** A column that the source added. */
+/** A column that the merge's source added, with the number of existing rows in which the source then set a value. */
 interface SourceColumn {
   readonly at: number;
   initial?: Cells[number];

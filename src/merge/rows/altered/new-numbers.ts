@@ -1,7 +1,7 @@
 /**
- * Handles a serial or identity column that a merge adds to an existing table. Adding the column gives each of the
- * target's rows a number. Rows that the source has then get the source's numbers. A row that only the target has is
- * renumbered if its number collides with one of the source's.
+ * Handles a serial or identity column that a merge adds to an existing table. Adding the column assigns a value to each
+ * of the target's rows. Rows that also exist in the source are then updated to their value in the source. A row that
+ * only the target has gets a new value if its own collides with one from the source.
  */
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
 import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequence.ts';
