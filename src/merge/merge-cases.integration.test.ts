@@ -1160,7 +1160,7 @@ async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('changes that merge without a conflict', () => {
+describe('these changes merge without a conflict and give the expected rows', () => {
   const cases = Object.entries(MERGED);
   let outcome: MergeOutcome;
   before(async () => {
@@ -1199,7 +1199,7 @@ for (const [group, refused] of Object.entries({
   values: REFUSED_VALUES,
   writes: REFUSED_WRITES,
 })) {
-  describe(`merge conflicts involving ${group}`, () => {
+  describe(`a merge reports the expected conflict for each case about ${group}`, () => {
     const cases = Object.entries(refused);
     let outcome: MergeOutcome;
     before(async () => {
@@ -1246,7 +1246,7 @@ test('merging a narrowed column type never truncates longer values in the target
   }
 });
 
-test('merged rows that a trigger altered are detected, and block the merge until resolved', async () => {
+test('a merge reports a conflict if a trigger alters the rows that it writes', async () => {
   const meddling = (table: string, when: string, does: string): string =>
     `CREATE FUNCTION ${table}_meddle() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT AS $$ BEGIN
        IF current_setting('session_replication_role') = 'replica' THEN ${does}; END IF; RETURN NEW; END $$;
@@ -1277,7 +1277,7 @@ test('merged rows that a trigger altered are detected, and block the merge until
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
 });
 
-describe('how a merge finds rows by key, for each type of key', () => {
+describe("a merge finds rows by their primary key, whatever the key's type", () => {
   const keys = [
     { name: 'rows are found by a text key that looks like an array', types: ['text'], of: [`'{"\\, NULL''' || i`] },
     {
@@ -1438,7 +1438,7 @@ test('the json rule merges changes to different keys and preserves the text of n
   );
 });
 
-describe('merging after both sides ran the same migration that inserts rows', () => {
+describe('a merge combines the rows that one migration inserted on both sides with different IDs', () => {
   const base = `CREATE TABLE kind (id serial PRIMARY KEY, name text UNIQUE,
     created timestamptz DEFAULT clock_timestamp());
     CREATE TABLE perm (id serial PRIMARY KEY, kind int NOT NULL REFERENCES kind, code text, UNIQUE (kind, code));
@@ -1564,7 +1564,7 @@ test('a merge adds a note for each column that references an unlinked large obje
   );
 });
 
-test('a merge conflict shows a renumbered foreign key value, yet keeps its conflict ID', async () => {
+test('a conflict explains a renumbered foreign key, and has the same ID in the next attempt', async () => {
   const add = `INSERT INTO t (a) VALUES (current_database()); INSERT INTO child (parent) VALUES (currval('t_id_seq'))`;
   const base = `${SERIAL}; CREATE TABLE child (id serial PRIMARY KEY, parent int REFERENCES t)`;
   const [conflict] = (await merge('shown', [{ base, theirs: add, ours: add }], { 't.id': 'renumber' })).conflicts;
@@ -1574,7 +1574,7 @@ test('a merge conflict shows a renumbered foreign key value, yet keeps its confl
   assert.equal(again.conflicts[0]!.id, conflict!.id);
 });
 
-test("a database's settings, privileges and comment are merged, and the rest is reported", async () => {
+test("a merge applies a database's settings, grants and comment, and notes its other changes", async () => {
   await merge('own', [{}]);
   const alter = (side: string, sql: string) => run('template1', sql.replaceAll('DATABASE', `DATABASE own_${side}`));
   for (const side of ['base', 'theirs', 'ours'])

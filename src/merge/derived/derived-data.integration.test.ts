@@ -108,7 +108,7 @@ test('amcheck reports each stale index, and no other', async () => {
   assert.deepEqual(new Set(names), new Set(['s0.expression', 's0.partial']));
 });
 
-describe('consistency of indexes, generated columns and other derived data after a merge', () => {
+describe('a merge leaves indexes, generated columns and other derived data consistent', () => {
   let check: (at: number) => Promise<void>;
   before(async () => (check = await mergeCases('merged', Object.values(MERGED))));
 
@@ -133,7 +133,7 @@ test('merging a changed text search object is a conflict, which --ours resolves 
 });
 
 for (const [database, cases] of Object.entries({ rejected: REJECTED, orphaned: ORPHANED })) {
-  describe(`conflicts for rows that violate a changed definition (${database})`, () => {
+  describe(`a merge reports a conflict for rows that violate a changed definition (${database})`, () => {
     let outcome: MergeOutcome;
     before(async () => {
       await createSides(database, Object.values(cases));

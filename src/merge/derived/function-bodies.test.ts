@@ -7,7 +7,7 @@ function matching(kind: Name['kind'], name: string, texts: readonly string[]): s
   return bodiesUsing(bodies, { kind, schema: 'app', name }).map(({ body }) => body);
 }
 
-test('a function body uses a function if it calls it unqualified or with the right schema', () => {
+test('a function body depends on each function that it calls, unless another schema is named', () => {
   const calls = [
     'f(1)',
     'F (1)',
@@ -23,7 +23,7 @@ test('a function body uses a function if it calls it unqualified or with the rig
   assert.deepEqual(matching('function', 'a"(b', ['"a""(b"(1)', 'ab(1)']), ['"a""(b"(1)']);
 });
 
-test('a function body uses a table if its name follows FROM, JOIN or TABLE, or is in a list', () => {
+test('a function body depends on a table named after FROM, JOIN or TABLE, or in a FROM list', () => {
   const reads = ['FROM t', 'from"t"', 'JOIN app.t', 'FROM u,\n t', 'FROM (t JOIN u)', 'FROM -- a\n ONLY t', 'TABLE t'];
   const others = ['SELECT a, t', 'FROM unnest(t)', 'FROM other.t', 'FROM u; RETURN concat(a, t)', 'FROM t2'];
   assert.deepEqual(matching('relation', 't', [...reads, ...others]), reads);

@@ -174,7 +174,7 @@ test('a schema diff omits an object that was recreated with the same definition'
   assert.deepEqual(await differences('again', again), []);
 });
 
-test("a schema diff reports swapped names and reuse of a dropped object's name as renames", async () => {
+test('a schema diff reports renames even if names are swapped or taken from a dropped object', async () => {
   const objects = await differences(
     'swapped',
     `ALTER TABLE orders RENAME id TO other; ALTER TABLE orders RENAME customer TO id;

@@ -76,7 +76,7 @@ async function createSides(name: string, statements: Record<'base' | 'theirs' | 
   };
 }
 
-test('a merge copies user edits to the rows of an extension that the source created', async () => {
+test("if the source created an extension, a merge copies the user's edits to its tables", async () => {
   const merge = await createSides('created', { base: '', theirs: `${CREATE}; ${EDITS}`, ours: '' });
   assert.deepEqual(await merge(), ['+2 ~1 -1', '1edited 3c 9own 100new']);
 });

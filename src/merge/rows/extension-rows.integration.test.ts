@@ -13,7 +13,7 @@ const EDIT = `UPDATE public.spatial_ref_sys SET auth_name = 'edited' WHERE srid 
 const insert = (srid: number): string => `INSERT INTO public.spatial_ref_sys (srid) VALUES (${srid})`;
 
 test(
-  'only the rows that users write to spatial_ref_sys are compared and merged',
+  "a diff and a merge ignore PostGIS' own rows in spatial_ref_sys, but not users' rows",
   { skip: noDebianPostgis },
   async () => {
     await using postgres = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);

@@ -52,7 +52,7 @@ const make = (...oids: readonly number[]): string =>
   oids.map((oid) => `SELECT lo_from_bytea(${oid}, 'object ${oid}')`).join('; ');
 
 for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
-  describe(`merging large objects on Postgres ${version}`, () => {
+  describe(`changes to large objects merge correctly on Postgres ${version}`, () => {
     before(async () => {
       postgres = new VanillaPostgres(version);
       await postgres.initdb();

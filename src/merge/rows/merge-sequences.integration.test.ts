@@ -81,7 +81,7 @@ const sqlOf = (part: (each: Case) => string): string =>
     .map(([name, each]) => part(each).replaceAll('@', name))
     .join('; ');
 
-test("a column's replaced sequence continues past all used values after a merge or undo", async () => {
+test("if a migration replaces a column's sequence, a merge or undo reuses none of its values", async () => {
   await using postgres = new VanillaPostgres(18);
   await postgres.initdb();
   await postgres.start({ fsync: 'off' });

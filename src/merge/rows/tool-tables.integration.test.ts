@@ -287,7 +287,7 @@ async function merge(
   return (await mergeDatabases(side(ours), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe("migration tools' tables that merge both ways, and are undone, without conflicts", () => {
+describe("migration tools' tables merge in both directions, and can be undone, without conflicts", () => {
   let outcomes: MergeOutcome[];
   before(async () => {
     await createSides('m', Object.values(MERGED));
@@ -314,7 +314,7 @@ describe("migration tools' tables that merge both ways, and are undone, without 
   }
 });
 
-describe("migration tools' tables with a merge conflict that choosing a side resolves", () => {
+describe("conflicting rows in a migration tool's table are reported, and --theirs resolves them", () => {
   let refused: MergeOutcome;
   before(async () => {
     await createSides('c', Object.values(CONFLICTS));

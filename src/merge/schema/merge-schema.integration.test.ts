@@ -129,7 +129,7 @@ test("the source's schema changes of many kinds are merged together with its row
   assert.deepEqual(await run('all_of_it_ours', OBJECTS), await run('all_of_it_theirs', OBJECTS));
 });
 
-test("merged rows follow the target's column rename, and a new table's sequence continues", async () => {
+test('a merge writes rows to a column that the target renamed, and advances new sequences', async () => {
   await sidesOf(
     'renamed',
     `UPDATE customers SET name = 'theirs' WHERE id = 20; CREATE TABLE tags (n serial PRIMARY KEY, tag text); ` +
@@ -211,7 +211,7 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
   assert.deepEqual(await run('both_ours', OBJECTS), await run('both_theirs', OBJECTS));
 });
 
-test("a merge with --ours keeps the target's version in conflicts between drops and writes", async () => {
+test("if one side drops what the other wrote to, a merge with --ours keeps the target's version", async () => {
   await sidesOf(
     'kept',
     `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; ` +
@@ -446,7 +446,7 @@ for (const [name, theirs, ours] of [
   ['theirs', REPARTITIONED, IN_PARTITIONS],
   ['ours', IN_PARTITIONS, REPARTITIONED],
 ] as const) {
-  test(`merged rows follow the partitions that the "${name}" side attached and detached`, async () => {
+  test(`rows merge into the right table after "${name}" attached and detached partitions`, async () => {
     await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
     assert.deepEqual(told(await merge(`partitions_${name}`)), []);
     assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
@@ -460,7 +460,7 @@ test("merging a partition attach conflicts with a target row outside the partiti
   assert.equal(await rowsOf('bounds_ours', 't'), '(1,,) (11,,) (12,,) (31,,)');
 });
 
-test('foreign tables and foreign partitions are merged without rows, with a note', async () => {
+test('a merge creates foreign tables and partitions, and notes that their rows are not merged', async () => {
   await sidesOf(
     'foreign',
     `CREATE FOREIGN TABLE mapped (n int OPTIONS (column_name 'other')) SERVER far;
@@ -602,7 +602,7 @@ test("merging a row's deletion conflicts with a target write to a newly added co
   assert.deepEqual(kinds(await merge('younger')), ['delete_update written. ours,theirs']);
 });
 
-test('resolving an insert conflict for the source preserves a target-only column', async () => {
+test('resolving an insert conflict with --theirs keeps a column that only the target has', async () => {
   await sidesOf(
     'own',
     "INSERT INTO t VALUES (7, 'theirs')",

@@ -190,7 +190,7 @@ test(`scoped and full merges agree over repeated and reverse merges (seeds from 
   await compareMerges(Array.from({ length: RUNS }, (_, at) => historyOf(SEED + at)));
 });
 
-test("a merge's scope has the target's new foreign keys, but no other referencing tables", async () => {
+test('of the tables that reference a changed one, a merge reads only those with new foreign keys', async () => {
   const referencing = Array.from(
     { length: 50 },
     (_, at) => `CREATE TABLE r${at} (id int PRIMARY KEY, t int REFERENCES t7)`,
@@ -209,7 +209,7 @@ test("a merge's scope has the target's new foreign keys, but no other referencin
   assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
 });
 
-test('scoped and full merges agree on the migrations of common tools', { skip: unlessAll }, async () => {
+test("a merge of tools' migrations gives the same result with and without a limited scope", { skip: unlessAll }, async () => {
   await compareMerges(
     Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
       ...{ database: `tool${at}`, prefer: undefined, base: [TABLES, base], source: [[theirs]], target: [[ours]] },

@@ -132,7 +132,7 @@ async function readLines(
   );
 }
 
-test('merge handling is defined for every system catalog column, and for no unknown column', async () => {
+test("the merge's classification of catalog columns lists exactly those that Postgres has", async () => {
   const existing = new Set<string>();
   for (const postgres of servers.values()) {
     const { rows } = await (
@@ -165,8 +165,8 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`catalog merge: Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
-    test('a change to a catalog column classified as merged reaches the target without a note', async () => {
+  describe(`a merge applies or reports each catalog change on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+    test('a merge applies each catalog change that it claims to support, and adds no note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
       const columns = [...new Set([...merged, ...reported])].filter(isLocal);
@@ -193,7 +193,7 @@ for (const [version, postgres] of servers) {
       );
     });
 
-    test('a catalog change that a merge only reports gets a note that names the object', async () => {
+    test('each catalog change that a merge does not apply gets a note that names the object', async () => {
       const cases = supported(REPORTED);
       await createSides(postgres, 'reported', cases);
       const { notes } = await merge((side) => open(postgres, `reported_${side}`));
@@ -207,7 +207,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('a merge limited to its scope applies or reports each catalog change', { skip: unlessAll }, async () => {
+test('a merge that reads only the changed objects still applies or reports each catalog change', { skip: unlessAll }, async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,

@@ -83,7 +83,7 @@ test('an unexpected merged schema is rolled back unless each difference is accep
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
 });
 
-test('verification rejects a cast in a merged definition only if it changes the meaning', async () => {
+test('a merge rejects a definition that ends up with other casts only if its meaning changed', async () => {
   const objects = (half: (value: string) => string): string =>
     `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
      CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t
@@ -130,7 +130,7 @@ test('verification rejects a cast in a merged definition only if it changes the 
   assert.deepEqual(notes, ['function "public"."f"(integer) has different casts after the merge: check its definition']);
 });
 
-test('a definition that prints differently in the target is not a change in later merges', async () => {
+test('later merges see no change in a definition that Postgres merely prints differently', async () => {
   const objects = (condition: string): string =>
     `ALTER TABLE t ADD CONSTRAINT c CHECK (${condition}); CREATE INDEX i ON t (id) WHERE ${condition};
      CREATE VIEW v AS SELECT id FROM t WHERE ${condition}; CREATE POLICY p ON t USING (${condition})`;
