@@ -64,7 +64,7 @@ export interface Template {
   lease(): Promise<Lease>;
 }
 
-/** A branch with its own Postgres server. */
+/** A test database leased to one test: a branch of the template, with its own Postgres server. */
 export interface Lease extends AsyncDisposable {
   /** The connection string. */
   readonly url: string;
@@ -89,7 +89,7 @@ export interface TableDiff {
   readonly inserted: number;
   readonly updated: number;
   readonly deleted: number;
-  /** At most 100 of the changed rows. The counts include all rows. */
+  /** The table's changed rows, limited to 100. `inserted`, `updated` and `deleted` count all changed rows. */
   readonly rows: readonly RowChange[];
 }
 

@@ -15,7 +15,10 @@ import { type ErrorCode, StrataError, toStrataError } from '../base/errors.ts';
 import type { Session } from './broker/session.ts';
 
 export const PROTOCOL_VERSION = 1;
-/** The argument of `strata` that runs a private platform. A JoinRequest follows as JSON. */
+/**
+ * The first command-line argument with which `strata` runs a private test platform. The next argument is a JoinRequest
+ * as JSON.
+ */
 export const PLATFORM_ROLE = 'private-platform';
 /** The socket's directory inside the data directory. Its mode, 0700, is the only authentication. */
 export const SESSIONS_DIRECTORY = 'sessions';

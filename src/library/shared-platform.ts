@@ -1,4 +1,7 @@
-/** How the test library behaves on a shared platform, which other users also use. */
+/**
+ * The test library's behaviour on a shared platform: an existing Strata installation that it reaches by URL, rather
+ * than one that it starts itself.
+ */
 import { isIP } from 'node:net';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';

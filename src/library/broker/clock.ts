@@ -10,7 +10,7 @@ export const sleep = setTimeout;
  * behind.
  */
 export class PlatformClock {
-  /** The platform's time minus this machine's uptime. */
+  /** The offset that converts this machine's uptime to the platform's time of day. */
   #offsetMs: number | undefined;
 
   /**

@@ -24,8 +24,8 @@ const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
 /**
- * How often a process retries after the platform refuses to create the branch for a template build. A refusal does not
- * count if another process is already building the template.
+ * The maximum number of retries after the platform refuses to create the branch for a template build. A refusal does
+ * not count if another process is already building the template.
  */
 const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;

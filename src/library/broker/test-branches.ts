@@ -31,7 +31,10 @@ const PENDING_DELETIONS_MAX = 8;
 const DIFF_ROWS = 100;
 
 export interface TestBranch extends Branch {
-  /** The value of the library's annotation, or undefined if the library does not own the branch. */
+  /**
+   * The value of the annotation with which the test library marks its branches. Undefined if the library does not own
+   * this branch.
+   */
   readonly note: string | undefined;
 }
 
