@@ -1,6 +1,6 @@
 /**
- * Reruns some of the control plane's tests with the metadata in Postgres. Setting `STRATA_TEST_STATE` does this for any
- * of them.
+ * Reruns some of the control plane's tests with the metadata database in Postgres instead of SQLite. To do that for any
+ * other control plane test, set `STRATA_TEST_STATE`.
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';

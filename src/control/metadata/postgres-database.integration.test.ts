@@ -1,4 +1,7 @@
-/** Tests that the metadata database behaves the same in Postgres as in SQLite, and survives the loss of its session. */
+/**
+ * Tests that the metadata database behaves the same in Postgres as in SQLite, and that the control plane keeps working
+ * after losing its connection to Postgres.
+ */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -15,7 +18,7 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { MIGRATIONS } from './migrations.ts';
 import { Metadata } from './metadata.ts';
 
-/** The first schema version that was supported in Postgres. */
+/** The oldest version of the metadata schema that could be stored in Postgres. */
 const FIRST_VERSION = 26;
 
 let server: VanillaPostgres;

@@ -39,7 +39,7 @@ export interface ThreadData {
 export interface Holder {
   /** The number of applied migrations. 0 means that the database has no metadata yet. */
   readonly schema_version: number;
-  /** The ID of the installation that owns the database. Empty if none has used it yet. */
+  /** The ID of the platform that owns this metadata database. Empty if no platform has used it yet. */
   readonly platform: string;
   /** 1 if a platform uses this database. 0 if it is only a copy of metadata that a platform uses elsewhere. */
   readonly is_in_use: number;
@@ -55,7 +55,10 @@ export type Request =
       /** A `script` request runs several SQL statements and has no parameters. */
       readonly way: 'read' | 'write' | 'script';
     }
-  /** `open` changes nothing and returns the `state_holder` row. `take` then claims the database for this platform. */
+  /**
+   * `open` connects and returns the `state_holder` row, which identifies the platform that uses the metadata database,
+   * without changing anything. `take` then claims that database for this platform.
+   */
   | { readonly kind: 'open' | 'take' | 'begin' | 'commit' | 'rollback' | 'keep' | 'close' };
 
 export interface Answer {
@@ -91,7 +94,10 @@ const HOLDER = `CREATE TABLE IF NOT EXISTS state_holder (
   session TEXT NOT NULL, host TEXT NOT NULL, process_id BIGINT NOT NULL, since TIMESTAMPTZ NOT NULL,
   commits BIGINT NOT NULL)`;
 
-/** Selects one relation of another program in the schema, if there is any. Relations of extensions are ignored. */
+/**
+ * Selects the name of any one table or view in the current schema other than `state_holder`, to detect that another
+ * program uses the schema. Relations of extensions are ignored.
+ */
 const FOREIGN_RELATION = `SELECT relname AS name FROM pg_class
   WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
     AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relname <> 'state_holder'
@@ -142,7 +148,7 @@ class MetadataSession {
   #hasWritten = false;
   #commitCount = 0;
   #isCommitting = false;
-  /** The commit count that `state_holder` had when the session was opened. */
+  /** The number of committed transactions that the `state_holder` row showed when this session was opened. */
   #storedCount = 0;
   readonly #statements = new Map<string, { readonly name: string; readonly text: string }>();
   /** A counter for the names of prepared statements, so that no name is reused. */
@@ -150,7 +156,7 @@ class MetadataSession {
   #isTaken = false;
   readonly #remembered: CommitCount | undefined;
 
-  /** `onEnd` is called when the session ends while it is idle. */
+  /** `onEnd` is called if the connection to the metadata database closes while no request is running. */
   constructor(parameters: ConnectionParameters, remembered: CommitCount | undefined, onEnd: () => void) {
     this.#parameters = parameters;
     this.#remembered = remembered;
@@ -342,8 +348,8 @@ class MetadataSession {
   }
 
   /**
-   * Verifies `state_holder` and replays the open transaction. `client` has the advisory lock, so the previous session
-   * has ended.
+   * Continues on a new connection to the metadata database: checks in `state_holder` that no other platform has used
+   * it, and replays the open transaction. `client` holds the advisory lock, so the previous session has ended.
    */
   async #resume(client: Client): Promise<void> {
     if (!this.#isTaken) throw new MetadataLost('the connection was lost during startup: start the platform again');

@@ -132,8 +132,8 @@ export function generationMethods(generations: Generations): Record<string, RpcM
 }
 
 /**
- * Returns why a feature that needs this cluster version cannot be used yet. Undefined if it can, which is always so on
- * a single machine.
+ * Returns the reason why a feature that needs Strata cluster version `needed` cannot be used yet. Returns undefined if
+ * it can be used, which is always the case on a single machine.
  */
 export function clusterVersionObstacle(metadata: Metadata, needed: number): string | undefined {
   const version = Number(new Settings(metadata).get('cluster-version') ?? needed);

@@ -30,7 +30,10 @@ export interface Layout {
   readonly database: ShardSpec['database'];
   /** The shards in bucket order. Empty if the branch is no longer sharded. */
   readonly shards: readonly Shard[];
-  /** The number of the next new shard. A number selects a block of sequence values, so none is reused. */
+  /**
+   * The number that the next new shard gets. Each shard number has its own block of sequence values, so numbers are
+   * never reused.
+   */
   readonly nextNumber: number;
 }
 
@@ -105,7 +108,7 @@ export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
 }
 
-/** The branches that have layouts, including snapshots and deleted branches. */
+/** Returns the branches that are or were sharded, including snapshots and deleted branches. */
 export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
   return metadata.all(
     db
@@ -143,12 +146,18 @@ export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] 
   );
 }
 
-/** Returns all shard branches of the timeline, including those of earlier layouts and one that a split is creating. */
+/**
+ * Returns the hidden branches of all shards that belong to the home shard's timeline. This includes the shards of
+ * earlier layouts, and a shard that a split is creating.
+ */
 export function retainedShards(metadata: Metadata, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
   return metadata.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
 }
 
-/** The columns that make a new branch a shard. Branch names are unique, so the name includes the ID. */
+/**
+ * Returns the column values that mark a new row of `branches` as a shard of `home`. Branch names must be unique, so the
+ * name includes the branch's ID.
+ */
 export function shardColumns(home: BranchRow, id: string, shardName: string) {
   return {
     ...{ id, name: `${shardName} ${id}`, project_id: home.project_id, kept_for: `${SHARD_OF}${home.timeline_id}` },

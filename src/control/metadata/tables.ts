@@ -49,8 +49,8 @@ interface ProjectsTable {
   /** 1 until the client that is importing the project marks it as complete. */
   readonly is_incomplete: number;
   /**
-   * The last offset that was allocated to keep a branch's sequences disjoint from other branches' (`ids_ahead` or
-   * `ids_apart`).
+   * The last offset allocated to one of the project's branches for disjoint sequences. Branches store their offsets in
+   * `ids_ahead` and `ids_apart`.
    */
   readonly ids_taken: number;
 }
@@ -59,7 +59,10 @@ interface BranchesTable {
   readonly id: string;
   readonly project_id: string;
   readonly timeline_id: string;
-  /** The timeline and LSN at which the branch's history starts. For a project's first branch, this is the template. */
+  /**
+   * The timeline and LSN at which the branch's history starts. A project's first branch starts from the template, the
+   * newly initialised cluster of its Postgres version.
+   */
   readonly ancestor_timeline_id: string;
   readonly ancestor_lsn: number;
   readonly pg_version: number;
@@ -78,7 +81,7 @@ interface BranchesTable {
    * parent, as after a restore from another branch.
    */
   readonly parent_lsn: number | null;
-  /** The requested time, if the point in the parent was given as a time. */
+  /** If the branch point was requested as a time rather than an LSN, that time in microseconds. Otherwise null. */
   readonly parent_timestamp_us: number | null;
   readonly name: string;
   readonly state: 'init' | 'ready';
@@ -89,7 +92,10 @@ interface BranchesTable {
    * cluster.
    */
   readonly catalog_is_seen: number;
-  /** 1 if the branch may have enabled subscriptions that belong to its source. The next compute start disables them. */
+  /**
+   * 1 if the branch may have enabled logical replication subscriptions that were copied from the branch that its data
+   * came from. The next compute start disables them.
+   */
   readonly copies_subscriptions: number;
   /**
    * JSON array of the names of the branch's disabled subscriptions, for display. Until the branch's first compute
@@ -124,7 +130,10 @@ interface BranchesTable {
   readonly restore_status: 'restored' | 'finalized' | null;
   /** The schedule of automatic snapshots: `ScheduleItem[]` as JSON. */
   readonly backup_schedule: string;
-  /** Scheduled snapshots that were due by this time have been taken, or predate the schedule. */
+  /**
+   * The time up to which the snapshot schedule has been processed. No snapshot that was due by then is still to be
+   * taken.
+   */
   readonly backed_up_at: number | null;
   /** The time of the branch's last in-place restore. */
   readonly last_reset_at: number | null;
@@ -202,7 +211,7 @@ interface RestoresTable {
   /** The ID of the backup branch. It is not a foreign key, because that branch may be deleted. */
   readonly backup_id: string;
   readonly branch_id: string;
-  /** The branch and its backup have the same history up to this time, in microseconds since 1970. */
+  /** The restored branch and the backup branch have the same history up to this time, in microseconds since 1970. */
   readonly shared_until_us: number;
   /**
    * The time of the restore. Null while the restore is running. Until it ends, the restored timeline belongs to the
@@ -357,7 +366,7 @@ type OperationAction =
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 
-/** A node of a cluster: any process other than the control plane. */
+/** A node of a Strata cluster on several hosts: a safekeeper, pageserver, agent or proxy. */
 interface NodesTable {
   /** The node's role and number, as in `agent-2`, or the name of its pod if `pod_uid` is set. */
   readonly id: string;

@@ -155,15 +155,16 @@ export class Imports {
       await lifecycle.wakes.together(() => lifecycle.wake(endpoint.id));
     } catch (error) {
       const { code, message } = toStrataError(error);
-      // Neither a shutdown nor a lack of memory means that the imported cluster is faulty. After a shutdown, `resume`
-      // retries the start.
+      // Do not fail the import if the platform is shutting down or the compute lacked memory, because the imported data
+      // is not at fault. After a shutdown, `resume` retries the start. After a lack of memory, it is retried here.
       if (lifecycle.isClosed) return;
       if (code === 'out-of-memory') return this.#adopt(id);
       const reason = `the cluster was read, but could not be started: ${message}`;
       metadata.run(
         db.updateTable('imports').set({ state: 'failed', error: reason, updated_at: now() }).where('id', '=', id),
       );
-      // If a user deleted the project meanwhile, leave it recoverable.
+      // Remove the project of the failed import, unless `keep` is set. If a user has deleted the project meanwhile, do
+      // not remove it, so that it can still be recovered.
       if (row.keep === 0 && this.#projects.has(row.project_id)) {
         auditAutomaticChange(
           this.#context,

@@ -53,8 +53,8 @@ export async function updateProject(
     () => {
       rejectShards('enable logical replication');
       projects.update(projectId, options);
-      // Mark each branch's roles and databases as unread, so that its next compute start grants the replication
-      // privilege to owners.
+      // Clear each branch's `catalog_is_seen`. Its next compute start then grants the replication privilege to the
+      // project's owner roles.
       context.metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
     },
   );

@@ -290,7 +290,8 @@ export function refusePgVersion(
   { metadata, config }: Pick<ControlContext, 'metadata' | 'config'>,
   version: number,
 ): void {
-  // Postgres 19 requires cluster version 6, because storage nodes of earlier versions cannot read its WAL.
+  // On several hosts, Postgres 19 requires the Strata cluster to be at version 6 or later, because the storage nodes of
+  // earlier Strata versions cannot read its WAL.
   const obstacle = version === 19 ? clusterVersionObstacle(metadata, 6) : undefined;
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
   const available = config.availablePgVersions;

@@ -39,8 +39,8 @@ const OTHERS: Readonly<Record<string, string>> = {
 };
 
 /**
- * Builds a request for the route with these IDs in every place where any route accepts one. A route ignores unknown
- * parameters.
+ * Builds a request for the route. The IDs in `names` are put in the path, and in every query parameter and body field
+ * that any route uses for an ID. This is harmless because routes ignore unknown parameters.
  */
 function requestOf(route: string, names: Names): readonly [Method, string, unknown] {
   const [method, path] = route.split(' ') as [Method, string];

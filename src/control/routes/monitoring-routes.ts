@@ -14,7 +14,10 @@ import { type HistoryRow, type MetricHistory, type Period, PERIODS } from '../us
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { serve } from './serve.ts';
 
-/** The period of the storage history. Storage is measured every ten minutes and aggregated by hour (consumption.ts). */
+/**
+ * How far back the history of storage sizes goes. Storage is measured every ten minutes and aggregated by hour
+ * (consumption.ts).
+ */
 const STORAGE_PERIOD_MS = PERIODS.week.lengthMs;
 
 export function registerMonitoring(

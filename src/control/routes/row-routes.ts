@@ -42,7 +42,8 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
       if (query.format === 'sql') {
         if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
         const text = new PassThrough();
-        // An error that precedes the streamed response is reported as a normal error response.
+        // Ignore the stream's `error` event. An error that occurs before streaming begins is sent as a normal error
+        // response instead.
         text.on('error', () => {});
         const write = async (piece: string): Promise<void> => {
           if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');

@@ -74,7 +74,7 @@ function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number 
     ...(lastActive === undefined ? {} : { compute_last_active_at: formatTimestampMs(lastActive) }),
     ...optionalTime('deleted_at', row.deleted_at),
     ...optionalTime('recoverable_until', row.recoverable_until),
-    // `incomplete` is an extension to Neon's API.
+    // Neon's API has no `incomplete` field. It marks a project whose import the client has not completed yet.
     ...(row.is_incomplete === 1 ? { incomplete: true } : {}),
   };
 }
@@ -232,7 +232,7 @@ export function database(row: ListedDatabase): Database {
     branch_id: row.branch_id,
     name: row.name,
     owner_name: row.owner_name,
-    login_role: row.login_role, // `login_role` is an extension to Neon's API.
+    login_role: row.login_role, // Neon's API has no `login_role` field.
     created_at: formatTimestampMs(row.created_at),
     updated_at: formatTimestampMs(row.updated_at),
   };

@@ -41,7 +41,10 @@ export class ReplicaScaler {
     this.#endpoints = endpoints;
   }
 
-  /** Returns the read-only endpoints that have or may have more than one compute. Also deletes orphaned replicas. */
+  /**
+   * Returns the read-only endpoints that have several computes, or whose limits allow several. Also deletes the
+   * replicas of endpoints that no longer exist.
+   */
   endpoints(): EndpointRow[] {
     const { metadata } = this.#context;
     const rows = metadata.all(

@@ -17,7 +17,7 @@ import {
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectReplaced, type ShardParts } from './shard-parts.ts';
 
-/** The first cluster version whose agents and proxies support shards. */
+/** The first version of a multi-host Strata cluster whose agents and proxies support shards. */
 const CLUSTER_VERSION = 5;
 
 export async function initShards(
@@ -47,8 +47,8 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Install the declaration of sharded tables again after the restart. Clients may have changed the schema between the
-  // first installation and the moment when the computes stopped.
+  // Install the declaration of which tables are sharded a second time, now that the computes have restarted as shards.
+  // Clients may have changed the schema between the first installation and the moment when the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {
@@ -75,8 +75,8 @@ export async function removeShards(parts: ShardParts, home: BranchRow): Promise<
 }
 
 /**
- * Skips the shard numbers whose sequence blocks are in use, so that new shards generate no existing IDs. Such IDs can
- * come from the dump of another sharded branch.
+ * Advances the next shard number past those whose block of sequence values is already in use, so that new shards do not
+ * generate existing IDs. Such IDs can come from the dump of another sharded branch.
  */
 async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: string): Promise<void> {
   const { metadata, computeShards, now } = parts.context;
@@ -87,7 +87,10 @@ async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: str
   if (nextNumber > layout.nextNumber) await storeStopped(parts, home, () => nextLayout(layout, now(), { nextNumber }));
 }
 
-/** Stores the layout while the branch is stopped, because a compute learns whether it is a shard only at its start. */
+/**
+ * Stops the branch's computes and stores the shard layout, because a compute learns whether it is a shard only when it
+ * starts.
+ */
 function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
   const { metadata, storage } = parts.context;
   const store = (): void => {

@@ -1,6 +1,6 @@
 /**
- * The final phase of a shard split or its undo: retries blocking writes to the buckets that move, and then sends the
- * new layout to the computes.
+ * The final phase of a shard split or its undo. It blocks writes to the buckets that move and switches the layout,
+ * retrying while open transactions prevent that. It then sends the new layout to the computes.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';

@@ -18,8 +18,8 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
   if (clusterVersionObstacle(parts.context.metadata, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.metadata)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
-      // Report a failed comparison only if its error code is `conflict`. Ignore any other error, because it comes from
-      // a compute that has just stopped or from a running migration.
+      // If the comparison of the reference tables fails, report that only for the error code `conflict`. Any other
+      // error is transient: a compute has just stopped, or a migration is running.
       const { code, message } = toStrataError(error);
       return code === 'conflict' ? [{ problem: `could not compare its reference tables: ${message}` }] : [];
     });

@@ -1,7 +1,7 @@
 /**
- * Repairs what a failure can leave on the running computes of sharded branches: a stale layout, closed buckets,
- * prepared transactions and an abandoned move. Also deletes the rows that a shard does not own. It wakes only the home
- * shard, and only to look up the outcome of a two-phase commit.
+ * Repairs what a failure can leave on the running computes of sharded branches: a stale layout, buckets whose writes
+ * are still blocked, prepared transactions, and an abandoned move of rows between shards. Also deletes the rows that a
+ * shard does not own. It wakes only the home shard, and only to look up the outcome of a two-phase commit.
  */
 import { expressionBuilder } from 'kysely';
 import { allDone } from '../../base/concurrency/all-done.ts';
@@ -174,7 +174,7 @@ export class ShardMonitor {
       await work();
     } catch (error) {
       const { context, endpoints } = this.#parts;
-      // Calls to a compute that is being suspended are expected to fail.
+      // Log only at debug level if the shard's compute is stopping, because calls to it are then expected to fail.
       const isStopping = endpoints.lifecycle.isClosed || runningEndpoints(this.#parts, branch).length === 0;
       context.log[isStopping ? 'debug' : 'warn']({ branchId: branch.id, err: error }, `could not ${action} on a shard`);
     } finally {

@@ -101,7 +101,7 @@ export function tryAssign(parts: ShardParts, endpointId: string): Promise<void> 
   );
 }
 
-/** Gives the current layout to all running computes of the branch and its shards. */
+/** Sends the current shard layout to all running computes of the branch and its shards. */
 export function assignAll(parts: ShardParts, home: BranchRow): Promise<void> {
   const branches = [home, ...servingShards(parts.context.metadata, home)];
   return allDone(branches.flatMap((branch) => runningEndpoints(parts, branch)).map(({ id }) => assign(parts, id)));

@@ -74,7 +74,10 @@ export class Shards {
     );
   }
 
-  /** Gives the branch's shards the matching endpoints, after one of its endpoints was created or deleted. */
+  /**
+   * Creates and removes shard endpoints so that they mirror the endpoints of the branch `home`. Call it after one of
+   * that branch's endpoints was created or deleted.
+   */
   async matchEndpoints(home: BranchRow): Promise<void> {
     const { context, branches, endpoints } = this.#parts;
     if (currentLayout(context.metadata, home) === undefined) return;
@@ -87,7 +90,10 @@ export class Shards {
     );
   }
 
-  /** Implements `HoldShards` for backups: runs `work` while the branch's layout and two-phase commits are paused. */
+  /**
+   * Implements `HoldShards` for backups. Runs `work` while the sharded branch can neither change its layout nor make
+   * two-phase commits. `work` receives the timeline IDs of the shards other than the home shard.
+   */
   async holding<T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>): Promise<T> {
     const { context, branches } = this.#parts;
     const home = branchesWithLayouts(context.metadata).find(({ timeline_id: id }) => id === homeTimelineId);

@@ -69,8 +69,8 @@ export async function splitShard(
     const attempt = async (): Promise<Switched | Blocked> => {
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
-      // After a failed split attempt, discard the new shard if it has a timeline: its branch point is stale as soon as
-      // writes to the buckets resume.
+      // The attempt was blocked, so the source shard accepts writes again. If the new shard has already been branched
+      // from it, discard the new shard, because it would miss those writes.
       if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {
         added = undefined;
         discard(parts, row);

@@ -71,8 +71,9 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // `beginMove` took a snapshot for copying the rows, and `assign` would release it. Once the rows are copied, a
-  // concurrent `assign` is harmless, because the source shard keeps recording row changes.
+  // The source shard holds the snapshot that `beginMove` took for copying the rows. Sending it a layout (`assign`)
+  // would release that snapshot. Once the rows are copied, a concurrent `assign` is harmless, because the source shard
+  // keeps recording row changes.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
@@ -102,8 +103,8 @@ async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): P
 }
 
 /**
- * Copies the row changes that the source shard recorded to the target shard. Writes even an empty batch, because that
- * verifies the token that identifies this move.
+ * Copies the row changes that the source shard has recorded to the target shard. Even an empty batch is sent, so that
+ * the target checks that `token` still identifies its current move of rows.
  */
 async function catchUp(parts: ShardParts, move: Move, token: string): Promise<void> {
   const { computeShards } = parts.context;

@@ -13,7 +13,7 @@ import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
-/** The first cluster version whose branches have a Postgres version. */
+/** The first version of a multi-host Strata cluster in which each branch has its own Postgres version. */
 const CLUSTER_VERSION = 6;
 const NAMES_MAX = 10;
 
@@ -111,8 +111,9 @@ export async function rejectObstacles(
 }
 
 /**
- * Finds the settings of roles and databases that the new Postgres version rejects. A value that the old version rejects
- * in the same check can be validated only inside a session. It is not reported, and is left to the trial upgrade.
+ * Finds the settings of roles and databases that the new Postgres version rejects. Some valid values can be checked
+ * only inside a session, so this check rejects them under the old version too. Those are not reported, and are left to
+ * the trial upgrade.
  */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,

@@ -27,7 +27,10 @@ export interface UpgradedCopy {
   readonly notes: readonly string[];
 }
 
-/** The internal branches of one upgrade. Disposal removes those that have not been made visible. */
+/**
+ * Creates and tracks the internal branches that one major upgrade needs. Disposal removes those that have not become
+ * visible to users.
+ */
 export class UpgradedCopies implements Disposable {
   readonly #parts: CopyParts;
   readonly #upgrade: Upgrade;
@@ -45,7 +48,10 @@ export class UpgradedCopies implements Disposable {
     return this.#roleWarnings;
   }
 
-  /** Throws if the cluster at `point` cannot be upgraded. The point stays pinned until disposal. */
+  /**
+   * Throws if the branch's data at `point` cannot be upgraded. Creates an internal branch at that point, which retains
+   * that history until this object is disposed.
+   */
   async inspect(point: BranchPoint): Promise<void> {
     await this.#withSource(point, () => Promise.resolve());
   }
@@ -162,7 +168,10 @@ export class UpgradedCopies implements Disposable {
     });
   }
 
-  /** Builds a compute specification whose start leaves the roles unchanged. */
+  /**
+   * Builds the specification of a compute for the internal branch. With `catalog_is_seen`, the compute's start does not
+   * modify the Postgres roles.
+   */
   #specOf(hidden: BranchRow): ComputeSpec {
     const project = this.#parts.context.metadata.byId('projects', hidden.project_id)!;
     return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);

@@ -179,7 +179,8 @@ export class Upgrades {
       return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
     };
     let [head, copy, operationId]: [BranchPoint?, UpgradedCopy?, string?] = [];
-    // `prepare` must be idempotent, because it runs again if an endpoint that was added meanwhile had to be stopped.
+    // `prepare` runs once the branch's computes have stopped. It must be idempotent: if an endpoint is created
+    // meanwhile, that endpoint is stopped too and `prepare` runs again.
     const prepare = async (): Promise<void> => {
       await storage.endWrites(branch.timeline_id);
       head ??= await this.#headOf(branch);
@@ -190,8 +191,8 @@ export class Upgrades {
     const exchange = (): void => {
       rejectChanged();
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
-      // The last argument is the time up to which the branch and its backup share their history. After a dump and
-      // restore they share none, because only the backup has the earlier history.
+      // The last argument is the time up to which the upgraded branch and its backup branch have the same history. It
+      // is 0 for an upgrade by dump and restore, because the new timeline has none of the earlier history.
       restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
       metadata.update('branches', branch.id, { copies_subscriptions: 0, disabled_subscriptions: subscriptions });
       operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');

@@ -168,8 +168,8 @@ export class Consumption {
   /** The time of the last storage measurement, by branch ID. */
   readonly #seenAtMs = new Map<string, number>();
   /**
-   * The current metering interval of each active endpoint. Undefined for one that was already active at startup, whose
-   * compute died with the platform.
+   * For each active endpoint, the period of active time that is being metered. The value is undefined for an endpoint
+   * that the metadata still showed as active at startup, because its compute died with the platform.
    */
   readonly #running = new Map<string, AwakeTime | undefined>();
   /** Finished intervals of compute activity that have not been written to the usage file yet. */
