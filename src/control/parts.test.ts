@@ -219,7 +219,7 @@ test('without per-endpoint addresses, connection strings identify the endpoint b
   assert(uri.endsWith(`@127.0.0.1:55432/stratadb?options=endpoint%3D${endpoint.id}&sslmode=require`), uri);
 });
 
-test('decideSuspend waits for a whole timeout without activity', () => {
+test('an endpoint is suspended only after its whole timeout has passed without activity', () => {
   const base = { nowMs: 1_000_000, lastActiveMs: 700_000, timeoutSeconds: 300, sample: quietSample };
   const kind = (change: Partial<typeof base> & { sample?: typeof quietSample | undefined }) =>
     decideSuspend({ ...base, ...change }).kind;

@@ -222,7 +222,7 @@ test('a platform that lost the metadata database to another is notified and stop
   assert.deepEqual(rows, [{ name: 'a' }]);
 });
 
-test('a late wake-up from the metadata worker thread does not mismatch requests and responses', (context) => {
+test("a spurious wake-up does not make a metadata query return another query's response", (context) => {
   const { database, metadata } = open(schemas.pop()!);
   context.after(() => metadata.close());
   context.mock.method(Atomics, 'wait').mock.mockImplementationOnce(() => 'ok' as const);

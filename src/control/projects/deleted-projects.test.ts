@@ -98,7 +98,7 @@ test('a deleted project can be purged early, and a restart resumes the purge', a
   assert.deepEqual(world.control.context.metadata.all(rawSql('SELECT * FROM projects')), []);
 });
 
-test('purging a project while one of its internal branches is in use leaves nothing behind', async () => {
+test('purging a project deletes all its timelines, even one that a temporary branch is using', async () => {
   await using world = new World();
   const { control } = world;
   const { project, branch } = await control.projects.create({ name: 'shop' });

@@ -20,7 +20,7 @@ function commit(world: World, branch: BranchRow): number {
   return world.storage.commit(branch.timeline_id, world.nowMs * 1000);
 }
 
-test("branching a sharded head pauses two-phase commits and reads the home shard's LSN first", async () => {
+test("branching a sharded branch pauses two-phase commits and reads the home shard's LSN first", async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const [source] = shop.shards() as [BranchRow];
@@ -42,7 +42,7 @@ test("branching a sharded head pauses two-phase commits and reads the home shard
   assert.equal(world.metadata.byId('endpoints', writerId!)!.branch_id, copy.id);
 });
 
-test('branching includes a concurrent commit on a suspended home shard without waking it', async () => {
+test('a branch includes a commit that the suspended home shard got meanwhile, and wakes nothing', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   world.computes.crash(shop.homeId);
@@ -90,7 +90,7 @@ test('a point-in-time branch gets the shard layout of that time while it is reta
   for (const parent of [main, late]) await assert.rejects(rangesAt(parent, times[2]!), fails('history-gone', 'shards'));
 });
 
-test('a restore stops all shards, gives the new shards new endpoints, and can be undone', async () => {
+test('restoring a sharded branch stops its shards, replaces their endpoints, and can be undone', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { restores, branches, endpoints, operations } = world.control;
@@ -217,7 +217,7 @@ test("a backup pauses two-phase commits only if the branch's home shard is runni
   assert.deepEqual(await hold(first), [1, `hold ${first.homeId}`]);
 });
 
-test('features that would see only the home shard are rejected on a sharded branch', async () => {
+test('a sharded branch rejects merges, LSN restores and other features that see only one shard', async () => {
   await using api = new Api();
   const shop = await shardedShop(api.world, 's1');
   const { path, branchId } = shop;

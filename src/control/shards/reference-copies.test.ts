@@ -5,7 +5,7 @@ import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { examine, unexamined } from '../doctor.ts';
 import { Settings } from '../metadata/settings.ts';
 
-test('agents get the RPC messages of cluster version 7 only after `strata cluster finalize`', async () => {
+test("agents get no RPC calls of cluster version 7 until the cluster's upgrade is finalized", async () => {
   await using world = new World();
   new Settings(world.metadata).set('cluster-version', '6');
   const shop = await shardedShop(world, 's1');
@@ -20,7 +20,7 @@ test('agents get the RPC messages of cluster version 7 only after `strata cluste
   assert.deepEqual([...world.shards.callsOfVersion7], ['finishStart', 'referenceCopies']);
 });
 
-test('doctor names the shards whose reference table copies it has not compared', async () => {
+test('strata doctor names each stopped shard whose reference tables it could not check', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   assert.deepEqual(unexamined(world.control), []);

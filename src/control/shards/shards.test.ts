@@ -82,7 +82,7 @@ test('a split sends the new layout to the new shard, the home shard and the sour
   assert.equal(shop.shards()[1]!.ancestor_timeline_id, shop.shards()[0]!.timeline_id);
 });
 
-test('a split blocked by open transactions allows writes between attempts and names them', async () => {
+test('a blocked split unblocks writes between attempts, and names the blocking transactions', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
   world.shards.blockers.push(['the transaction of process 7']);
@@ -167,7 +167,7 @@ test('a crash at any step of a shard split or its undo leaves exactly the old or
   }
 });
 
-test("undoing a split copies the last changes and suspends the target's replicas, then commits", async () => {
+test('undoing a split copies the last changes and suspends replicas before it switches layout', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle } = world.control.endpoints;
@@ -245,7 +245,7 @@ test('the shard monitor unblocks writes, resolves prepared transactions and dele
   await shop.split('s1');
 });
 
-test('a shard resolves its prepared transactions before any use, or fails to start', async () => {
+test("a shard's compute fails to start if it cannot resolve its prepared transactions", async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle, shards } = world.control.endpoints;
