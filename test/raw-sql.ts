@@ -2,8 +2,8 @@
 import type { Query } from '../src/control/metadata/query.ts';
 
 /**
- * Builds a raw query without importing Kysely. Below test/, that package name resolves to the newer copy that the
- * driver tests use.
+ * Builds a raw SQL query for the metadata database. It does not use Kysely, because an import of that package from
+ * test/ would get the driver tests' newer version instead of the product's.
  */
 export function rawSql<Row = Record<string, unknown>>(sql: string, ...parameters: readonly unknown[]): Query<Row> {
   return { compile: () => ({ sql, parameters }) as ReturnType<Query<Row>['compile']> };

@@ -35,7 +35,7 @@ export class History {
   unknown = 0;
   /** The IDs of acknowledged transactions, in the 32-bit form that the WAL uses. */
   readonly transactionIds = new Set<number>();
-  /** Describes an impossible response that a writer got, if any. */
+  /** Set to an error message if two acknowledged writes were given the same version number, which must never happen. */
   contradiction: string | undefined;
   /** For each writer: the list items whose append was acknowledged, and the last item that it tried to append. */
   readonly lists = Array.from({ length: WRITERS }, () => ({ acknowledged: [] as number[], tried: 0 }));
@@ -160,7 +160,7 @@ export async function startPgbench(connect: Connect): Promise<{ stop(): Promise<
   const { signal } = stopping;
   const running = (async () => {
     for (let runs = 1; ; runs++) {
-      // A pgbench run fails when its Postgres is killed.
+      // Ignore errors and run again, because a pgbench run fails when its Postgres is killed.
       await runLoad(connect, { clients: 4, signal }).catch(() => {});
       if (signal.aborted) return runs;
       await sleep(100);

@@ -11,8 +11,9 @@ export interface CommandResult {
 }
 
 /**
- * Commands that only call the API and print. They run in the test's process, since starting Node costs far more than
- * they do. The others handle signals, streams or programs of their own.
+ * The CLI commands that only call the API and print the result. They run in the test's process, because starting Node
+ * costs far more than they do. All other commands need their own process, because they handle signals or streams, or
+ * start programs.
  */
 const IN_PROCESS = new Set([
   ...['branches', 'connection-string', 'databases', 'doctor', 'endpoints', 'extensions', 'operations'],
@@ -20,8 +21,8 @@ const IN_PROCESS = new Set([
 ]);
 
 /**
- * True under the test runner. Benchmarks also use this harness, and must start a process for each command to measure
- * its startup.
+ * True if the test runner started this process. Only then do CLI commands run in-process. Benchmarks also use this
+ * harness, and need a new process for each command to measure its startup time.
  */
 const isInTestRun = process.env['STRATA_TEST_SCRATCH'] !== undefined;
 

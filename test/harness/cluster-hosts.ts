@@ -17,7 +17,10 @@ export interface TestHost {
   readonly realDataDir: string;
   /** A command prefix that runs the command on the host, without changing its process ID. */
   readonly prefix: readonly string[];
-  /** Drops all packets to and from the host. Works only with namespaces. */
+  /**
+   * Drops all packets to and from the host if `isCut` is true, and lets them pass again if it is false. Works only if
+   * the hosts are network namespaces.
+   */
   setCut(isCut: boolean): void;
   /** Drops the host's packets to other hosts, but not those to the test's own servers. Works only with namespaces. */
   muteTowardsHosts(isMuted?: boolean): void;

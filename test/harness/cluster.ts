@@ -23,11 +23,14 @@ import { VanillaPostgres } from './vanilla.ts';
 const START_TIMEOUT_MS = 240_000;
 const CONTROL_PLANES = ['control', 'control-2'];
 
-/** Tolerates many missed heartbeats, because a process that is short of CPU can be silent for seconds. */
+/**
+ * Environment variables that let nodes miss many heartbeats before they count as down, because a process that is short
+ * of CPU can be silent for seconds.
+ */
 const PATIENT = { STRATA_TEST_MISSED_HEARTBEATS: '240' };
 /**
- * Environment variables that give a test's control plane the production limit of missed heartbeats before a node counts
- * as down.
+ * Environment variables that make a test's control plane declare a node down after as many missed heartbeats as in
+ * production.
  */
 export const REAL_HEARTBEATS = { STRATA_TEST_MISSED_HEARTBEATS: '' };
 
@@ -138,7 +141,10 @@ export class TestCluster {
     return new HostProcess(host, args, { ...this.#env, ...own, ...env });
   }
 
-  /** Starts a role without waiting for it. Only its first start gets a join token. */
+  /**
+   * Starts a cluster node, such as `agent-2`, or the control plane, without waiting until it is ready. A node gets a
+   * join token only at its first start.
+   */
   async launch(name: string, env: NodeJS.ProcessEnv = {}): Promise<HostProcess> {
     const role = name.replace(/-\d+$/, '') as NodeRole | 'control';
     const isNew = role !== 'control' && !this.processes.has(name);
@@ -156,7 +162,9 @@ export class TestCluster {
     await (await this.launch(name, env)).printed(/^ready$/m);
   }
 
-  /** Copies the files that the guide lists for a standby control plane to `control-2`. */
+  /**
+   * Prepares the host `control-2` as a standby control plane, by copying to it the files that the documentation lists.
+   */
   addStandby(): void {
     for (const name of ['node.json', 'secrets.json', 'password-key', 'state.json', 'api-key', 'tls']) {
       const [from, to] = CONTROL_PLANES.map((host) => join(this.hosts.get(host).realDataDir, name));
@@ -235,7 +243,7 @@ export class TestCluster {
       try {
         return readFileSync(`/proc/${pid}/cmdline`, 'utf8');
       } catch {
-        return ''; // The entry is not a process, or the process has just exited.
+        return ''; // This entry of /proc is not a process, or the process has just exited.
       }
     };
     return readdirSync('/proc')
@@ -341,8 +349,8 @@ export class TestCluster {
       assert.equal(await init.exited, 0, init.output);
     } else await setUp(this);
     await this.launch('control', PATIENT);
-    // Start the nodes of a role one at a time, so that their numbers are predictable. The control plane numbers them in
-    // the order in which they enroll.
+    // Start the nodes of each kind one at a time, so that their names, such as `agent-2`, are predictable. The control
+    // plane numbers nodes in the order in which they join.
     const launchInOrder = async (role: NodeRole, count: number): Promise<void> => {
       for (let number = 1; number <= count; number++) {
         await (await this.launch(`${role}-${number}`)).printed(/joined the cluster|the cluster is waiting/);

@@ -18,7 +18,8 @@ export class NetworkNamespace implements Link {
   readonly #port: () => number;
 
   /**
-   * `number` is from 1 to 254, and unique within the process. `port` returns the port of the server in the namespace.
+   * `number` selects the subnet. It must be from 1 to 254, and unique within the process. `port` returns the port of
+   * the server that runs in the namespace.
    */
   constructor(number: number, port: () => number) {
     this.name = `strata-${process.pid}-${number}`;
@@ -50,7 +51,10 @@ export class NetworkNamespace implements Link {
     return Promise.resolve();
   }
 
-  /** Any mode but `open` silently drops packets in both directions. */
+  /**
+   * Takes the network link up for `open`, and down for any other mode. A link that is down drops packets in both
+   * directions without an error.
+   */
   set mode(mode: LinkMode) {
     ip('-n', this.name, 'link', 'set', `${this.#cable}p`, mode === 'open' ? 'up' : 'down');
   }

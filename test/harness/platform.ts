@@ -50,8 +50,8 @@ const OFTEN_STARTED = new Set([
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
 /**
- * Matches the `strata start` arguments that do not affect the data directory that a first start creates. One safekeeper
- * is the default.
+ * Matches the `strata start` arguments that have no effect on the contents of a new data directory. `--safekeepers 1`
+ * is among them, because it is the default.
  */
 const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
 
@@ -100,9 +100,9 @@ export class TestPlatform {
   }
 
   /**
-   * Fills `dataDir` from a cache, because a first start takes more CPU time than most tests. In a run of many files
-   * (test/run), one first start is cached after a clean stop. Other platforms with the same arguments start from a
-   * copy.
+   * Fills `dataDir` with a cached copy of an initialized data directory, because a platform's first start takes more
+   * CPU time than most tests. The test runner (test/run) provides the cache. The first test that needs an entry starts
+   * a platform, stops it cleanly and caches its directory. Later platforms with the same arguments start from a copy.
    */
   static async #fill(dataDir: string, args: string): Promise<void> {
     const retained = cachePath(['first start', args]);
@@ -296,7 +296,7 @@ export class TestPlatform {
       try {
         return readlinkSync(join(directory, fd));
       } catch {
-        return ''; // The descriptor was closed meanwhile.
+        return ''; // The process closed this file descriptor after the directory was listed.
       }
     });
     const LISTEN = '0A';
@@ -416,7 +416,7 @@ export function kill(pid: number): void {
   try {
     process.kill(pid, 'SIGKILL');
   } catch {
-    // The process has already exited.
+    // Ignore the error, because the process has already exited.
   }
 }
 

@@ -127,9 +127,9 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Di
 }
 
 /**
- * A query that generates statements which add existing constraints a second time, so that Postgres validates all rows.
- * It covers check constraints, and the foreign keys and deferrable constraints that Postgres did not enforce while the
- * merge wrote rows.
+ * A query that generates statements to add each existing constraint a second time, which makes Postgres validate all
+ * rows against it. It covers check constraints, foreign keys and deferrable constraints. Postgres does not enforce the
+ * last two kinds while a merge writes rows.
  */
 const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid))
   FROM pg_constraint
@@ -154,8 +154,8 @@ export async function inBatches<T>(
 }
 
 /**
- * Merges with `prefer`. Schemas with a conflict that `prefer` cannot resolve are dropped from all databases. Returns
- * the remaining schemas.
+ * Merges, and resolves conflicts in favour of the side `prefer`. A schema with a conflict that cannot be resolved that
+ * way is dropped from all test databases. Returns the remaining schemas and the merge's outcome.
  */
 export async function mergeResolved(
   schemas: readonly RandomSchema[],

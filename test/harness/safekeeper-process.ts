@@ -11,7 +11,10 @@ export interface SafekeeperProcessOptions {
   readonly secret: Buffer;
   /** The address to listen on. Defaults to 127.0.0.1. */
   readonly host?: string;
-  /** A command prefix, such as that of network-namespace.ts. */
+  /**
+   * Words to put before the safekeeper's command line, for example to run it in a network namespace (see
+   * network-namespace.ts).
+   */
   readonly prefix?: readonly string[];
   /** Additional configuration of the safekeeper. */
   readonly config?: Readonly<Record<string, unknown>>;

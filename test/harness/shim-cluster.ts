@@ -113,8 +113,8 @@ export interface ColdCluster extends Cluster {
 }
 
 /**
- * Returns the path of the control file of a cluster that was copied without relation pages. The file is next to the
- * data directory.
+ * Returns the path of `pg_control` for a data directory made by `makeColdCluster`. The file is stored next to that
+ * directory instead of inside it.
  */
 export function controlFileOf(dataDir: string): string {
   return `${dataDir}.control`;

@@ -28,8 +28,9 @@ const run = promisify(execFile);
 for (const pgVersion of PG_VERSIONS) await provideInstallation({ pgVersion }, () => {});
 
 /**
- * Returns true if a slow test should run on `version`. Versions differ little, so only the version `always` runs by
- * default. The others need `STRATA_TEST_ALL` or `STRATA_TEST_PG_VERSION`.
+ * Returns true if a slow test should run on the Postgres major version `version`. Versions differ little, so by default
+ * the test runs only on the version given as `always`. Other versions need `STRATA_TEST_ALL` or
+ * `STRATA_TEST_PG_VERSION`.
  */
 export function testsVersion(version: number, always: number): boolean {
   return version === always || testsAll || String(version) === process.env['STRATA_TEST_PG_VERSION'];

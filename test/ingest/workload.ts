@@ -14,8 +14,9 @@ export interface Mark {
 }
 
 /**
- * Runs the workload, which leaves the tables that the checks use and one prepared transaction, `left`. Returns an LSN
- * and a time at which only the table `orders` exists, with all its rows.
+ * Runs the workload. It creates the tables that the tests check, and leaves a prepared transaction named `left`
+ * unfinished. Returns an early point in history, as an LSN and a time, at which `orders` is the only table and has all
+ * its rows.
  */
 export async function runWorkload(cluster: Cluster): Promise<Mark> {
   const first = await cluster.connect();

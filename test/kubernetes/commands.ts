@@ -1,6 +1,6 @@
 /**
- * Helpers that run programs, wait for conditions and report measurements in the Kubernetes tests. Those tests run
- * inside `cluster run`.
+ * Helpers that run programs, wait for conditions and report measurements in the Kubernetes tests. The script
+ * test/kubernetes/cluster starts those tests with its `run` command.
  */
 import { execFile } from 'node:child_process';
 import { appendFileSync } from 'node:fs';

@@ -30,7 +30,9 @@ const BASE = 'localhost/base:bookworm';
 const MICROMAMBA = 'localhost/micromamba:test';
 const STRATA = 'localhost/strata:test';
 const OBJECT_STORE = 'localhost/object-store:test';
-/** Must match the version of `trial.objectStore.image` in the chart. */
+/**
+ * The conda package of the object store. Its version must match that of `trial.objectStore.image` in the Helm chart.
+ */
 const OBJECT_STORE_PACKAGE = 'seaweedfs=4.18';
 const CHANNEL = process.env['CONDA_CHANNEL'] ?? 'conda-forge';
 /** Paths omitted from the base image, as in Debian's slim images. */

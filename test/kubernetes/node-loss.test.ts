@@ -30,8 +30,9 @@ async function placeOneOn(node: string, component: Component): Promise<{ here: P
 }
 
 /**
- * Places the writers' compute on `node`. The control plane's leader and the project's pageserver go on the same node or
- * on others, as `others` says.
+ * Moves the compute that the test's clients write to onto the Kubernetes node `node`. If `others` is `here`, the
+ * leading control plane, the project's pageserver and a proxy go there too. If it is `elsewhere`, that control plane
+ * and that pageserver go on other nodes.
  */
 async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void> {
   const isMisplaced = (pod: Pod): boolean => (nodeOf(pod) === node) !== (others === 'here');

@@ -1,4 +1,6 @@
-/** Computes as pods: the pool of spares, scale to zero, read replicas and in-place resize. */
+/**
+ * Tests computes that run as Kubernetes pods: spare pods, scale to zero, read replicas and resizing without a restart.
+ */
 import assert from 'node:assert/strict';
 import { afterEach, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';

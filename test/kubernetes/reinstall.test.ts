@@ -52,7 +52,8 @@ test('helm uninstall leaves no pod, and a new installation has all data', async 
   await eventually('no pod is left', async () => (await release.pods()).length === 0);
 
   await release.install('--values', values);
-  // This check of the reinstalled Helm release uses the API key and root certificate of the previous installation.
+  // The following checks still use the API key and root certificate of the previous installation, so both must have
+  // survived the reinstall.
   await release.settle();
   await load.check('after the new installation');
   assert.deepEqual(await checkProjects(projectIds), digests);

@@ -64,7 +64,7 @@ export interface Database {
 }
 
 export interface Storage {
-  /** The environment for `strata cluster load`. */
+  /** The environment variables that `strata cluster load` needs to restore a backup into this storage. */
   readonly environment: NodeJS.ProcessEnv;
   readonly helmArgs: readonly string[];
 }
@@ -123,7 +123,10 @@ export class Release {
     return run('helm', ['--namespace', this.namespace, ...args]);
   }
 
-  /** Installs the chart, and resolves to its notes without waiting for the pods. */
+  /**
+   * Installs the Helm chart without waiting for the pods. Resolves to the output of `helm install`, which has the
+   * chart's notes.
+   */
   install(...args: string[]): Promise<string> {
     return this.helm('install', 'strata', CHART, '--values', VALUES, ...args);
   }

@@ -1,4 +1,6 @@
-/** A backup is restored into a new release, with new storage and the operator's own certificate. */
+/**
+ * Tests restoring a backup into a new Helm release, which has new storage and a TLS certificate that the user supplies.
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

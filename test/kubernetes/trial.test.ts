@@ -1,4 +1,7 @@
-/** A first installation in trial mode, which brings its own object store and metadata database. */
+/**
+ * Tests a first installation of the Helm chart in trial mode, in which the chart also runs the object store and the
+ * metadata database.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { ConnectionUri } from '../../src/api/v2/endpoints.ts';

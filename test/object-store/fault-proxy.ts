@@ -13,7 +13,7 @@ export type ProxyFault =
   | { readonly kind: 'refuse' }
   /** The connection breaks after `afterBytes` bytes of the request. */
   | { readonly kind: 'cut-request'; readonly afterBytes: number }
-  /** The server executes the request, but its response never arrives. */
+  /** The server executes the request, but the connection breaks before the response arrives. */
   | { readonly kind: 'lose-reply' }
   /** The connection breaks after `afterBytes` bytes of the response, including headers. */
   | { readonly kind: 'cut-reply'; readonly afterBytes: number }
@@ -21,9 +21,9 @@ export type ProxyFault =
   | { readonly kind: 'damage-reply'; readonly atBodyByte: number }
   /** The response is delayed. */
   | { readonly kind: 'slow'; readonly delayMs: number }
-  /** No response ever arrives. */
+  /** The fault proxy leaves the connection open and never responds. */
   | { readonly kind: 'hang' }
-  /** The proxy responds with this error, without contacting the server. */
+  /** The fault proxy responds with an S3 error of this HTTP status and code, without contacting the server. */
   | { readonly kind: 'answer'; readonly status: number; readonly code: string }
   /** The proxy responds with a captive portal's HTML page and HTTP 200. */
   | { readonly kind: 'page' };

@@ -1,4 +1,7 @@
-/** Checks the page store's files that the killed crash-writer.ts has left on disk against an in-memory model. */
+/**
+ * After crash-writer.ts has been killed, checks the pageserver files that it left on disk against an in-memory copy of
+ * the expected contents.
+ */
 
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';
@@ -71,7 +74,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   for (const branch of timelines.all()) {
     if (branch !== root) assert.equal(branch.ancestor, root);
   }
-  // A child timeline must inherit what the model had at the branch point.
+  // At its branch point, a child timeline must have the contents that the in-memory reference timeline had at that LSN.
   const branch = [...timelines.all()].find(
     (timeline) => timeline !== root && timeline.isVisible(timeline.index.startLsn),
   );
@@ -82,7 +85,10 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   await timelines.close();
 }
 
-/** Drops the blocks past the end of their fork. They are never read, and garbage collection may remove them. */
+/**
+ * Returns the entries without the blocks that lie past the end of their relation fork. Such blocks are never read, and
+ * garbage collection can remove them.
+ */
 function readable(entries: [Key, Buffer][]): [Key, Buffer][] {
   const sizes = new Map(entries.map(([key, image]) => [key.kind * 2 ** 32 + key.rel, image]));
   return entries.filter(([{ kind, rel, blk }]) => {

@@ -78,7 +78,7 @@ export class FaultyDisk {
     this.#write([DEATH, changes, 1, 0]);
   }
 
-  /** Stops injecting faults. Returns the number of calls that have failed. */
+  /** Stops injecting faults. Returns the number of file system calls that were made to fail. */
   recover(): number {
     const { failedCount } = this;
     this.#write([0, 0, 0, 0]);

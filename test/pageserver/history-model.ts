@@ -45,7 +45,7 @@ export function replayPoke(page: Buffer, value: Buffer): void {
 export class ModelTimeline {
   readonly ancestor: ModelTimeline | undefined;
   readonly ancestorLsn: Lsn;
-  /** All key-value writes to the model, in order. Append-only. */
+  /** All key-value writes to this in-memory reference timeline, in order. Append-only. */
   readonly puts: Put[] = [];
   readonly #byKey = new Map<string, Put[]>();
   #sortedCount = 0;

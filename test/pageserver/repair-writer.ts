@@ -59,14 +59,17 @@ export interface Repairable {
   readonly timelines: Timelines;
   readonly root: Timeline;
   /**
-   * Returns every key and value at the LSN, repairing corrupt layers first. Omits the WAL index, whose entries depend
-   * on where flushes ended.
+   * Returns every key and value at the LSN, repairing corrupt layers first. Omits the keys that store WAL record
+   * boundaries and commit times (`walIndex`), because their values depend on where flushes ended.
    */
   readonly state: (lsn: Lsn) => Promise<[Key, Buffer][]>;
   readonly take: (count: number) => void;
 }
 
-/** Imports a cluster without tables, on which the synthetic WAL continues. */
+/**
+ * Creates a timeline by importing a minimal Postgres cluster without tables. The test's synthetic WAL starts where the
+ * import ends.
+ */
 export function importCluster(timelines: Timelines): Promise<Timeline> {
   const request = { tenantId: ID, timelineId: ID, pgVersion: 17, lsn: START_LSN, recordLsn: START_LSN - 64 } as const;
   return timelines.import(request, async (target) => {

@@ -1,6 +1,6 @@
 /**
- * Measures the control plane's CPU time with 20 pageservers, 77 agents, 3 safekeepers and 5,000 computes. The result
- * includes the model's own time.
+ * Measures the control plane's CPU time in a simulated cluster with 20 pageservers, 77 agents, 3 safekeepers and 5,000
+ * computes. The result includes the CPU time of the simulation itself.
  */
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
@@ -18,7 +18,8 @@ export async function measureScale(
   report: (line: string) => void,
 ): Promise<void> {
   const { computes, agents, link } = runningComputes(projectCount);
-  // Connects the components of the leading control plane as roles/control-storage.ts does.
+  // Wire the simulated control plane to the table of running computes, as roles/control-storage.ts does in a real
+  // cluster.
   const alter = (parts: LeaderParts): void => {
     parts.awake = () => new Set(computes.agentsByTenant().keys());
     parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);

@@ -28,7 +28,10 @@ export interface Host {
    * The tenants that are attached to this simulated pageserver, each with its generation. A restart replaces the map.
    */
   held: Map<string, number>;
-  /** Until this tick, the host is dead, stopped or partitioned. */
+  /**
+   * The simulated host does not respond until this tick of the simulation's clock, because it is dead, paused or
+   * partitioned.
+   */
   silentUntil: number;
   /** Until this tick, the host cannot reach the object store. */
   failingUntil: number;
@@ -66,7 +69,10 @@ export class World {
    */
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;
-  /** Every attachment of a project to a pageserver that the control plane has requested, by generation. */
+  /**
+   * Every attachment to a pageserver that the control plane has requested. Maps the attachment's generation to the
+   * project's tenant ID.
+   */
   readonly issued = new Map<number, string>();
   readonly #metadata: Metadata;
   readonly #options: WorldOptions;
@@ -101,7 +107,10 @@ export class World {
     return id;
   }
 
-  /** Attaches a project to a pageserver host without an RPC. The next control plane leader adopts the attachment. */
+  /**
+   * Sets up a project as already attached to a simulated pageserver, without an RPC. The next control plane leader
+   * finds the attachment and keeps it.
+   */
   preload(tenantId: string, host: Host): void {
     const generation = this.leader.table.assign(tenantId, host.row.id, 0);
     host.held.set(tenantId, generation);

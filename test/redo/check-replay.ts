@@ -206,8 +206,8 @@ function imageOf(record: WalRecord, block: WalBlock): Buffer {
 }
 
 /**
- * Runs a workload, and asserts that redo reproduces every page that the resource manager's records change. Also asserts
- * that every record type appeared, except those in `absent`.
+ * Runs a workload, and asserts that Strata's redo reproduces every page changed by the WAL records of resource manager
+ * `rmid`. Also asserts that the workload produced every record type of that resource manager, except those in `absent`.
  */
 export async function assertReplays(
   rmid: number,

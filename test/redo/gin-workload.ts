@@ -34,7 +34,10 @@ async function postingTrees(sql: Sql): Promise<void> {
   await sql(`VACUUM gin_big`);
 }
 
-/** Exercises the pending list, which is flushed when it is full, by VACUUM, and by `gin_clean_pending_list`. */
+/**
+ * Exercises the pending list of a GIN index, which is flushed when it is full, by VACUUM, and by
+ * `gin_clean_pending_list`.
+ */
 async function pendingList(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_pending (k int[])`);
   await sql(

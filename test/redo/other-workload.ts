@@ -20,7 +20,8 @@ export async function otherWorkload({ sql, connect }: WorkloadSessions): Promise
   await sql(`BEGIN; INSERT INTO other VALUES (-3, ''); ROLLBACK`);
   await sql(`SELECT pg_logical_emit_message(false, 'strata', 'hello')`);
   await origins(sql);
-  // REPACK (CONCURRENTLY), from Postgres 19 on, enables logical decoding while it runs.
+  // On Postgres 19 and later, run REPACK (CONCURRENTLY). It enables logical decoding while it runs, which writes WAL
+  // records that the workload must cover.
   const { rowCount } = await sql(`SELECT WHERE current_setting('server_version_num')::int >= 190000`);
   if (rowCount === 1) await sql(`REPACK (CONCURRENTLY) other`);
   await multixacts({ sql, connect });

@@ -1,6 +1,7 @@
 /**
- * Which tests a change can affect, beyond those of `npm test`. End-to-end tests start the whole package, so imports
- * cannot tell. All entries are prefixes of paths. Every row that matches a changed path applies.
+ * The test selection table: for each changed path, the tests to run in addition to those of `npm test`. The table is
+ * needed because end-to-end tests start the whole package, so their imports do not show what they depend on. All
+ * entries are path prefixes. Every row that matches a changed path applies.
  *
  * A path without a row selects every test. That is intended for what all areas depend on: `src/base/`, `src/postgres/`,
  * `src/api/`, the test harness, the runner and the dependencies. `npm run boundaries` checks this table (affected.ts).
@@ -21,7 +22,10 @@ const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end
 
 const CONSOLE = endToEnd('platform/console', 'shards/console');
 const PACKAGE = endToEnd('platform/install', 'platform/start');
-/** The tests that a change to a storage service selects: those of stored data, and of the code that reads it. */
+/**
+ * The tests that must run after a change to a storage service: those that check stored data, and those of the code that
+ * reads it.
+ */
 const STORAGE = [
   ...['src/pageserver/', 'src/orchestration/', 'src/platform/', 'src/compute/', 'src/cluster/'],
   ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
@@ -81,7 +85,8 @@ export const ROWS: readonly Row[] = [
       ...endToEnd('compute/extensions', 'compute/installed-extensions', 'compute/host-resources', 'cluster/tools'),
     ],
   },
-  // Schema-only branches and imports also use the merge core.
+  // Creating schema-only branches and importing databases also use src/merge/core/, so a change there selects their
+  // tests.
   { paths: ['src/merge/core/'], tests: endToEnd('branches/', 'data/', 'connect/neonctl') },
   {
     paths: ['src/sharding/'],

@@ -1,6 +1,7 @@
 /**
- * Which files have changed since all tests last passed. CI's clone has no base branch, so a checked-in file names that
- * commit. The comparison is between two trees, and is therefore valid even if the commit is not an ancestor.
+ * Finds the files that have changed since the last commit at which all tests passed. A checked-in file names that
+ * commit, because CI's clone has no base branch. The comparison is between two trees, so it works even if that commit
+ * is not an ancestor of HEAD.
  */
 import { execFileSync } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';

@@ -10,7 +10,9 @@ import { allFiles, filterFiles } from './tiers.ts';
 /** A test file that runs in one process. */
 export interface Job {
   readonly file: string;
-  /** The Postgres major version to run on. If absent, the environment selects it. */
+  /**
+   * The Postgres major version that the test file runs on. If absent, the environment variables or the default decide.
+   */
   readonly major?: number;
 }
 
@@ -38,8 +40,8 @@ export function planRun(request: Request): Plan {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
     const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
     if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-    // Once this commit is recorded as fully tested, CI no longer selects tests for earlier changes. So this run must
-    // also include the runs on other Postgres major versions that those changes require.
+    // `--save-commit` records this commit as fully tested, after which CI selects no tests for earlier changes. If
+    // those changes require tests on other Postgres major versions, this run must therefore include them.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
   }

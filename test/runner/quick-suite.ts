@@ -1,11 +1,11 @@
 /**
- * The tests of `npm test`: all unit tests, the integration tests that are not in SLOW, and the files of HEADLINES.
- * They must pass on a machine that has only what the README requires.
+ * Selects the quick suite, which `npm test` runs: all unit tests, the integration tests that are not listed in SLOW,
+ * and the end-to-end files listed in HEADLINES. They must pass on a machine that has only what the README requires.
  */
 import { readDurations } from './durations.ts';
 import { tierOf } from './tiers.ts';
 
-/** One end-to-end file for each feature of the README. */
+/** The end-to-end test files that `npm test` runs: one for each feature that the README lists. */
 const HEADLINES: Readonly<Record<string, string>> = {
   'the README and the quickstart, with diff and merge': 'platform/tour',
   branching: 'branches/branches',
@@ -28,7 +28,10 @@ const HEADLINES: Readonly<Record<string, string>> = {
   'a database for each test': 'library/shared-platform',
 };
 
-/** Prefixes of the integration and simulation files that take too long. Each needs a row in areas.ts. */
+/**
+ * Path prefixes of the integration and simulation test files that are too slow for `npm test`. Each needs a row in the
+ * test selection table (areas.ts).
+ */
 const SLOW: readonly string[] = [
   'src/compute/packages/install',
   'src/compute/process/installation-packages',
@@ -76,7 +79,10 @@ export function isQuick(file: string): boolean {
   return tier === 'unit' || !SLOW.some((prefix) => file.startsWith(prefix));
 }
 
-/** Returns one message for each entry that matches no file, and one if the quick suite exceeds its time budget. */
+/**
+ * Checks the quick suite, which `npm test` runs. Returns one message for each entry of HEADLINES or SLOW that matches
+ * no file, and one if the suite exceeds its time budget.
+ */
 export function quickSuiteViolations(files: readonly string[], durations = readDurations()): string[] {
   const stale = [...HEADLINE_FILES, ...SLOW].filter((prefix) => !files.some((file) => file.startsWith(prefix)));
   const problems = stale.map((prefix) => `no file matches ${prefix}`);

@@ -1,4 +1,7 @@
-/** The runner's exit status depends on the report's failures, so the report must record every kind of failure. */
+/**
+ * Tests that the test runner's report records every kind of failure, because the runner takes its exit status from that
+ * report.
+ */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';

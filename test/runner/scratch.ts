@@ -1,6 +1,7 @@
 /**
- * Where tests keep their temporary files. Creating and deleting the thousands of files of a Postgres cluster costs
- * much less CPU in memory than on a disk. Tests about durability, file systems or memory always use the real disk.
+ * Chooses where tests keep their temporary files. It prefers /dev/shm, because creating and deleting the thousands of
+ * files of a Postgres data directory costs much less CPU there than on a disk. Tests about durability, file systems or
+ * memory always use the real disk.
  */
 import { readFileSync, statfsSync } from 'node:fs';
 import { tmpdir } from 'node:os';

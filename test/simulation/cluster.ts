@@ -44,8 +44,8 @@ interface Faults {
 }
 
 /**
- * Removal of old WAL and pruning of term histories use a separate random stream, so that they do not change runs
- * without removal.
+ * Seeds a separate random number generator for removing old WAL and pruning term histories. Those decisions therefore
+ * do not alter the random choices of simulation runs that remove no WAL.
  */
 const REMOVAL_SEED = 0x5bd1e995;
 const REMOVE_EVERY_MS = [5, 20, 100];
@@ -102,7 +102,9 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   readonly #proposers = new Map<string, SimulatedProposer>();
   /** The acceptor (simulated safekeeper) at the end of each proposer connection. */
   readonly #connections = new Map<string, number>();
-  /** The partitioned pairs, as `proposer/acceptor`. The proposer may be `*`. */
+  /**
+   * The pairs that a network partition separates, each as `proposer/acceptor`. A proposer of `*` means all proposers.
+   */
   readonly #cut = new Set<string>();
   readonly #lastArrival = new Map<string, number>();
   #faults: Faults;
@@ -119,8 +121,9 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   #lateLogCount = 0;
   #unfinishedLogCount = 0;
   /**
-   * Whether any proposer has ever won an election and committed its start position. The real control plane stores this
-   * fact.
+   * Whether any proposer has ever won an election and committed the LSN at which its term begins. From then on, new
+   * proposers are not allowed to treat the timeline's log as never written. The real control plane stores this fact
+   * too.
    */
   #wasEstablished = false;
   isHealing = false;
@@ -250,8 +253,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * Called when a proposer becomes leader or writes its first records. These are the worst moments to lose it, so it
-   * may be isolated now.
+   * Called when a proposer becomes leader, and again at its first commit. These are the riskiest moments to lose a
+   * leader, so the simulation sometimes partitions it from the acceptors now.
    */
   advanced(proposer: SimulatedProposer): void {
     if (proposer.isEstablished) this.#wasEstablished = true;
@@ -298,8 +301,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   #startChanger(): void {
-    // Start no membership change while a proposer may still create the timeline's WAL on safekeepers. Such a proposer
-    // assumes that the WAL was never written, so no safekeeper may leave the membership.
+    // Start no membership change while a proposer is still allowed to create the timeline's log on acceptors. Such a
+    // proposer assumes that an acceptor without the log never had it, so no acceptor can be removed yet.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     startChanger(`c${this.#changerCount++}`, this.#faults.changerDeathRate, this);
   }
@@ -341,8 +344,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       const sets = [members, newMembers ?? []].filter((set) => set.includes(acceptor.index));
       if (sets.some((set) => set.length < 3) || !others.every((other) => other.isWhole)) return;
     }
-    // Wipe no disk while a proposer may still create the timeline's WAL on safekeepers. Such a proposer assumes that
-    // the WAL was never written.
+    // Wipe no disk while a proposer is still allowed to create the timeline's log on acceptors. Such a proposer assumes
+    // that the log was never written, so it would mistake a wiped acceptor for a new one.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     this.#wipeCount++;
     if (acceptor.isUp) {
@@ -413,8 +416,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
     for (const proposer of this.#proposers.values()) this.#tell(proposer);
     startChanger('last', 0, this);
     for (let round = 0; round < MAX_HEALING_ROUNDS; round++) {
-      // If all proposers are fenced, start a new one, as the control plane would. That can happen because even a
-      // proposer that never wins its election raises the term.
+      // If all proposers have been deposed by a higher term, start a new one, as the control plane would. All of them
+      // can be deposed, because even a proposer that never wins its election raises the term.
       if ([...this.#proposers.values()].every((proposer) => proposer.isFenced)) this.#startProposer();
       this.scheduler.runUntil(this.now + HEALING_ROUND_MS);
       // Repeat until a single leader is left. That can take several rounds, because each remaining proposer may win an

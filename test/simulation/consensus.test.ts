@@ -15,7 +15,7 @@ const MAX_SEEDS_FOR_BUG = 2_000;
  * other bugs turns removal off, because their known seeds were found without it.
  */
 const BUGS_OF_REMOVAL: readonly Bug[] = ['remove-unsaved', 'begin-past-commit', 'prune-at-commit'];
-/** The first seed to try for bugs that only one seed in hundreds reveals. */
+/** For each planted bug that only one seed in hundreds reveals: the seed at which the search for that bug starts. */
 const FIRST_SEED: Partial<Record<Bug, number>> = {
   'count-old-term-acks': 730,
   'vote-before-caught-up': 1_480,

@@ -64,7 +64,7 @@ interface Led {
 
 interface AcceptorSide {
   machine: Acceptor<number>;
-  /** The election term in which each log entry was written. */
+  /** The acceptor's log. Each entry is represented by the election term in which it was written. */
   log: number[];
 }
 
@@ -95,7 +95,7 @@ export class ExploredWorld {
   /** Number of successive safekeeper member sets that the explored cluster has used so far. */
   #setCount = 1;
   #settledVersion = 0;
-  /** True if an election has exceeded the bound on terms. */
+  /** True if an election has used a term above the model checker's limit. Such a state is not explored further. */
   isBeyond = false;
 
   private constructor(bounds: Bounds, bug: ExploredBug | undefined) {
@@ -405,7 +405,7 @@ export class ExploredWorld {
           this.#commit(p, action.lsn);
           proposer.isEstablished = true;
           break;
-        case 'added': // The proposer connects to the newly added acceptor in a later step.
+        case 'added': // Nothing to do yet: the proposer connects to the newly added acceptor in a later step.
         case 'create': // In the model checker, every acceptor (safekeeper) has the timeline's log from the start.
         case 'fenced':
         case 'retry':

@@ -13,7 +13,7 @@ export class Violation extends Error {
 }
 
 export class Invariants {
-  /** The bytes of everything that was ever committed. */
+  /** The reference copy of the log, with every byte that any leader has committed. */
   readonly #committed = Buffer.alloc(LOG_CAPACITY);
   #committedEnd = LOG_START;
   #lastStart = 0;
@@ -52,8 +52,9 @@ export class Invariants {
 
   /** Records and checks that a leader's log, which begins at LOG_START, is committed up to `lsn`. */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
-    // A leader's first commit must include everything that was committed in lower terms. Higher terms are not checked:
-    // a superseded leader may still commit the LSN at which its term began, but never more.
+    // A leader's first commit must include everything that was committed in lower terms. Commits of higher terms are
+    // not checked, because a deposed leader can still commit the LSN at which its own term began, though nothing beyond
+    // it.
     for (const [other, endLsn] of isStart ? this.#committedIn : []) {
       this.check(other >= term || lsn >= endLsn, `${proposer} starts at ${lsn}, ${endLsn} was committed before`);
     }

@@ -34,7 +34,10 @@ export interface LogEnd {
   readonly lastStart: number;
 }
 
-/** Finds the end of the complete, valid records that follow `fromLsn`. `image[0]` is at LOG_START. */
+/**
+ * Finds where the complete, valid log records after `fromLsn` end. `image` has the bytes of the log, starting at the
+ * LSN LOG_START.
+ */
 export function findEnd(image: Buffer, fromLsn: number, limitLsn: number, previousStart?: number): LogEnd {
   let lsn = fromLsn;
   let lastStart = previousStart;
@@ -54,8 +57,8 @@ export function findEnd(image: Buffer, fromLsn: number, limitLsn: number, previo
 }
 
 /**
- * Returns the first record boundary at or after `lsn`, or undefined if it is after `limitLsn`. `image[0]` is at
- * LOG_START.
+ * Returns the first record boundary at or after `lsn`, or undefined if that boundary is after `limitLsn`. `image` has
+ * the bytes of the log, starting at the LSN LOG_START.
  */
 export function boundaryFrom(image: Buffer, lsn: number, limitLsn: number): number | undefined {
   let at = LOG_START;

@@ -18,7 +18,7 @@ import { LOG_CAPACITY, type PendingWrite, SimulatedDisk } from './simulated-disk
 import { type ProposerWorld, SimulatedProposer } from './simulated-proposer.ts';
 import { NO_TRACE, type Trace } from './trace.ts';
 
-/** Planted bugs, which check that the simulation can find them. */
+/** Bugs that a test can plant on purpose, to check that the simulation detects them. */
 export const OWN_COPY_BUGS = [
   'start-without-bringing',
   'bring-without-claiming',
@@ -39,11 +39,11 @@ export interface OwnCopyResult {
   readonly acknowledgedBytes: number;
   readonly computeCount: number;
   readonly crashCount: number;
-  /** Number of times that WAL which only Postgres had flushed locally was appended to the safekeeper's log. */
+  /** Number of times that the safekeeper had to catch up from a stopped compute's local WAL. */
   readonly broughtCount: number;
   /**
-   * Number of times that the lost local WAL of an earlier compute reappeared, and nothing of it was appended to the
-   * safekeeper's log.
+   * Number of times that an earlier compute's lost WAL reappeared and was discarded as outdated, instead of being sent
+   * to the safekeeper.
    */
   readonly outdatedCount: number;
 }
@@ -114,8 +114,8 @@ class Host implements AcceptorWorld, ProposerWorld {
   #copy: Copy;
   #markTerm: number | undefined;
   /**
-   * The marker file being written, which says that a compute's local WAL may be ahead of the safekeeper. After a crash,
-   * it may or may not exist.
+   * A change to the marker file that is still being written; after a crash, it is either applied or lost. The marker
+   * says that a compute's local WAL can be ahead of the safekeeper. An undefined `term` removes the marker.
    */
   #nextMark: { readonly term: number | undefined } | undefined;
   /**
@@ -264,12 +264,16 @@ class Host implements AcceptorWorld, ProposerWorld {
     this.#older = undefined;
   }
 
-  /** Models `OwnWal.bring`, which sends the safekeeper the WAL that only the compute has locally. */
+  /**
+   * Simulates `OwnWal.bring` (compute/wal/own-wal.ts), which sends the safekeeper the WAL that exists only in the
+   * compute's directory.
+   */
   *#bring(): Process {
     if (this.#markTerm === undefined || this.#ownBug === 'start-without-bringing') return;
     if (!this.#isHealing && this.random.chance(0.2)) {
       this.trace('world', () => 'the directory of the copy is gone');
-      // No proposer leads the timeline while the directory with the compute's local WAL is missing.
+      // Let time pass without an election, because the platform starts no proposer while the directory with the
+      // compute's local WAL is missing.
       yield this.random.between(0, 100);
       if (this.random.chance(0.5)) {
         this.trace('world', () => 'somebody removes the mark');
@@ -284,7 +288,10 @@ class Host implements AcceptorWorld, ProposerWorld {
     proposer.stop();
   }
 
-  /** Models `OwnWal.bringBy`, which sends a compute's local WAL to the safekeeper. */
+  /**
+   * Simulates `OwnWal.bringBy` (compute/wal/own-wal.ts), which sends a compute's local WAL to the safekeeper through
+   * the given proposer.
+   */
   *#bringBy(proposer: SimulatedProposer): Process {
     const step = this.#nextStep(proposer);
     this.invariants.check(step !== 'leave', 'one at a time leads the log of one machine');
@@ -346,7 +353,7 @@ class Host implements AcceptorWorld, ProposerWorld {
       }
       const write = this.#copy.write(beginLsn, records);
       yield random.between(0, MAX_IO_MS);
-      if (random.chance(0.02)) break; // Postgres dies before the write is flushed.
+      if (random.chance(0.02)) break; // Occasionally, simulate that Postgres dies before it has flushed this write.
       this.#copy.disk.sync(write);
       this.#acknowledge(lsn);
       if (scheduler.now >= batchMs) {

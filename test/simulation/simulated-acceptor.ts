@@ -11,7 +11,7 @@ import type { Scheduler } from './scheduler.ts';
 import { SimulatedDisk } from './simulated-disk.ts';
 import { describe, describeHistory, type Trace } from './trace.ts';
 
-/** Planted bugs, which check that the simulation can find them. */
+/** Bugs that a test can plant on purpose, to check that the simulation detects them. */
 export const BUGS = [
   'acknowledge-before-sync',
   'count-old-term-acks',
@@ -81,8 +81,8 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * True if the acceptor is a voting member: it durably has everything that it ever acknowledged, or has caught up
-   * after losing its disk.
+   * True if the acceptor is a member of its configuration and is allowed to vote. That requires that it durably has all
+   * WAL that it ever acknowledged, or has caught up after losing its disk.
    */
   get isWhole(): boolean {
     const state = this.disk.durableState;
@@ -106,8 +106,8 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * The LSN at which a recreated log may begin, computed as in safekeeper/wal-cursor.ts. Undefined if it cannot be
-   * determined.
+   * The LSN at which another acceptor's lost log may be recreated: the first record boundary on this acceptor's disk,
+   * as in safekeeper/wal-cursor.ts. Undefined if this acceptor has no log, or no such boundary up to its commit LSN.
    */
   get resumePoint(): number | undefined {
     const acceptor = this.#acceptor;
@@ -175,7 +175,7 @@ export class SimulatedAcceptor {
     disk.removeBefore(lsn);
   }
 
-  /** Prunes the term history of committed WAL. */
+  /** Makes the acceptor drop the entries of its term history that only describe committed WAL. */
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
@@ -233,8 +233,8 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      // Offload the committed WAL before `lsn`, which the recreated log will not have. In the real system, that WAL is
-      // in the pageserver and the object store, or is not needed.
+      // Offload the committed WAL before `lsn`, because the log that is recreated for another acceptor will begin at
+      // `lsn`. In the real system, the earlier WAL is already in the pageserver and the object store, or is not needed.
       this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {

@@ -101,8 +101,8 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      // Wait until every safekeeper that stays in the membership has the WAL. After the change, a small member set
-      // could not recreate the WAL for such a safekeeper.
+      // Do not begin the membership change until every safekeeper that stays a member has the timeline's WAL. If the
+      // new set of members is small, it could not recreate that WAL on such a safekeeper afterwards.
       yield;
       continue;
     }
@@ -142,7 +142,8 @@ function* give(
     if (hasLog) continue;
     yield;
     const state = newLog(world, configuration);
-    if (state === undefined) return; // No member is available that knows the LSN at which the new log can begin.
+    // Give up, because no available member knows the LSN at which the new member's log can begin.
+    if (state === undefined) return;
     if (world.removesWal) yield;
     world.trace(`a${nodeId}`, () => `is given an empty log from ${state.commitLsn} on, in life ${incarnation}`);
     world.acceptor(nodeId).give(incarnation, state);

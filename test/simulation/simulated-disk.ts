@@ -28,7 +28,10 @@ export class SimulatedDisk {
   #startLsn = LOG_START;
   #highest = 0;
   #pending: PendingWrite[] = [];
-  /** The acceptor state that a process sees. Undefined if the disk has no log. */
+  /**
+   * The acceptor's stored state as a running process reads it, including changes that are not synced yet. Undefined if
+   * the disk has no log.
+   */
   #visibleState: AcceptorState | undefined;
   #durableState: AcceptorState | undefined;
   #pendingState: AcceptorState | undefined;
@@ -127,8 +130,8 @@ export class SimulatedDisk {
   }
 
   /**
-   * Recovers the simulated disk as a restarted acceptor does before it serves. Zeroes the log after `endLsn`, and makes
-   * all unsynced data durable.
+   * Recovers the simulated disk as an acceptor does after a restart. Zeroes the log after `endLsn`, and makes all
+   * unsynced data durable.
    */
   settle(endLsn: number): void {
     this.visible.fill(0, endLsn - LOG_START);

@@ -59,7 +59,10 @@ export class SimulatedProposer {
   readonly #unconfirmedCounts: number[] = [];
   /** The WAL that each acceptor sent with its last vote. */
   readonly #images: Buffer[] = [];
-  /** For each acceptor, the pending request to create its log, which waits for the LSN at which that log can begin. */
+  /**
+   * For each acceptor: a request to create its log that has not been sent yet. The request waits until another acceptor
+   * has reported the LSN at which that log can begin.
+   */
   readonly #creating: (CreateAction | undefined)[] = [];
   /**
    * The simulated proposer's whole log. It does not send the part below `#memoryStart`, but reads that part from
@@ -73,7 +76,7 @@ export class SimulatedProposer {
   #retryCount = 0;
   #stopped = false;
   #writing = true;
-  /** True until the first commit of this term. */
+  /** True until this proposer has advanced the commit LSN for the first time in its term. */
   #isStart = true;
 
   constructor(name: string, configuration: Configuration, mayCreate: boolean, world: ProposerWorld) {
@@ -90,7 +93,10 @@ export class SimulatedProposer {
     return this.#state.phase === 'fenced';
   }
 
-  /** True while this proposer may still create the log on acceptors that have none. */
+  /**
+   * True while this proposer is still allowed to create the timeline's log on acceptors that have none. That ends with
+   * its election.
+   */
   get mayStillCreate(): boolean {
     return this.#mayCreate && !this.#stopped && this.#state.phase === 'electing';
   }
@@ -392,7 +398,10 @@ export class SimulatedProposer {
     this.#connect(peer);
   }
 
-  /** Periodically reconnects to peers whose reply is overdue, and keeps recoveries going. */
+  /**
+   * Runs periodically. Reconnects to each acceptor whose reply is overdue, or that has not confirmed the newest
+   * configuration for too long. Continues sending WAL to the others.
+   */
   #watch(): void {
     if (this.#stopped) return;
     const { scheduler, random } = this.#world;

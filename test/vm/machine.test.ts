@@ -1,6 +1,7 @@
 /**
- * Strata as a systemd service in a virtual machine (see ./run). The tests run in order, on one installation. The guest
- * is tens of times slower than a real machine, so they also show that no step fails for being slow.
+ * Tests Strata as a systemd service in a virtual machine (see ./run). The tests run in order, on one installation. The
+ * virtual machine is tens of times slower than a real one, so they also show that no operation fails merely because it
+ * is slow.
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';

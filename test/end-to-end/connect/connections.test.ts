@@ -211,7 +211,7 @@ describe('client connections', () => {
     const own = new URL(platform.connectionString).hostname;
     assert.equal(await ask('sslmode=disable'), `127.0.0.1|${own}|f`);
     assert.equal(await ask('sslmode=require&channel_binding=require'), `127.0.0.1|${own}|t`);
-    // At the shared address, the TLS server name selects the endpoint.
+    // At the proxy's address that all endpoints share, the TLS server name (SNI) selects the endpoint.
     assert.match(
       await ask(`host=${id}.db.example.com&hostaddr=127.0.0.1&sslmode=require&channel_binding=require`),
       /127\.0\.0\.1\|127\.0\.0\.1\|t$/,

@@ -44,9 +44,9 @@ export class GatewayNetwork implements AsyncDisposable {
   );
   readonly agents: TestAgent[] = [];
   readonly proxies: ClusterProxy[] = [];
-  /** For each time that a gateway has read a role's login credentials, the ID of the endpoint that it asked. */
+  /** The endpoint ID of each lookup of a Postgres role's login credentials that a gateway has made, in order. */
   readonly logins: string[] = [];
-  /** The agent that runs all computes. */
+  /** The name of the agent on which the fake control plane places every compute. */
   placement = 'agent-1';
   tlsClients: TlsClients = 'all';
   admin!: Client;
@@ -57,7 +57,10 @@ export class GatewayNetwork implements AsyncDisposable {
   readonly #clients: Client[] = [];
   #controlPort = 0;
 
-  /** Starts the network, with the role and database `alice`, whose password is `secret`. */
+  /**
+   * Starts Postgres, the control plane, two agents and two proxies. Postgres has the role and database `alice`, with
+   * the password `secret`.
+   */
   static async start(settings: Readonly<Record<string, string>> = {}): Promise<GatewayNetwork> {
     const network = new GatewayNetwork();
     const certificates = await CertificateAuthority.of(await makeRoot('clients'));
@@ -196,7 +199,8 @@ export class GatewayNetwork implements AsyncDisposable {
       ...{ host: HOST, port: 0, rpcHost: HOST, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('proxy', name)),
       libraryDirs: [this.postgres.socketDir],
-      // Do not list Strata's own role here, so that the tests check that the gateway rejects it.
+      // Leave Strata's admin role out of the Postgres roles that the proxy refuses. The tests can then check that the
+      // gateway also rejects a login as that role.
       refusedRoles: ['postgres'],
     });
     this.#cleanup.add(() => proxy.close());

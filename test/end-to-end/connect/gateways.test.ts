@@ -1,6 +1,6 @@
 /**
- * Tests how the proxies of a cluster reach computes: routes, the agent's gateway, tunnels, spliced connections and
- * cancels.
+ * Tests how the proxies of a multi-host cluster reach computes through the agents' gateways. Covers routing, tunnelled
+ * connections, TLS that is passed through to Postgres, and cancel requests.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -151,7 +151,8 @@ describe('agent gateways', () => {
     const { control } = network.world;
     const { branch } = await control.branches.create(control.projects.get(projectId), {}, [{}]);
     const asleep = control.endpoints.records.ofBranch(branch.id)[0]!.id;
-    await network.gateways.hold(endpointId, true); // The control plane dies in the middle of a suspend.
+    // Simulate a crash of the control plane while it has the gateway hold back new clients for a suspend.
+    await network.gateways.hold(endpointId, true);
     network.unlink();
     const waking = network.connect(named(asleep));
     await assertAllWaysWork();

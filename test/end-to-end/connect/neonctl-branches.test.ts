@@ -1,4 +1,4 @@
-/** The newest neonctl creates, restores and resets branches. */
+/** Tests that the newest version of Neon's CLI, neonctl, can create, restore and reset branches. */
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { type Branch, type Created, momentNow, startLinkedProject } from '../neon-clients/neonctl.ts';

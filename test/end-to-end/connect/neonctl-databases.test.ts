@@ -1,4 +1,7 @@
-/** The newest neonctl manages roles, databases, schema-only branches and snapshots. */
+/**
+ * Tests that the newest version of Neon's CLI, neonctl, can manage Postgres roles, databases, schema-only branches and
+ * snapshots.
+ */
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { type Created, type Expiring, momentNow, type Named, startLinkedProject } from '../neon-clients/neonctl.ts';

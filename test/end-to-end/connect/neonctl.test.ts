@@ -1,4 +1,7 @@
-/** The newest neonctl manages a project, its keys and its allowlist. */
+/**
+ * Tests that the newest version of Neon's CLI, neonctl, can manage a project, its API keys and its allowed IP
+ * addresses.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

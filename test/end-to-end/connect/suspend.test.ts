@@ -92,8 +92,8 @@ describe('suspend and wake', () => {
     for (let round = 0; round < 6; round++) {
       const client = await platform.connect();
       for (let i = 0; i < 40; i++) {
-        // Draw the values in a transaction with an ID, so that its commit flushes them. As in any Postgres, a sequence
-        // may repeat uncommitted values after a crash.
+        // Call `nextval` in a transaction that has a transaction ID, so that its commit flushes the sequences' WAL. In
+        // any Postgres, a sequence can repeat values after a crash if that WAL was not flushed.
         await client.query('BEGIN');
         await client.query('SELECT pg_current_xact_id()');
         const { rows } = await client.query<{ a: string; b: string }>(

@@ -1,6 +1,6 @@
 /**
- * Tests the assumptions of a wake, which starts Postgres before the election has determined where the branch's WAL
- * ends.
+ * Tests waking an endpoint. A wake starts Postgres before the election has determined where the branch's WAL ends, so
+ * it must notice if the kept cache turns out to be outdated.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';

@@ -183,7 +183,7 @@ describe('strata import --pgdata', () => {
         await client.query('DROP EVENT TRIGGER watch');
       }
 
-      // Check the roles' privileges.
+      // Check that the imported superusers have lost their superuser privileges.
       for (const [user, password] of [
         ['postgres', 'postgres secret'],
         ['boss', 'boss secret'],
@@ -307,7 +307,8 @@ describe('strata import --pgdata', () => {
     await client.query('ALTER TABLE t ADD COLUMN m int; DELETE FROM t');
     await client.end();
 
-    // Branch from the oldest LSN. That is before the imported cluster's first start, which creates Strata's role.
+    // Branch from the project's oldest LSN. That LSN precedes the first start of the imported data, so Strata's admin
+    // role does not exist there yet.
     const [storage] = await platform.cliJson<{ oldest_lsn: string }[]>(['storage', '--project', imported.project_id]);
     const name = ['--name', 'untouched', '--at', storage!.oldest_lsn];
     await platform.cli(['branches', 'create', '--project', imported.project_id, ...name]);

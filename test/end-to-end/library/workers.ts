@@ -25,8 +25,8 @@ export async function tell(worker: ChildProcess, message: string): Promise<strin
 }
 
 /**
- * Starts eight processes that each request one test template twice. Its first setup function throws, and the second
- * must run only once.
+ * Asserts that eight concurrent processes build a shared test template only once. All of them request the template in
+ * two rounds. Its setup function fails in the first round, and succeeds in the second.
  */
 export async function assertBuiltOnce(
   t: TestContext,

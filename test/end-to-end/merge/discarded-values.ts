@@ -30,8 +30,9 @@ export async function storedValuesOf(client: Client): Promise<StoredValues> {
 }
 
 /**
- * Returns the schemas in which a migration discards written values. Such a schema has a table or column that gained a
- * value between `base` and `written`, and no longer exists in `migrated`.
+ * Returns the names of the schemas in which a migration drops newly written values. The arguments are the stored values
+ * before the writes (`base`), after the writes (`written`), and after the migration (`migrated`). A schema counts if
+ * one of its tables or columns gained a value and is missing from `migrated`.
  */
 export function discardingSchemas(base: StoredValues, written: StoredValues, migrated: StoredValues): Set<string> {
   const count = (values: readonly string[], value: string): number => values.filter((each) => each === value).length;

@@ -1,5 +1,6 @@
 /**
- * Tests fast-forwards, which merge any change into a target without changes of its own, and lose nothing of the target.
+ * Tests fast-forward merges, which replace an unchanged target branch with the state of the source. They must work for
+ * any kind of change in the source, and must lose nothing of the target.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';

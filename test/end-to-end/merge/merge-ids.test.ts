@@ -35,8 +35,9 @@ test('later merges match renumbered rows to their old IDs until the source has t
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // `posting` still has the post under its ID from before the renumbering. A value that it writes to a new column would
-  // stay with that old ID, so merging `main` into `posting` must report a conflict.
+  // The merge gave the post a new ID in `main`, but the branch `posting` still has it under the old ID. A value that
+  // `posting` writes to a new column would stay with the old ID. Merging `main` into `posting` must therefore report a
+  // conflict.
   const back = { into: 'posting', preview: true };
   await branches.run(
     'posting',
@@ -47,8 +48,8 @@ test('later merges match renumbered rows to their old IDs until the source has t
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Later merges need no renumbering rule. That holds even if `posting` inserts a row with the ID that its renumbered
-  // post got in `main`.
+  // Later merges remember the renumbering, so they need no `renumber` rule. That holds even if the branch `posting`
+  // inserts a row with the new ID that its earlier post was given in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);

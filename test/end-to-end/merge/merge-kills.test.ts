@@ -14,7 +14,10 @@ const { platform, branches } = await startThreeDatabases();
 interface Kill {
   readonly when: string;
   readonly reached: (target: Target) => Promise<void>;
-  /** Whether the merge must be committed afterwards. If absent, either outcome is allowed. */
+  /**
+   * True if the merge must be committed after the kill, and false if it must be rolled back. If absent, either outcome
+   * is allowed.
+   */
   readonly isMerged?: boolean;
   /** Makes the platform hang when it inserts, or deletes, the merge's row in the metadata table `started_merges`. */
   readonly stallsAt?: 'INSERT' | 'DELETE';

@@ -51,7 +51,10 @@ before(async () => {
 });
 after(() => platform.destroy());
 
-/** A batch of random merge test rounds, one per schema. Rounds that fail are removed from it. */
+/**
+ * A group of randomly generated schemas that are migrated and merged together in one database. A schema whose merge has
+ * a conflict is removed from the group.
+ */
 class Batch {
   schemas: readonly Migrations[];
   readonly #tally: Tally;

@@ -14,7 +14,10 @@ const RUNS = {
   numRuns: rounds(3, 6),
 };
 
-/** In these statements, `$` stands for a random number, and `%` for the side (0 or 1) that owns the rows. */
+/**
+ * Row changes that either branch can make. `$` is replaced by a random number. The `%` after `=` or `+` is replaced by
+ * the branch's number, 0 or 1, so that one branch changes only even IDs and the other only odd IDs.
+ */
 const CHANGES = [
   'INSERT INTO shared SELECT ($ * 100 + i) * 2 + %, NULL, i FROM generate_series(1, 20) AS i ON CONFLICT DO NOTHING',
   "UPDATE shared SET text = text || '+' WHERE id % 2 = % AND id % 7 = $ % 7",
@@ -35,7 +38,9 @@ test(`repeated merges preserve random changes that each side makes to its own ro
     return fc.shuffledSubarray(statements, { minLength: statements.length });
   });
   let count = 0;
-  /** Counts of each side's rows that merges inserted, updated and deleted on the other side. */
+  /**
+   * For each of the two branches: how many of its row inserts, updates and deletes were merged into the other branch.
+   */
   const brought = [0, 1].map(() => [0, 0, 0]);
   await fc.assert(
     fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {

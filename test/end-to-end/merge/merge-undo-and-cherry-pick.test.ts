@@ -1,4 +1,4 @@
-/** Undoing a merge, resolving conflicts one by one, and cherry-picking rows. */
+/** Tests undoing a merge, resolving conflicts one by one, and cherry-picking rows. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
@@ -84,7 +84,7 @@ test('conflicts are resolved one by one, and a resolution expires if the cell ch
     /1 conflict: nothing was merged/,
   );
   const [left] = (await merge('sixth', '--preview')).conflicts;
-  // A cherry-pick must not consume the resolutions that were stored for the merge.
+  // A cherry-pick must leave the stored conflict resolutions in place for the later full merge.
   await platform.psql('UPDATE orders SET total = 8 WHERE id = 8', sixth);
   await platform.cli(['branches', 'pick', 'sixth', '--table', 'orders']);
   assert.equal((await merge('sixth', '--preview')).conflicts.length, 1);
@@ -157,7 +157,8 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
   await add('main', 1);
   await add('liked', 1, 'id <> 2');
-  await add('liked', -5, 'id = 2'); // Row 2 now has the same value as in the merge base again.
+  // This subtraction returns row 2 of the source to the value that it has in the merge base.
+  await add('liked', -5, 'id = 2');
   assert.equal(await after('liked'), '17 11 3');
   await add('main', 100);
   assert.equal(await after('liked', { undo: true }), '116 116 102');
@@ -171,8 +172,8 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
   assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
-  // The branch `liked-too` is deleted, but its cherry-pick must still be recorded. The merge must report a conflict
-  // instead of adding the increment twice.
+  // Deleting the branch `liked-too` must not erase the record of the cherry-pick from it. The next merge must report a
+  // conflict instead of adding the same increment twice.
   await branches.remove('liked-too');
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);

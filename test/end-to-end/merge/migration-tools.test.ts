@@ -1,6 +1,6 @@
 /**
- * Two developers run a real migration tool on their branches. Both branches must merge without options, and the tool
- * must work afterwards.
+ * Tests merges of two branches on which developers have each run a real migration tool. Both branches must merge
+ * without options, and the tool must still work afterwards.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -65,8 +65,8 @@ test('Django models added on two branches merge, and later migrations run', { sk
   const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
   assert.equal(next, 'item.add_item review.add_review');
 
-  // Bob's branch still has other IDs than main for Django's content types and permissions. Further merges must not
-  // change the content type IDs in main.
+  // Django's content types and permissions still have different IDs on the branch `bob` than on `main`. Further merges
+  // must not change the content type IDs on `main`, because running application servers cache them.
   const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
   const before = await contentTypes();
   pull('main', 'bob');

@@ -277,8 +277,9 @@ test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})
   const statement = fc
     .record({ kind: fc.constantFrom(...STATEMENTS), n: fc.nat(49) })
     .map(({ kind, n }) => kind.replaceAll('$', String(n)));
-  // A history has three parts: statements on main before the branch point, transactions on main that are open at that
-  // point (with their outcome), and statements on either branch afterwards.
+  // A random history has three parts. `before` has statements on `main` before the branch point. `open` has statements
+  // whose transaction is still open at the branch point, each with whether it commits. `after` has later statements on
+  // either branch.
   const history = fc.record({
     before: fc.array(statement, { maxLength: 5 }),
     open: fc.array(

@@ -1,4 +1,4 @@
-/** Chromium for the tests of the console, and the checks that every page must pass. */
+/** Launches Chromium for the tests of the web console, and has the checks that every console page must pass. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import axe from 'axe-core';

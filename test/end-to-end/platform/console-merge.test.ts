@@ -1,4 +1,4 @@
-/** Reviewing, merging and undoing in the console, in a real browser. */
+/** Tests reviewing, applying and undoing merges in the web console, with a real browser. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';
@@ -213,7 +213,8 @@ describe('merges in the console', { skip: noChromium }, () => {
     await button('Merge').click();
     await acknowledge('3 inserted, 3 updated, 0 deleted');
 
-    // Another reviewer changes all conflict resolutions of the merge, which the open page does not show.
+    // Simulate another reviewer who changes all stored conflict resolutions while this page is open. The page must
+    // still merge with the resolutions that it shows.
     const { resolved_conflicts: resolved } = await branches.merge('feature', { preview: true, prefer: 'ours' });
     const settle = Object.fromEntries(resolved!.map(({ id }) => [id, { value: 'unseen' }]));
     await branches.merge('feature', { preview: true, settle });

@@ -1,6 +1,7 @@
 /**
- * The shell that `strata psql` runs where no psql is installed must print and return the same as the real psql, byte
- * for byte. psql's output differs between its minor versions, so the oracle is a recording (recorded-psql.ts).
+ * Tests the built-in shell that `strata psql` runs if no psql is installed. Its output and exit codes must equal those
+ * of the real psql, byte for byte. psql's output differs between its minor versions, so the expected output comes from
+ * a recording (recorded-psql.ts).
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -14,7 +15,7 @@ import { waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { type Printed, RecordedPsql } from './recorded-psql.ts';
 
-/** Statements that are passed to `-c`, once for each set of flags. */
+/** Statements that the test passes to the shell with `-c`. Each runs once for every set of command-line flags. */
 const STATEMENTS: readonly string[] = [
   'SELECT 1',
   "SELECT 1 AS id, 'a' AS note, 2.50 AS price, NULL AS nothing, true AS yes",

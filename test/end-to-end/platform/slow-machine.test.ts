@@ -1,6 +1,6 @@
 /**
- * The platform in a cgroup with a tenth of a core, with nothing compiled or downloaded. Steps take minutes there, and
- * must not fail for it. Needs root and cgroup v1.
+ * Tests a platform that a cgroup limits to 0.1 CPU, and that has not compiled or downloaded anything yet. Operations
+ * then take minutes, and must still succeed. Needs root and cgroup v1.
  */
 import assert from 'node:assert/strict';
 import { type ChildProcess, execFile, spawn } from 'node:child_process';

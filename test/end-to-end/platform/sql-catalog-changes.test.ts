@@ -30,7 +30,10 @@ describe('databases and roles changed with SQL', () => {
     return connectionString(name);
   }
 
-  /** Returns a timestamp with no commit close to it. */
+  /**
+   * Returns the server's current time. Waits 20 ms before and after, so that the test's commits are clearly earlier or
+   * later.
+   */
   async function moment(uri: string): Promise<string> {
     await sleep(20);
     const time = await platform.psql('SELECT clock_timestamp()', uri);

@@ -148,7 +148,7 @@ describe('a running platform', () => {
   test('status and doctor show the Postgres minor version in use', async () => {
     const [version = ''] = (await platform.psql('SHOW server_version')).split(' ');
     for (const command of ['status', 'doctor']) {
-      // doctor exits with 1 on a machine with little free disk space.
+      // Ignore the exit code, because `strata doctor` exits with 1 on a machine with little free disk space.
       const print = (...args: string[]) =>
         platform.cli([command, ...args]).catch((error: unknown) => error as CommandResult);
       assert((await print()).stdout.includes(`Postgres ${version}`), command);

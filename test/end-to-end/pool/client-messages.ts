@@ -1,4 +1,4 @@
-/** Messages of the frontend protocol, for tests that send each one themselves. */
+/** Encodes the client's messages of the Postgres protocol, for tests that send them without a driver. */
 import { cstring, encodeMessage } from '../../../src/postgres/wire.ts';
 
 const NONE = Buffer.alloc(2);

@@ -198,7 +198,8 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
       const isSimple = statements.some((text) => !text.startsWith('DO') && text.includes(';'));
       for (const queryMode of isSimple ? [undefined] : [undefined, 'extended' as const]) {
         const expected = await outcome(primary, statements, queryMode);
-        // Makes the client's next read on the replica wait for the writes of the comparison session on the primary.
+        // Commit an empty transaction on the primary. The client's next read on the replica then waits for all earlier
+        // WAL, which includes the writes of the session `primary`.
         await client.query('BEGIN READ WRITE; COMMIT');
         assert.equal(await outcome(client, statements, queryMode), expected, `${queryMode}: ${statements.join(' | ')}`);
       }

@@ -1,4 +1,7 @@
-/** Idle server connections block no change of a role or database, and a new pooled client sees each change at once. */
+/**
+ * Tests that the pool's idle server connections block no change to a Postgres role or database, and that a new pooled
+ * client sees each change at once.
+ */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { Client } from 'pg';

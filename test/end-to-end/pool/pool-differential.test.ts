@@ -145,8 +145,8 @@ test('a new prepared statement does not reuse an older one that refers to a shad
 test("a pooled client cannot use or close another client's prepared statement", async (context) => {
   const [owner, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   await owner.run([parse('mine', 'SELECT $1::int'), SYNC, bind('mine'), SYNC]);
-  // Compute the server-side name of the owner's statement. The pool runs in this process and numbers its statements, so
-  // that name has the number before a new statement's.
+  // Compute the name that the pool gave the `owner` session's prepared statement on the server. The pool runs in this
+  // process and numbers statements consecutively, so the number in that name is one less than that of a new statement.
   const name = new Statement(Buffer.alloc(3)).name.replace(/\d+$/, (next) => String(Number(next) - 1));
   other.pooled.send(Buffer.concat([close(name), bind(name, '1'), EXECUTE, SYNC]));
   assert.equal(typesOf(await other.pooled.until(1)), '3EZ');

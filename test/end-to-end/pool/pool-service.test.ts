@@ -84,11 +84,13 @@ test('killed clients release all server connections, and their transactions are 
     env: { ...process.env, URI: pooled.connectionString() },
     stdio: ['ignore', 'pipe', 'inherit'],
   });
-  await observer.query('BEGIN'); // The open transaction holds a server connection.
+  // The observer's open transaction reserves a server connection, so that the child process's clients cannot take them
+  // all.
+  await observer.query('BEGIN');
   await once(child.stdout, 'data');
   child.kill('SIGKILL');
   await once(child, 'exit');
-  // The lock is granted once all transactions of the killed clients have ended.
+  // Wait for the transactions of the killed clients to end, by taking a lock that conflicts with theirs.
   await observer.query('LOCK TABLE begun');
   assert.equal((await observer.query('SELECT FROM begun')).rowCount, 0);
   await observer.query('COMMIT');

@@ -56,8 +56,8 @@ async function connect(isPooled = true): Promise<Client> {
   return client;
 }
 
-// Keep one client connected. While the pool has a client, the next client waits for a terminated backend to exit
-// instead of exceeding the connection limit.
+// Keep one client connected, so that the pool stays open. An open pool makes the next client wait until a terminated
+// backend has exited. Otherwise that client could exceed the connection limit.
 await connect();
 
 type Step = string | QueryConfig;

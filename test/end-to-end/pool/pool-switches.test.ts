@@ -30,8 +30,8 @@ const LEFT = [
 ];
 
 /**
- * Session state that the clients leave only rarely. A temporary table makes the pool close the server connection, and a
- * new connection is slow to open.
+ * A statement that the clients run only rarely, because it slows the test down. Its temporary table makes the pool
+ * close the server connection and open a new one.
  */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 

@@ -1,4 +1,4 @@
-/** Pooled clients notice a suspended endpoint or a crashed compute only as a delay. */
+/** Tests that pooled clients notice a suspended endpoint or a crashed compute only as a delay. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';

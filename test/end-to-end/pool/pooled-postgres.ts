@@ -1,6 +1,7 @@
 /**
- * Runs the proxy's pool in front of a stock Postgres with the shim (which clears sessions), without the rest of a
- * platform. Tests use it to compare pooled sessions with direct ones.
+ * Runs the proxy's connection pool in front of a stock Postgres, without the rest of a platform. That Postgres loads
+ * the shim, because the pool needs it to reset session state between clients. Tests use this setup to compare pooled
+ * sessions with direct ones.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

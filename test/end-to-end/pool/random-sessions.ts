@@ -18,9 +18,9 @@ import {
 import { MAJOR } from './pooled-postgres.ts';
 
 /**
- * Whether the random sessions may send a Query between an Execute and its Sync. Postgres 18 and later then leave the
- * transaction open, and fail the next statement with "unexpected state STARTED". The direct connection would give no
- * valid result to compare with.
+ * Whether the random sessions are allowed to send a Query between an Execute and its Sync. After that sequence,
+ * Postgres 18 and later leave the transaction open, and fail the next statement with "unexpected state STARTED". The
+ * direct connection would then give no valid result to compare the pool with.
  */
 const CAN_QUERY_BEFORE_SYNC = MAJOR < 18;
 
@@ -164,7 +164,10 @@ export class RandomSteps {
     return this.random(4) === 0 ? [...messages, ...this.next(false)] : messages;
   }
 
-  /** Returns either the statement itself or a wrapper that runs it without showing its keywords. */
+  /**
+   * Returns, at random, either the statement itself or SQL that runs it indirectly through a function, a trigger or a
+   * DO block.
+   */
   indirect(statement: string): string {
     const literal = escapeLiteral(statement);
     return this.pick([
@@ -221,7 +224,8 @@ export class RandomSteps {
   #copy(): Buffer[] {
     const [text, count] = this.pick(COPIES);
     const isExtended = count < 2 && this.random(2) === 0;
-    // Prepare COPY as a named statement. A later step may run the unnamed statement again, and would send no COPY data.
+    // Prepare COPY as a named statement. If it were the unnamed statement, a later random step could execute it again
+    // without sending any COPY data.
     const execute = [close('copy'), parse('copy', text), bind('copy'), EXECUTE];
     const messages = isExtended ? [...execute, this.pick([SYNC, SYNC, FLUSH])] : [query(text)];
     for (let copy = 0; copy < count; copy++) {

@@ -1,5 +1,6 @@
 /**
- * A client that runs everything twice: through the pool in the database `alice`, and directly in the database `oracle`.
+ * A test client that sends every message twice and compares the responses. One copy goes through the pool to the
+ * database `alice`. The other goes directly to the database `oracle`, which gives the expected results.
  */
 import assert from 'node:assert/strict';
 import { setImmediate as nextTurn } from 'node:timers/promises';
@@ -62,7 +63,8 @@ export class TwinSession {
       let message = await this.pooled.next();
       for (; message?.type === 'S'; message = await this.pooled.next()) actual.push(message);
       if (message !== undefined) actual.push(message);
-      if (message?.type !== type) break; // After a mismatch, the remaining messages may never arrive.
+      // Stop at the first unexpected message type, because the remaining expected messages might never arrive.
+      if (message?.type !== type) break;
     }
     clearTimeout(timer);
     assert.deepEqual(comparable(actual), comparable(expected));

@@ -48,7 +48,10 @@ export class Ledger {
   errors: unknown[] = [];
   readonly #connect: () => Promise<Client>;
   readonly #acknowledged = new Set<string>();
-  /** By tenant: the number of rows in `receipts` from acknowledged commits. A later read must see all of them. */
+  /**
+   * For each shard key value (tenant): the number of rows that acknowledged commits inserted into `receipts`. A later
+   * read must see all of those rows.
+   */
   readonly #counts = new Map<number, number>();
   readonly #staleReads: string[] = [];
   #clients: Promise<void>[] = [];

@@ -1,6 +1,6 @@
 /**
- * Three applications share a database. Each migrates and writes before and after the database is split into four
- * shards.
+ * Tests three applications (Drizzle, Django and Rails) that share a database. Each migrates and writes before and after
+ * the database is split into four shards.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';

@@ -1,4 +1,6 @@
-/** `strata shards check` reports on the statements that an application ran. */
+/**
+ * Tests `strata shards check`, which reports whether the statements that an application ran could be routed to shards.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { ShardCheck } from '../../../src/sharding/check.ts';

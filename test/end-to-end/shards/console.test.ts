@@ -1,4 +1,4 @@
-/** A sharded branch in the console, in a real browser. */
+/** Tests the web console's pages for a sharded branch, with a real browser. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';

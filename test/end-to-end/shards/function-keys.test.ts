@@ -12,7 +12,10 @@ import { TestPlatform } from '../../harness/platform.ts';
  * other key as `7 - key`.
  */
 const KEYS = [6, 1];
-/** The function `run` executes the setting `test.sql`, with the row as $1. */
+/**
+ * The test's schema. Its trigger function `run` executes the SQL in the setting `test.sql`, with the trigger's row as
+ * $1.
+ */
 const SCHEMA = `
   CREATE TABLE tags (id int PRIMARY KEY);
   CREATE TABLE accounts (dropped int, k int PRIMARY KEY, balance int);
@@ -56,7 +59,7 @@ const SCHEMA = `
     BEGIN FOR account IN own LOOP UPDATE accounts SET balance = 0 WHERE CURRENT OF own; END LOOP; RETURN 0; END $$`;
 const FUNCTIONS = 'run,rekey,cached,scalar,inlined,by_balance,empty';
 
-/** KEY stands for the shard key value that the query asks for. */
+/** Statements that are restricted to one shard key value. The test replaces KEY with that value. */
 const BOUND = [
   'SELECT FROM accounts WHERE k = KEY',
   'SELECT FROM accounts WHERE KEY = k AND balance > 5',

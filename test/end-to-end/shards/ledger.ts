@@ -1,4 +1,7 @@
-/** A sharded database under a stream of two-phase commits, and the invariants that every copy of it must keep. */
+/**
+ * A workload that continuously makes two-phase commits in a sharded database, and checks that every copy of that
+ * database (a backup or a dump) is consistent.
+ */
 import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 import { waitUntil } from '../../harness/platform.ts';
@@ -58,8 +61,8 @@ export class LedgerWriters {
 }
 
 /**
- * Asserts that every commit reached all tenants, that the acknowledged commits in `atLeast` are present, and that no ID
- * is used twice. Closes the client.
+ * Asserts that every commit is visible for all shard key values, that at least the acknowledged commits counted in
+ * `atLeast` are present, and that no ID is used twice. Closes the client.
  */
 export async function assertWhole(client: Client, atLeast: Counts): Promise<void> {
   const text = `SELECT balance, version, ARRAY(SELECT id FROM entries WHERE tenant_id = $1) AS ids

@@ -119,8 +119,8 @@ test('undoing a shard split keeps the last version of a row that a trigger updat
     CREATE TRIGGER revise AFTER UPDATE ON drafts FOR EACH ROW WHEN (NEW.version = 2) EXECUTE FUNCTION revise();
     INSERT INTO drafts VALUES (${UPPER_TENANT}, 0, 1)`);
   await assert.rejects(shop.sql('ALTER TABLE drafts ENABLE ALWAYS TRIGGER revise'), /ST-S015/);
-  // The undo copies row changes in batches of 2,000. Insert enough rows for the first batch to end between the
-  // trigger's update of a row and the statement's update of the same row.
+  // Undoing a split copies row changes back in batches of 2,000. The UPDATE below changes one row twice: once itself,
+  // and once through the trigger. Insert enough rows first that those two changes fall into different batches.
   const { status } = await shop.changeWithPause(undo, 'beginMove', () =>
     shop.sql(`INSERT INTO drafts SELECT ${UPPER_TENANT}, n, 1 FROM generate_series(1, 1998) n;
       UPDATE drafts SET version = 2 WHERE tenant_id = ${UPPER_TENANT} AND id = 0`),
@@ -188,8 +188,8 @@ for (const kind of ['split', 'undo'] as const) {
           else if (victim === 'platform') await shop.platform.killEverything();
           else if (victim === 'source') await shop.killCompute((path) => path.includes(sourceId));
           else await shop.killCompute((path) => path.includes(homeId) === (kind === 'undo'));
-          // Let the clients commit first. They wake the killed compute, and may write to it before the shard layout
-          // change continues.
+          // Wait for new commits before the split or undo continues. The clients thereby wake the killed compute, and
+          // can write to it during the change.
           if (victim === 'source' && !step.endsWith('assign')) await ledger.progress();
         });
         if (victim === 'platform') await shop.platform.start();

@@ -54,7 +54,9 @@ function scenario(name: string, work: (twin: TwinSession) => Promise<unknown>): 
   test(name, () => twins.withTwin(work));
 }
 
-/** Defines a test that runs the messages with a key of each shard. */
+/**
+ * Defines a test that runs the protocol messages once per shard, each time with a shard key value that the shard owns.
+ */
 function onEachShard(name: string, messages: (key: number) => Buffer[], setup: Buffer[] = []): void {
   scenario(name, async (twin) => {
     await twin.run(setup);

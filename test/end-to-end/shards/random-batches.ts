@@ -1,6 +1,6 @@
 /**
- * Generates random protocol messages for the schema of protocol.test.ts. The router accepts all their statements if
- * `strata.scatter` and `strata.multi_shard` are on.
+ * Generates random Postgres protocol messages for the tables of protocol.test.ts. The router accepts every generated
+ * statement if the settings `strata.scatter` and `strata.multi_shard` are on.
  */
 import type { Random } from '../../../src/sharding/plan/random-statements.test-data.ts';
 import { close, COPY_DONE, COPY_FAIL, copyData, describe, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';

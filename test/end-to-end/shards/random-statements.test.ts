@@ -1,7 +1,7 @@
 /**
- * Runs generated statements through the router on 1, 2 and 5 shards. Each must have the same outcome as on one Postgres
- * or be rejected, with the same verdict in every layout. Rounds are short, so that the shards still hold rows that
- * await cleanup.
+ * Runs random statements through the router on 1, 2 and 5 shards. Each statement must either have the same outcome as
+ * on one Postgres, or be rejected. Whether it is rejected must not depend on the number of shards. Each round is short,
+ * so that the shards still hold the leftover copies of rows that a split moved away.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -96,8 +96,8 @@ async function outcomes(url: string, cases: readonly Case[]): Promise<string[]> 
 }
 
 /**
- * Returns the outcome of a statement: a rejection code, an error, or the result and the tables after a write. Commits
- * nothing.
+ * Runs a statement and returns its outcome as text: the router's rejection code, a Postgres error, or the result. For a
+ * write, the outcome also has the contents of the tables afterwards. Writes are rolled back.
  */
 async function outcomeOf(client: Client, { text, values }: Case, isExtended: boolean): Promise<string> {
   const writes = text.includes('RETURNING');

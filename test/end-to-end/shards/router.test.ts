@@ -1,4 +1,4 @@
-/** Tests a small shop database on three shards from the client's side. */
+/** Tests the router from a client's view, with a small shop database on three shards. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
@@ -242,7 +242,8 @@ test('undoing the splits brings all rows back to one shard', async () => {
   await platform.cli(['shards', 'remove']);
   const whole = await platform.connect(direct);
   assert.deepEqual(await rows('SELECT count(*), sum(total), (SELECT count(*) FROM notes) FROM orders', [], whole), [
-    noPsql ? ['12', '792', '12'] : ['24', '876', '12'], // The earlier COPY test, which needs psql, adds 12 orders.
+    // With psql installed, the COPY test above has run and added 12 more orders.
+    noPsql ? ['12', '792', '12'] : ['24', '876', '12'],
   ]);
   await whole.end();
   await assert.rejects(client.query('SELECT 1'), /no longer sharded/);

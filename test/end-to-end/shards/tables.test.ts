@@ -10,8 +10,9 @@ import { TwinDatabases } from './twin-databases.ts';
 
 const KEYS = [1, 2, 3, 4, 5, 6];
 /**
- * The test's schema. The initial rows of `rules` and `secrets` have values that make the test statements fail. They are
- * corrected after the split, so only the split's leftover copies keep those values.
+ * The test's schema. The initial rows of `rules` and `secrets` have values on which the test's statements raise errors.
+ * The rows are corrected after the split. The bad values then remain only in the outdated copies that the split left on
+ * the old shard, which no statement must evaluate.
  */
 const SCHEMA = `
   CREATE TABLE rules (k int NOT NULL, n int, pattern text, flag jsonb);

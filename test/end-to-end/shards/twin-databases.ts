@@ -1,4 +1,7 @@
-/** A sharded database, and the same schema and rows in an ordinary database, which is reached without the pool. */
+/**
+ * Two databases with the same schema and rows, for comparing results. One is sharded. The other is an ordinary
+ * database, which is reached without the pool and gives the expected results.
+ */
 import { TestPlatform } from '../../harness/platform.ts';
 import { TwinSession } from '../pool/twin-session.ts';
 

@@ -1,6 +1,6 @@
 /**
- * Kills processes between the phases of a commit on three shards. A backend stopped with SIGSTOP holds the router
- * between the phases.
+ * Tests two-phase commits on three shards by killing processes between the phases. The tests pause a backend with
+ * SIGSTOP, which makes the router wait at that point.
  */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
@@ -13,7 +13,7 @@ import { TENANTS } from './accounts.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
 const shop = new ShardedAccounts();
-/** The endpoint and one tenant of each shard. */
+/** For each shard: its endpoint, and one shard key value (`tenant`) that it owns. */
 let shards: { readonly endpointId: string; readonly tenant: number }[];
 let round = 100;
 

@@ -71,7 +71,8 @@ describe('a platform with a failing pageserver disk', () => {
   test('after every delta layer is corrupted, a repair restores ingest and all rows', async (context) => {
     if (platform === undefined) return context.skip('there is no C compiler');
     await platform.cli(['storage', '--collect']);
-    // Stop the pageserver, because a running compaction would replace the corrupt layers with intact ones.
+    // Pause the pageserver with SIGSTOP, because a running compaction would replace the corrupted layers with intact
+    // ones.
     const before = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!.pid;
     process.kill(before, 'SIGSTOP');
     const timelines = join(platform.dataDir, 'pageserver', 'timelines');

@@ -275,7 +275,8 @@ class Leader {
     void started.closed.then(() => {
       if (this.#push === started) this.#isOver = true;
     });
-    // Leave the old proposer running for a second, so that the new one fences it if it can still reach a safekeeper.
+    // Close the old proposer only after a second. This gives the new proposer the chance to depose it through a higher
+    // term, if the old one can still reach a safekeeper.
     setTimeout(() => void before?.close(), 1_000).unref();
   }
 

@@ -62,8 +62,8 @@ describe('safekeepers that have lost their disks', () => {
   }
 
   /**
-   * Asserts that a safekeeper with rebuilt WAL already votes and knows all three members, before any proposer has
-   * connected.
+   * Asserts that a safekeeper whose WAL was rebuilt is allowed to vote and knows all three members of the
+   * configuration, before any proposer has connected.
    */
   async function assertConfigured(): Promise<void> {
     const { timelineId, safekeeper, close } = await services();
@@ -136,7 +136,7 @@ describe('safekeepers that have lost their disks', () => {
     assert.deepEqual(await rebuilt(), []);
     await platform.killEverything();
     loseDisks(1, 2, 3);
-    // Delays offloading, because the next test needs WAL that is not in the object store.
+    // Restart with a long offload interval, because the next test needs WAL that is not in the object store yet.
     await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
     assert.match(platform.output, /lost the WAL of timeline [0-9a-f]{32}: rebuilt from the object store up to/);
     await assertConfigured();
@@ -263,7 +263,7 @@ describe('safekeepers that have lost their disks', () => {
     await platform.stop();
     loseDisks(2, 3);
     await damage(timelineId, lsn);
-    // Delays offloading, because the next test needs WAL that is not in the object store.
+    // Restart with a long offload interval, because the next test needs WAL that is not in the object store yet.
     await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
     assert.match(platform.output, /corrupt in safekeeper 1 at/);
     const log = (await rebuilt()).at(-1)!;

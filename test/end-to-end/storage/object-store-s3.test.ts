@@ -1,4 +1,7 @@
-/** A platform on S3 survives the loss of the pageserver's disk, and serves commits and reads during an outage. */
+/**
+ * Tests that a platform whose object store is S3 survives the loss of the pageserver's disk, and serves commits and
+ * reads during an S3 outage.
+ */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,4 +1,7 @@
-/** The pageserver's disk is a cache: with an empty one, it serves every branch at any LSN from the object store. */
+/**
+ * Tests that the pageserver's disk is only a cache. With an empty disk, the pageserver must serve every branch at any
+ * LSN from the object store.
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -40,8 +43,8 @@ describe('a platform with the object store in a directory', () => {
     const dev2 = await connectionString(platform, 'dev2');
     const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
     await platform.stop();
-    // Compare timeline IDs rather than object names. The store keeps old versions of an index for a while, and the
-    // refill does not upload those again.
+    // Compare timeline IDs rather than object names. The object store keeps old versions of a timeline's layer index
+    // for a while, and `--refill-object-store` does not upload those again.
     const timelines = (): readonly string[] => {
       const names = readdirSync(join(platform.dataDir, 'object-store', 'indexes'), {
         recursive: true,
@@ -58,8 +61,8 @@ describe('a platform with the object store in a directory', () => {
     await platform.start(['--refill-object-store']);
     const isBack = async (): Promise<boolean> => isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
     await waitUntil(isBack, 'all is uploaded again', 60_000);
-    // Refilling the store does not restore the WAL that was offloaded before the store was lost, so run a repair. The
-    // amount of such WAL depends on timing.
+    // `--refill-object-store` does not restore the WAL that was offloaded before the object store was lost, so run
+    // `scrub --repair`. The amount of such WAL depends on timing.
     const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
     assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
     const { stdout } = await platform.cli(['scrub', '--sample', '50']);

@@ -134,7 +134,7 @@ class World {
   readonly #random: () => number;
   readonly #projectId: string;
   readonly #endpointId: string;
-  /** The start of a record in the running compute's WAL. All WAL before it is flushed. */
+  /** An LSN up to which the running compute's WAL is known to be flushed. It is the start of a record. */
   #flushedLsn: Lsn = 0;
 
   private constructor(
@@ -311,8 +311,8 @@ class World {
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
       if (this.#random() >= retained) {
-        // Write garbage only to whole sectors. The rest of the sector in which the last flush ended held zeros before,
-        // so a lost write leaves zeros there.
+        // Simulate a lost write with garbage only if it covers a whole disk sector. The sector in which the last flush
+        // ended had zeros after that position, so a lost write leaves zeros there.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');
         writeSync(file, Buffer.alloc(nextLsn - lsn, isOther ? 0xa5 : 0), 0, nextLsn - lsn, lsn - segmentStart(lsn));

@@ -1,6 +1,6 @@
 /**
- * Starts a platform with three safekeepers and a short history that is entirely in layers, and runs `strata scrub` on
- * it.
+ * Helpers for the tests of `strata scrub`. They start a platform with three safekeepers, write a little data, flush all
+ * of it to layer files, and run the command.
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
