@@ -19,7 +19,7 @@ test("a connection to an endpoint's host name uses TLS all the way to Postgres",
   assert.equal(await sql(uri, 'SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()'), 'true');
 });
 
-test('a split starts its shard on another node, and the proxies route to both shards', async () => {
+test('a split starts the new shard on another node, and the proxies route to both shards', async () => {
   await release.suspendAll();
   const main = await release.createProject('sharded');
   await sql(main.uri, 'CREATE TABLE orders (tenant_id int NOT NULL); INSERT INTO orders SELECT generate_series(1, 8)');

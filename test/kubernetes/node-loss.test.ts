@@ -93,7 +93,7 @@ function isNewerThan({ metadata }: Pod, startMs: number): boolean {
   return Date.parse(metadata.creationTimestamp) > performance.timeOrigin + startMs;
 }
 
-describe('node loss under load', () => {
+describe('no commit is lost when a Kubernetes node dies under load', () => {
   before(async () => (load = await CheckedLoad.start(release, 'node-loss')));
   after(() => load.stop());
 
@@ -102,12 +102,12 @@ describe('node loss under load', () => {
     report('node with a compute lost, to the next commit', await lose('node1'), 's', 10);
   });
 
-  test('no commit is lost when a node dies that runs an active pod of every role', async () => {
+  test('no commit is lost if a node dies with the active pod of every component', async () => {
     await arrange('node2', 'here');
     report('node with one pod of every role lost, to the next commit', await lose('node2'), 's', 15);
   });
 
-  test('no commit is lost when a node stays down until Kubernetes notices', async () => {
+  test('no commit is lost if a node stays down until Kubernetes marks it not ready', async () => {
     await lose('node3', async () => {
       await release.kubectl('wait', '--for', 'condition=Ready=Unknown', '--timeout', '90s', 'node/node3');
       await load.check('while node3 is not ready');

@@ -21,7 +21,7 @@ async function assertAllPodsRun(image: string): Promise<void> {
   await release.settle();
 }
 
-describe('planned operations under load', () => {
+describe('planned operations on Kubernetes lose no commit under load', () => {
   before(async () => (load = await CheckedLoad.start(release, 'operations')));
   after(() => load.stop());
 

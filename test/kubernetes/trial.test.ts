@@ -42,7 +42,7 @@ test('helm test passes', async () => {
   await release.helm('test', 'strata', '--logs');
 });
 
-test('the commands that helm install prints give a connection and a link to the console', async () => {
+test('the commands that helm install prints connect with psql and print a console link', async () => {
   const notes = (await release.helm('get', 'notes', 'strata')).split('\n');
   const commands = notes.filter((line) => line.startsWith('  ') && !/helm | > /.test(line));
   const script = commands

@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { noGit } from '../clients/programs.ts';
 import { changedPaths } from './changes.ts';
 
-describe('finding the paths that changed since a commit', { skip: noGit }, () => {
+describe('changedPaths lists the files that differ from a commit', { skip: noGit }, () => {
   let directory: string;
   let repository: string;
   let base: string;
@@ -46,7 +46,7 @@ describe('finding the paths that changed since a commit', { skip: noGit }, () =>
     assert.deepEqual(changedPaths(base, repository), expected);
   });
 
-  test('changed paths are undefined, not empty, if the commit or repository is missing', () => {
+  test('changedPaths returns undefined if the commit or the repository is missing', () => {
     git('clone', '--quiet', '--depth', '1', `file://${repository}`, '../shallow');
     assert.equal(changedPaths(base, join(directory, 'shallow')), undefined);
     assert.equal(changedPaths(base, directory), undefined);

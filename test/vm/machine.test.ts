@@ -49,7 +49,7 @@ async function cutPowerAt(pattern: RegExp, script: string): Promise<string[]> {
   return lines;
 }
 
-describe(`Debian 12 with systemd and cgroup v2 on ${architecture}`, { timeout: 3 * 3_600_000 }, () => {
+describe(`Strata runs under systemd on Debian 12 (${architecture})`, { timeout: 3 * 3_600_000 }, () => {
   let main: string;
   let dev: string;
 

@@ -17,7 +17,7 @@ interface EndpointRow {
   readonly current_state: string;
 }
 
-describe('client connections', () => {
+describe('clients can log in, select an endpoint, use TLS and cancel queries', () => {
   let platform: TestPlatform;
 
   before(async () => {

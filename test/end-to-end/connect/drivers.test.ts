@@ -31,7 +31,7 @@ interface Created {
 }
 type DriverTests = Readonly<Record<string, (uri: string) => Promise<void>>>;
 
-describe('Postgres drivers', () => {
+describe('common Postgres drivers work on direct and pooled connections', () => {
   let platform: TestPlatform;
   let project: string;
   const api = async <T>(method: string, path: string, body?: unknown): Promise<T> => {

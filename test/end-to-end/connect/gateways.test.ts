@@ -23,7 +23,7 @@ import { DOMAIN, GatewayNetwork, HOST } from './gateway-network.ts';
 
 const MAX_CONNECTIONS = 20;
 
-describe('agent gateways', () => {
+describe('proxies reach computes through the gateways of the agents', () => {
   let network: GatewayNetwork;
   let projectId: string;
   let endpointId: string;
@@ -218,7 +218,7 @@ describe('agent gateways', () => {
     assert.deepEqual(computes.calls.slice(-2), [`suspend ${endpointId}`, `start ${endpointId}`]);
   });
 
-  test("two proxies' pools share one connection limit, and do not block DROP DATABASE", async () => {
+  test("two proxies' pools split the connection limit, and DROP DATABASE still succeeds", async () => {
     const clients: Client[] = [];
     for (const { port } of network.proxies) {
       for (let count = 0; count < 9; count++) clients.push(await network.connect({ ...ways().pooled, port }));
@@ -274,7 +274,7 @@ describe('agent gateways', () => {
     return socket;
   }
 
-  test('a gateway accepts only its own token, and rejects an endpoint that has moved away', async () => {
+  test('a gateway rejects tokens issued for others, and endpoints that left its agent', async () => {
     for (const claims of [{ scope: 'proxy' }, { scope: 'agent' }, { scope: 'door', node: 'agent-1' }] as const) {
       using gateway = await callGateway(claims);
       await assert.rejects(gateway.enter(), { code: 'forbidden' });
@@ -324,7 +324,7 @@ describe('agent gateways', () => {
     for (const socket of silent) socket.destroy();
   });
 
-  test('connection strings name the endpoint by host and by option', () => {
+  test('a connection string has the endpoint ID in its host name and in its options', () => {
     const { control } = network.world;
     const endpoint = control.endpoints.records.get(projectId, endpointId);
     const { name, login_role: role } = control.catalog.databases(endpoint.branch_id)[0]!;

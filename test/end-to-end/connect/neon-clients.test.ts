@@ -6,7 +6,7 @@ import { testSdk } from '../neon-clients/sdk.ts';
 import { testToolkit } from '../neon-clients/toolkit.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe("Neon's clients", { concurrency: 2 }, () => {
+describe("Neon's CLI and client libraries work with Strata", { concurrency: 2 }, () => {
   let platform: TestPlatform;
   before(async () => {
     platform = await TestPlatform.start();

@@ -5,7 +5,7 @@ import { type Branch, type Created, momentNow, startLinkedProject } from '../neo
 
 const { neonctl, ask } = await startLinkedProject();
 
-describe("branch commands of Neon's CLI, neonctl", () => {
+describe('neonctl creates and changes branches', () => {
   test('neonctl adds a read replica to a branch', async () => {
     await neonctl.text('branches add-compute main --type read_only');
     const uri = await neonctl.text('connection-string main --endpoint-type read_only');

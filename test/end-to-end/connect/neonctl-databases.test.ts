@@ -10,7 +10,7 @@ const { neonctl, mainUri, ask } = await startLinkedProject();
 await ask(mainUri, 'CREATE TABLE items AS SELECT 1 AS n');
 const FAR_OFF = '2099-01-01T00:00:00Z';
 
-describe("role, database and snapshot commands of Neon's CLI, neonctl", () => {
+describe('neonctl manages Postgres roles, databases and snapshots', () => {
   test('neonctl creates roles and databases, and prints working connection strings', async () => {
     await neonctl.text('roles create --name bob');
     await neonctl.text('databases create --name notes --owner-name bob');

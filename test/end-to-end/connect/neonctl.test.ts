@@ -12,7 +12,7 @@ import { type Named, startLinkedProject } from '../neon-clients/neonctl.ts';
 const { platform, neonctl, project, mainUri, ask } = await startLinkedProject();
 await ask(mainUri, 'CREATE TABLE items AS SELECT 1 AS n');
 
-describe("project and API key commands of Neon's CLI, neonctl", () => {
+describe('neonctl manages a project and its API keys', () => {
   test('neonctl reports the current user and its project', async () => {
     assert.equal(await ask(mainUri, 'SELECT current_user'), 'ann');
     await neonctl.text(`projects update ${project.id} --name store`);

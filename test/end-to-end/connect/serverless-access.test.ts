@@ -12,7 +12,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 /** A long-running statement that Strata must never retry, because a DO block might write. */
 const SLEEP = 'DO $$ BEGIN PERFORM pg_sleep(600); END $$';
 
-describe('HTTP and WebSocket clients', () => {
+describe('HTTP and WebSocket clients are authenticated, and get clear errors', () => {
   let platform: TestPlatform;
   let url: string;
   let projectId: string;

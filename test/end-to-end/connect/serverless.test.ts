@@ -24,7 +24,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const MB = 1024 * 1024;
 
-describe('the serverless driver', () => {
+describe("Neon's serverless driver works over HTTP and WebSocket", () => {
   let platform: TestPlatform;
   let url: string;
   let origin: string;

@@ -14,7 +14,7 @@ interface EndpointList {
   readonly endpoints: readonly { readonly id: string; readonly project_id: string }[];
 }
 
-describe('suspend and wake', () => {
+describe('clients and their data survive a suspend and the next wake', () => {
   let platform: TestPlatform;
   let endpointPath: string;
 
@@ -134,7 +134,7 @@ describe('suspend and wake', () => {
   });
 });
 
-describe('endpoints whose suspend timeout is one second', () => {
+describe('an endpoint suspends after its timeout only if it is idle', () => {
   /**
    * A wait that is long enough for an idle endpoint to suspend: more than the suspend timeout plus two activity checks.
    */

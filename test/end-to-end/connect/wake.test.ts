@@ -11,7 +11,7 @@ import { LocalPages, readPageMap } from '../../../src/compute/pgdata/page-map.ts
 import { parseRelationPath } from '../../../src/postgres/relation.ts';
 import { isAlive, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('waking a suspended endpoint', () => {
+suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pages', () => {
   let platform: TestPlatform;
   let cacheDir: string;
   let endpointId: string;
@@ -80,7 +80,7 @@ suite('waking a suspended endpoint', () => {
     assert.equal(starts().at(-1), true);
   });
 
-  test('a wake discards a kept cache at the wrong LSN, and stops the Postgres using it', async () => {
+  test('a wake discards a kept cache with the wrong LSN, and stops the Postgres started on it', async () => {
     await platform.psql('INSERT INTO kept VALUES (1001)');
     await suspend();
     const mark = join(cacheDir, 'cache.json');

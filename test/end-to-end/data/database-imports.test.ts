@@ -16,7 +16,7 @@ interface Import {
   readonly project_id?: string;
 }
 
-describe('database imports through the API', () => {
+describe('the API imports a database from a server or an uploaded dump', () => {
   let platform: TestPlatform;
 
   before(async () => {

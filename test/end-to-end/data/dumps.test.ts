@@ -54,7 +54,7 @@ const CONTENT = `
   GRANT SELECT ON LARGE OBJECT 90002 TO reader;
   GRANT SELECT ON LARGE OBJECT 90003 TO reader`;
 
-describe('dumps and their source servers', () => {
+describe('a restored dump equals its source database, or the restore fails', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-dumps-'));
   const server = new VanillaPostgres(17);
   let port: number;
@@ -238,7 +238,7 @@ describe('dumps and their source servers', () => {
     }
   });
 
-  test('the bundled pg_dump explains that it cannot create files', async () => {
+  test('the bundled pg_dump rejects the tar format, and names the formats it supports', async () => {
     await assert.rejects(dump('own.tar', ['-Ft'], undefined, 'small'), /writes only plain and custom format/);
   });
 

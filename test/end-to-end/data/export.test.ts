@@ -97,7 +97,7 @@ async function checkExport(
   await server.connect('stratadb');
 }
 
-describe('strata export', () => {
+describe('strata export writes a data directory that a plain Postgres starts from', () => {
   let platform: TestPlatform;
   let directory: string;
 

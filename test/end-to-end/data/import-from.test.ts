@@ -24,7 +24,7 @@ interface Imported {
   readonly notes: readonly string[];
 }
 
-describe('strata import --from', () => {
+describe('strata import --from creates a project from a running server or a dump', () => {
   let platform: TestPlatform;
   let server: VanillaPostgres;
   let port: number;

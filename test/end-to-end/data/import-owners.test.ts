@@ -64,7 +64,7 @@ before(async () => (platform = await TestPlatform.start({ args: ['--pg-version',
 after(() => platform?.destroy());
 
 for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
-  describe(`an imported cluster of Postgres ${version}`, () => {
+  describe(`importing a Postgres ${version} data directory preserves owners and grants`, () => {
     let imported: { project_id: string; connection_uri: string; notes: string[] };
     const rolledBack = (sql: string, uri = imported.connection_uri) => platform.psql(`BEGIN; ${sql}; ROLLBACK`, uri);
     const createBranch = async (name: string, ...options: string[]): Promise<string> => {
@@ -120,7 +120,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(use), 't\n{postgres=rw/postgres}');
     });
 
-    test('the owner can revoke memberships that a superuser granted before the import', () =>
+    test('the project owner can revoke memberships that a superuser granted before import', () =>
       assertOwnerRevokes(imported.connection_uri));
 
     test('other roles gain no privileges through an import', async () => {

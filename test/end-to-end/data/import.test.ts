@@ -107,7 +107,7 @@ function inDatabase(uri: string, database: string, user?: string, password?: str
   return url.toString();
 }
 
-describe('strata import --pgdata', () => {
+describe('strata import --pgdata creates a project from a data directory', () => {
   let platform: TestPlatform;
   let directory: string;
 

@@ -17,7 +17,7 @@ import { VanillaPostgres } from '../../harness/vanilla.ts';
 
 const PASSWORD = 'secret with a space ';
 
-describe('importing from a server that only libpq can connect to', { skip: noDebianPostgres }, () => {
+describe('an import uses libpq for connection options that the pg package lacks', { skip: noDebianPostgres }, () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-sources-'));
   const server = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
   let port: number;

@@ -56,14 +56,14 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test("eight processes share one platform and template build, and all get its setup's error", async (t) => {
+test('eight processes share one platform, build a test template once, and share its error', async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
   assert.match((await runCommand(['branches', 'list', '--data-dir', dataDir], process.env)).stdout, /test-template-/);
 });
 
-test('a killed test process loses its leased databases, and another finishes its template', async (t) => {
+test("a killed test process's databases are deleted, and another process builds its template", async (t) => {
   const [first, second] = await Promise.all([startWorker(t, { dataDir }), startWorker(t, { dataDir })]);
   assert.equal(await tell(first, 'interrupted'), 'building');
   const waiting = tell(second, 'interrupted');
@@ -104,7 +104,7 @@ test('a test template is discarded if an input file changes during its setup', a
   }
 });
 
-test('a setup function that leaves a connection open builds no test template', { skip: unlessAll }, async () => {
+test('building a test template fails if its setup function leaves a connection open', { skip: unlessAll }, async () => {
   const uncommitted = async (url: string): Promise<void> => {
     const client = new Client(url).on('error', () => {});
     await client.connect();
@@ -195,7 +195,7 @@ test('strata exec --private runs the setup command once', async () => {
   await assert.rejects(exec('exit 3'), { code: 1, stdout: '', stderr: /setup command failed with exit status 3/ });
 });
 
-test('a failed test prints its rows and a connection string that works after a restart', async (t) => {
+test('a failed test prints its changed rows, and a URL that works after a platform restart', async (t) => {
   const printed = t.mock.method(console, 'error', () => {});
   const failing = withLease(strata.template({ setup }), async ({ url }) => {
     await column(url, "UPDATE notes SET body = 'evidence'");
@@ -219,7 +219,7 @@ test('a failed test prints its rows and a connection string that works after a r
   strata = await startStrata({ dataDir });
 });
 
-test('after a platform crash, test templates remain and leased databases are deleted', async () => {
+test('a platform crash keeps test templates, and deletes the databases leased to tests', async () => {
   const seeded = await strata.template({ setup });
   await column((await seeded.lease()).url, 'DELETE FROM notes');
   processTree().forEach(kill);
@@ -250,7 +250,7 @@ test('no process of the test platform remains after the last test runner is kill
   assert.deepEqual(readdirSync(join(dataDir, 'own-wal')), []);
 });
 
-test('a platform stops when its directory is deleted, and the next one starts', { skip: unlessAll }, async (t) => {
+test('a test platform stops if its directory is deleted, and a new one can start there', { skip: unlessAll }, async (t) => {
   const options = { dataDir: join(root, 'deleted') };
   await startStrata(options);
   const runDir = runDirectoryOf(options.dataDir);

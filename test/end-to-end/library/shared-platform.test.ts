@@ -47,7 +47,7 @@ function script(code: string): string[] {
   return ['--input-type=module', '-e', imports + code];
 }
 
-test("eight processes share one project and template build, and all get its setup's error", (t) =>
+test('eight processes share one project, build a test template once, and share its error', (t) =>
   assertBuiltOnce(t, access, async () => (await branches('')).map(({ name }) => name)));
 
 test('databases leased by killed processes expire, and the next run frees their space', async () => {
@@ -66,7 +66,7 @@ test('databases leased by killed processes expire, and the next run frees their 
   assert((await branches('adopted'))[0]?.recovery, 'a renamed branch stays recoverable');
 });
 
-test('a stalled template build is taken over, and both processes then use the same template', async (t) => {
+test('if a process stalls building a test template, another builds it and both use that one', async (t) => {
   const [stalled, next] = await Promise.all([startWorker(t, access), startWorker(t, access)]);
   assert.equal(await tell(stalled, 'stalled'), 'building');
   stalled.kill('SIGSTOP');
@@ -78,7 +78,7 @@ test('a stalled template build is taken over, and both processes then use the sa
   assert.deepEqual(await branches('test-build-'), []);
 });
 
-test('a database leased from a shared platform copies a project, with fsync and no superuser', async (t) => {
+test("a test database on a shared platform has its project's rows, fsync on, no superuser", async (t) => {
   // Fake this process's clock, to check that expiry follows the platform's clock.
   t.mock.timers.enable({ apis: ['Date'], now: 0 });
   const strata = await connectStrata({ ...access, project: 'first' });
@@ -115,7 +115,7 @@ test("strata exec returns the program's exit status, and deletes its branch", as
   assert.equal(await platform.psql('TABLE notes'), '1');
 });
 
-test('strata exec --keep-failed hides the password, and works under an expiring parent', async () => {
+test('strata exec --keep-failed prints no password, and works if the parent branch expires', async () => {
   await platform.cli(['branches', 'create', 'preview', '--project', 'first']);
   await age((await branches('preview', 'first'))[0]!, 600_000);
   const code = script("await column(process.env.DATABASE_URL, 'DELETE FROM notes'); process.exitCode = 1");

@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client, DatabaseError } from 'pg';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('SQL functions that compare branches', () => {
+describe('the branch_diff SQL functions compare the branches of a project', () => {
   let platform: TestPlatform;
   let project: string;
   let main: string;

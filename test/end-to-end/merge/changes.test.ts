@@ -46,7 +46,7 @@ interface Side {
   readonly tables: readonly Table[];
 }
 
-describe('change tracking', () => {
+describe('the pageserver reports which pages and tables have changed', () => {
   let platform: TestPlatform;
   let pageserver: PageserverClient;
   let project: string;

@@ -44,7 +44,7 @@ async function whenInspected(source: string): Promise<void> {
   await waitUntil(isStaged, 'the source is copied');
 }
 
-test('a rejected merge suggests a fast-forward, which preserves the target and can be undone', async () => {
+test('a rejected merge suggests --fast-forward, which succeeds and can be undone', async () => {
   await branches.create('dev');
   await branches.run(
     'dev',

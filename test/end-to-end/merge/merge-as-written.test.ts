@@ -167,7 +167,7 @@ test('a merge rule that matches no column is rejected, and names can be quoted a
   assert.equal(await branches.run('main', 'SELECT "likeCount" FROM likes'), '16');
 });
 
-test('a merge carries sequence ownership between new and existing objects', async () => {
+test('a merge applies OWNED BY when either the sequence or its table is new', async () => {
   await sides(
     'owned',
     'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
@@ -289,7 +289,7 @@ test('a merge carries column collations, and keeps column grants beside table gr
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
-test('a merge conflicts on a column replaced by a converted copy, but allows DROP EXPRESSION', async () => {
+test('a merge conflicts if a column was replaced by a converted copy, not on DROP EXPRESSION', async () => {
   await sides(
     'converted',
     'CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); ' +
@@ -325,7 +325,7 @@ test('enum labels, tables and type changes that both sides made merge without co
   assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
 });
 
-test('a merge conflicts if both sides add a column and one side replaces an old column with it', async () => {
+test('a merge conflicts if both sides add a column and one renames it over an old column', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
     'expanded',

@@ -65,7 +65,7 @@ test('changes merged from a branch are not merged again through its child', asyn
   for (const each of ['upper', 'lower']) await branches.delete(each);
 });
 
-test("a branch restored to a point after a merge keeps that merge's base and renumbered IDs", async () => {
+test('restoring a branch to after a merge retains the merge base and renumbered IDs', async () => {
   await branches.run(
     'main',
     'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts)',
@@ -82,7 +82,7 @@ test("a branch restored to a point after a merge keeps that merge's base and ren
   await branches.delete('restored');
 });
 
-test('a cherry-pick becomes the merge base for the rows that it picked', async () => {
+test('later merges compare cherry-picked rows with their values at the cherry-pick', async () => {
   await branches.run(
     'main',
     `CREATE TABLE picked (id int PRIMARY KEY, a text, b text); INSERT INTO picked SELECT i, 'a', 'b' ` +
@@ -138,7 +138,7 @@ test('a cherry-pick becomes the merge base only for the cells that it changed', 
   for (const each of ['tagging', 'liking']) await branches.delete(each);
 });
 
-test("undoing a merge does not remove the source's work, even through a third branch", async () => {
+test('undoing a merge does not revert the source branch, even via a third branch', async () => {
   await branches.run('main', 'CREATE TABLE undone (id int PRIMARY KEY)');
   await branches.create('working');
   await branches.run('working', 'INSERT INTO undone VALUES (1), (2)');
@@ -189,7 +189,7 @@ const KEYS = [0, 1, 2, 3, 4, 5];
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 
 test(
-  `random merges among branches keep the newest rows unless the base is unknown (seeds from ${SEED})`,
+  `random merges keep each row's newest value if the merge base is known (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     let [sure, unsure] = [0, 0];
@@ -255,7 +255,7 @@ test(
   },
 );
 
-test('a merge works after the branch point and the last merge have left the retention period', async (context) => {
+test('a merge works when the branch point and last merge predate the retention period', async (context) => {
   if (disk === undefined) return context.skip('there is no C compiler');
   await branches.run('main', 'CREATE TABLE aged (id int PRIMARY KEY)');
   for (const each of ['aging', 'unmerged']) await branches.create(each);

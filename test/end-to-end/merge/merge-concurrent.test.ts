@@ -20,7 +20,7 @@ test('concurrent merges in both directions apply each row once', async () => {
   }
 });
 
-test('a queued merge applies the latest changes, but not those of a since-restored branch', async () => {
+test('a waiting merge survives a restore of its target, but fails if its source is restored', async () => {
   await branches.run(
     'main',
     `CREATE UNLOGGED TABLE opened ();
@@ -81,7 +81,7 @@ test(
   },
 );
 
-test('findCommits returns the WAL positions of all given transactions, or of none', async () => {
+test('findCommits returns the commit LSNs of the given transactions only if it finds all', async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   await platform.psql('SELECT 1'); // Wakes the compute.
   const client = await platform.connectAdmin(endpoint!.id);

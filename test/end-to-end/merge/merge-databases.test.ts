@@ -110,7 +110,7 @@ test("deferred triggers of a multi-database merge run with an owner's privileges
   await branches.run('main', 'ALTER DATABASE billing RESET default_transaction_isolation');
 });
 
-test('a merge whose worker is killed reports whether it committed, and all databases agree', async () => {
+test('a merge whose worker is killed commits in all databases or none, and says which', async () => {
   for (const database of DATABASES) {
     await branches.run('main', 'CREATE TABLE steps (line text)', database);
   }

@@ -6,7 +6,7 @@ import { kinds, startShop } from './shop.ts';
 
 const { platform, uriOf, create, merge } = await startShop();
 
-test('later merges match renumbered rows to their old IDs until the source has the new IDs', async () => {
+test('later merges recognize renumbered rows while the source still has their old IDs', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -96,7 +96,7 @@ test('branches with disjoint sequences never share an ID, across repeated merges
   assert(skipped >= 0 && skipped <= 33, `${skipped} numbers were left out`);
 });
 
-test('sequences stay disjoint after merging one database, branching in the past, or a restore', async () => {
+test('disjoint sequences survive a one-database merge, branching in the past, and a restore', async () => {
   const main = await uriOf('main');
   await platform.psql('CREATE DATABASE billing', main);
   const billing = (uri: string) => uri.replace(/\/stratadb(?!_)/, '/billing');

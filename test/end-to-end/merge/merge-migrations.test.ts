@@ -170,7 +170,7 @@ async function inBatches(
   return tally;
 }
 
-test('migrations from real tools merge without a superuser, and read only changed pages', async () => {
+test('merging the migrations of real tools needs no superuser and reads only changed pages', async () => {
   const migrations = testsAll ? TOOL_MIGRATIONS : CONVERSIONS;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));
@@ -191,7 +191,7 @@ test('migrations from real tools merge without a superuser, and read only change
 });
 
 test(
-  `one side's migrations merge exactly, twice and then in reverse (seeds from ${SEED})`,
+  `two merges of migrations, then a merge back, give equal branches (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('rounds', async (batch, target) => {
@@ -215,7 +215,7 @@ test(
 );
 
 test(
-  `merging rows with a migration equals writing them and then migrating (seeds from ${SEED})`,
+  `merging new rows and a migration equals writing, then migrating (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('beside', async (batch, first, index) => {

@@ -261,7 +261,7 @@ test("deferred triggers see all merged rows, and run as their table's owner", as
   assert.equal(await platform.psql('SELECT * FROM gate.first_ran, gate.second_ran'), 'stratadb_owner|t|guard|t');
 });
 
-test('roles are merged before grants and without passwords, and DDL runs unprivileged', async () => {
+test('a merge creates roles before grants, omits passwords, and runs DDL unprivileged', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',

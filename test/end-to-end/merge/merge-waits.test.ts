@@ -45,7 +45,7 @@ async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>
   return () => client.query('ROLLBACK');
 }
 
-test('a merge rolls back for a client waiting for its row lock, retries, and keeps its notes', async (t) => {
+test('a merge that blocks a client rolls back, retries, and still reports its notes', async (t) => {
   await changeBoth('once');
   await branches.run('once', "ALTER TYPE mood ADD VALUE 'better'");
   const before = await likes();
@@ -61,7 +61,7 @@ test('a merge rolls back for a client waiting for its row lock, retries, and kee
   assert.match(statements.join('\n'), /^ALTER TYPE .*'better'[^\n]*$/);
 });
 
-test('after one rollback for a waiting client, a merge blocks later clients and reports it', async (t) => {
+test('a merge yields to a client waiting for its lock only once, then reports blocking', async (t) => {
   await changeBoth('again');
   const before = await likes();
   const letGo = await keep(t, 'SELECT FROM late FOR UPDATE');

@@ -9,7 +9,7 @@ import { assertReadable, launchBrowser, openPage, saveScreenshot } from './conso
 
 const MARKUP = '<img src=x onerror=alert(1)>';
 
-describe('merges in the console', { skip: noChromium }, () => {
+describe('the console previews, applies and undoes merges', { skip: noChromium }, () => {
   let platform: TestPlatform;
   let branches: MergedBranches;
   let browser: Browser;
@@ -176,7 +176,7 @@ describe('merges in the console', { skip: noChromium }, () => {
     assert.equal(await page.getByRole('link', { name: 'Undo…' }).count(), 0);
   });
 
-  test('the console merges only the displayed state, and shows a conflict that appears later', async () => {
+  test('the console merges only the changes it displayed, and shows any new conflict', async () => {
     await branches.run(
       'main',
       "CREATE TABLE prices (id int PRIMARY KEY, price text); INSERT INTO prices SELECT i, 'old' " +

@@ -7,7 +7,7 @@ import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage } from './console-browser.ts';
 
-describe('the console', { skip: noChromium }, () => {
+describe('the web console shows and changes projects, branches and data', { skip: noChromium }, () => {
   let platform: TestPlatform;
   let browser: Browser;
   let page: Page;
@@ -92,7 +92,7 @@ describe('the console', { skip: noChromium }, () => {
     assert(!names.some((name) => name.endsWith('(console)')), `what was made to look at is gone: ${names.join(', ')}`);
   });
 
-  test('the console shows changes since a past time, and restores some rows or all', async () => {
+  test('the console shows the changes since a past time, and can revert some rows or all', async () => {
     const moment = new Date(Math.ceil(Date.now() / 1000) * 1000);
     await waitUntil(() => Date.now() > moment.getTime() + 100, 'the moment is over');
     await runSql('DELETE FROM orders WHERE id <= 1000; CREATE TABLE mistake (id int)');

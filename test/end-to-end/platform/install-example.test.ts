@@ -9,7 +9,7 @@ import { newMachine, run } from './new-machine.ts';
 const { folder: directory, clone, env, pack } = await newMachine();
 const tarball = await pack();
 
-describe('the example project on a machine with only Node, npm, git and a C compiler', () => {
+describe('the example project runs with only Node, npm, git and a C compiler', () => {
   test('the testing example type-checks, runs, and prints the rows of failed tests', async (t) => {
     const cwd = join(directory, 'project');
     const dataDir = join(cwd, 'node_modules/.cache/strata-tests');

@@ -14,7 +14,7 @@ const NPM_12 = 'npm@12';
 const { folder: directory, env, use, pack } = await newMachine();
 const tarball = await pack();
 
-describe('installing the package on a machine with only Node, npm, git and a C compiler', () => {
+describe('the npm package installs with only Node, npm, git and a C compiler', () => {
   test('npm 12 installs the package into an empty project, and npx runs strata', async () => {
     const project = join(directory, 'project');
     mkdirSync(project);

@@ -8,7 +8,7 @@ import { newMachine, run } from './new-machine.ts';
 
 const { folder: directory, clone, env, use } = await newMachine();
 
-describe('installing from git on a machine with only Node, npm, git and a C compiler', () => {
+describe('Strata installs from git with only Node, npm, git and a C compiler', () => {
   test('npm ci prints no warnings in a clone, and the platform then starts', async () => {
     const { stderr } = await run('npm', ['ci'], { cwd: clone, env });
     assert.doesNotMatch(stderr, /warn/i);

@@ -7,7 +7,7 @@ import { after, before, suite, test } from 'node:test';
 import { noPromtool } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('Prometheus metrics', () => {
+suite("the metrics route reports the platform's activity for Prometheus", () => {
   let platform: TestPlatform;
 
   before(async () => {

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('request IDs in logs and responses', () => {
+suite("a request's ID appears in its response and in the logs", () => {
   let platform: TestPlatform;
 
   before(async () => {

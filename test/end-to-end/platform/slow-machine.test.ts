@@ -31,7 +31,7 @@ const own = groupsIn(readFileSync('/proc/self/cgroup', 'utf8'), readFileSync('/p
 const skip = unlessAll || ((own === undefined || process.getuid!() !== 0) && 'it needs root and cgroup v1');
 const START_TIMEOUT_MS = 20 * 60_000;
 
-describe('a platform limited to 0.1 CPU', { skip, timeout: 3 * START_TIMEOUT_MS }, () => {
+describe('a platform limited to 0.1 CPU starts, works and stops', { skip, timeout: 3 * START_TIMEOUT_MS }, () => {
   let directory: string;
   let group: string;
   let platform: ChildProcess;

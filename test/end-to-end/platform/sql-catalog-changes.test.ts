@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('databases and roles changed with SQL', () => {
+describe('the platform follows changes that SQL makes to databases and roles', () => {
   let platform: TestPlatform;
 
   before(async () => {

@@ -46,7 +46,7 @@ async function refusal(args: readonly string[], env: NodeJS.ProcessEnv = process
   throw new Error('it started');
 }
 
-describe('a running platform', () => {
+describe('a started platform serves its API and CLI, and reports its status', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-test-'));
   let platform: TestPlatform;
 
@@ -203,7 +203,7 @@ test('the container entrypoint keeps the output of strata start out of the log',
   assert.match((await run('deploy/entrypoint', ['--help'], { cwd })).stdout, /Usage: strata/);
 });
 
-describe('startup errors', () => {
+describe('strata start explains why it cannot start', () => {
   test('strata start fails with a hint if there is no C compiler', async () => {
     const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
     const bin = mkdtempSync(join(tmpdir(), 'strata-bin-'));

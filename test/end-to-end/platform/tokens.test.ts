@@ -9,7 +9,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const LIFETIME_SECONDS = 20;
 
-describe('tokens with a short lifetime', () => {
+describe('services and computes keep working after their access tokens expire', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -58,7 +58,7 @@ describe('tokens with a short lifetime', () => {
     }
   });
 
-  test("wal connection-string passwords last for years, and earlier releases' ones still work", async () => {
+  test('WAL streaming passwords last for years, and those of earlier releases still work', async () => {
     const { stdout } = await platform.cli(['wal', 'connection-string', 'main']);
     const [, port, user, password] = /port=(\d+) user=(\w+) password=(\S+)/.exec(stdout)!;
     assert(decodeJwt(password!).exp! * 1000 > Date.now() + 9 * 365 * 24 * 3600_000);

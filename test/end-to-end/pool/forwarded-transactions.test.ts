@@ -207,7 +207,7 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
   }).finally(() => primary.end());
 }
 
-test('a statement that the replica rejects is forwarded even if a handler catches the error', async () => {
+test('a write on a replica is forwarded even if an EXCEPTION block catches its error', async () => {
   const caught = [
     `SELECT nextval('ids')`,
     'SELECT txid_current()',
@@ -288,7 +288,7 @@ test('a forwarded transaction keeps its characteristics, settings and savepoints
   );
 });
 
-test('a replica forwards its prepared statement while the default isolation is serializable', async () => {
+test('a prepared read runs on the primary only while the default isolation is serializable', async () => {
   await withClient(async (client) => {
     const where = { name: 'where', text: 'SELECT pg_is_in_recovery() AS is' };
     for (const level of ['read committed', 'serializable', 'repeatable read', 'serializable']) {
@@ -298,7 +298,7 @@ test('a replica forwards its prepared statement while the default isolation is s
   });
 });
 
-test('a transaction is not forwarded if the primary would lack its mode or its settings', async () => {
+test('a write is not forwarded if the primary would miss READ ONLY or an earlier SET', async () => {
   await withClient(async (client) => {
     for (const start of [
       ['BEGIN', `SELECT set_config('transaction_read_only', 'on', true)`, 'COMMIT AND CHAIN'],
@@ -313,7 +313,7 @@ test('a transaction is not forwarded if the primary would lack its mode or its s
   });
 });
 
-test('a forwarded commit that a function made asynchronous is visible to the next read', async () => {
+test('a client reads its forwarded write even if a function turned synchronous_commit off', async () => {
   await platform.psql(`CREATE FUNCTION hurry() RETURNS text RETURN set_config('synchronous_commit', 'off', true)`);
   await withClient(async (client) => {
     await client.query('BEGIN READ WRITE; COMMIT');

@@ -13,7 +13,7 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const READ_FIRST = /cannot execute .* in a read-only transaction/;
 
-describe('a read-only endpoint that forwards writes', () => {
+describe("a read-only endpoint forwards its pooled clients' writes to the primary", () => {
   let platform: TestPlatform;
   let endpointId: string;
   let uri: string;
@@ -80,7 +80,7 @@ describe('a read-only endpoint that forwards writes', () => {
     assert.equal(await count('n = 1'), 1);
   });
 
-  test('a transaction is forwarded if it writes first, and a write after a read gets a hint', async () => {
+  test('a transaction that writes first is forwarded; one that reads first fails with a hint', async () => {
     await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
     await client.query('INSERT INTO notes VALUES (200)');
     assert.deepEqual((await client.query('SHOW transaction_isolation')).rows, [
@@ -138,7 +138,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await Promise.all([session.end(), replica.end()]);
   });
 
-  test("forwarded writes use the session's settings, and a temporary table stays usable", async () => {
+  test('a forwarding replica passes on session settings, and supports temporary tables', async () => {
     const session = await platform.connect(uri);
     await session.query(`SET application_name = 'kept'; SET my.tenant = 'seven'`);
     await session.query(
@@ -162,7 +162,7 @@ describe('a read-only endpoint that forwards writes', () => {
     await session.end();
   });
 
-  test('writes are forwarded for postgres.js, which pipelines and pauses mid-statement', async () => {
+  test('a replica forwards the pipelined writes of the postgres.js driver', async () => {
     const sql = postgres(uri, { max: 1, onnotice: () => {} });
     await Promise.all([500, 501].map((n) => sql`INSERT INTO notes VALUES (${n})`));
     const rows = await Promise.all([

@@ -145,7 +145,7 @@ test('the expressions of indexes and domains do not keep the settings of another
   }
 });
 
-test('a new client does not get the plans from before a reload of the configuration', async () => {
+test('after pg_reload_conf, a new pooled client gets no plan cached with old settings', async () => {
   await admin.query(`CREATE FUNCTION shown() RETURNS text LANGUAGE plpgsql
     AS $$ BEGIN RETURN decode('41', 'hex')::text; END $$`);
   const steps = [{ name: 'shown', text: 'SELECT shown()' }];

@@ -119,7 +119,7 @@ test('after each catalog change, a new pooled client behaves like a new direct c
   await stayer.end();
 });
 
-test('a role in the startup options is checked for each new client', async () => {
+test("the pool checks each new client's membership in the role of its startup options", async () => {
   await admin.query('CREATE ROLE staff; GRANT staff TO alice');
   const create = (): Client => new Client({ connectionString: `${pooled.connectionString()}%20-c%20role%3Dstaff` });
   for (const client of [create(), create()]) {

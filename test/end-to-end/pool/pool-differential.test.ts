@@ -173,7 +173,7 @@ test('DEALLOCATE drops a protocol-level prepared statement only when Postgres ex
   }
 });
 
-test("SQL cannot reach another client's prepared statement by guessing its number", async (context) => {
+test("SQL cannot use another client's prepared statement by guessing its server name", async (context) => {
   const [client, other] = await begin(context, 2);
   await other!.run([parse('theirs', `SELECT 'not by counting'`), SYNC]);
   const name = `strata_${Number(new Statement(Buffer.alloc(3)).name.split('_').at(-1)) - 1}`;

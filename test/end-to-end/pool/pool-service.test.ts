@@ -160,7 +160,7 @@ test('after a table changes under load, clients get rows or 0A000, and can prepa
   await Promise.all([...clients, owner].map((client) => client.end()));
 });
 
-test('a cancel request ends a query that waits for a connection, and only its own batch', async () => {
+test("cancelling a query that waits for a pool connection spares the client's next query", async () => {
   const holders = await Promise.all(Array.from({ length: SERVERS }, connect));
   for (const holder of holders) await holder.query('BEGIN');
   const client = await connect();

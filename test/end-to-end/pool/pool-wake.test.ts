@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('pooled clients', () => {
+describe('pooled clients stay connected through a suspend or a compute crash', () => {
   let platform: TestPlatform;
   let uri: string;
 

@@ -100,7 +100,7 @@ test('a cancel request ends a lock wait of DDL, a reference table write or a sca
   session.close();
 });
 
-test('a cancel request ends the wait for a connection, and fails the transaction', async () => {
+test('cancelling a statement that waits for a pool connection fails its transaction', async () => {
   const password = 'a long enough password';
   await client.query(`CREATE ROLE single LOGIN PASSWORD '${password}' CONNECTION LIMIT 1`);
   const limited = Object.assign(new URL(url), { username: 'single', password }).href;
@@ -163,7 +163,7 @@ test('a statement that waits for DDL fails only if the DDL changes which shard i
   await other.end();
 });
 
-test('a COPY that waits while its table becomes sharded loads nothing', async () => {
+test('a COPY fails with 40001 if its table becomes sharded while it waits for a lock', async () => {
   await client.query("CREATE TABLE late (id bigint NOT NULL); CALL strata_shards.declare('unsharded', 'late')");
   await client.query("BEGIN; CALL strata_shards.declare('sharded', 'late', 'id')");
   const session = await RawSession.connectTo(url);

@@ -6,7 +6,7 @@ import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, saveScreenshot } from '../platform/console-browser.ts';
 
-describe('shards in the console', { skip: noChromium }, () => {
+describe('the console shows and manages the shards of a branch', { skip: noChromium }, () => {
   let platform: TestPlatform;
   let browser: Browser;
   let page: Page;
@@ -104,7 +104,7 @@ describe('shards in the console', { skip: noChromium }, () => {
     await saveScreenshot(page, 'Shards merge');
   });
 
-  test('a cleanup and undoing the split leave one shard without leftover rows', async () => {
+  test('the console cleans up after a split, and then undoes the split', async () => {
     await goTo('Branches');
     await page.getByRole('region', { name: 'Branch main' }).getByText('2 shards').click();
     await confirm('Clean up…', 'Clean up');

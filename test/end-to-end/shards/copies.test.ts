@@ -91,7 +91,7 @@ async function mark(): Promise<string> {
   return time;
 }
 
-test('a child branch has all shards and its own writes, also after deletion and recovery', async () => {
+test('a child branch copies all shards, and keeps its writes through delete and recover', async () => {
   const id = await createBranch();
   const uri = await uriOf(id);
   await addOrders(uri, 'x');
@@ -204,7 +204,7 @@ test('a sharded branch rejects export and reads of the past, but allows a schema
   );
 });
 
-test('a role created by the API can read every shard, and unsharding keeps all rows', async () => {
+test('a Postgres role from the API reads all shards, and sees the same rows once unsharded', async () => {
   const { role } = await api<{ role: { password: string } }>('POST', `${project}/branches/${mainId}/roles`, {
     role: { name: 'ann' },
   });

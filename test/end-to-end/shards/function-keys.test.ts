@@ -148,7 +148,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a row trigger may use only the shard key of its own row`, async () => {
+  test(`${layout}: a row trigger's queries must use the shard key of the triggering row`, async () => {
     for (const key of KEYS) {
       for (const [name, fire] of Object.entries(FOR_SEVERAL_KEYS)) {
         await fire(key, 'INSERT INTO events SELECT k FROM accounts WHERE k = $1.k');

@@ -126,7 +126,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a reference table's cascade cannot change a shard key or write other shards`, async () => {
+  test(`${layout}: a reference table's cascade can write sharded rows only, and no shard key`, async () => {
     for (const key of KEYS) {
       await rejects('ST-S004', `DELETE FROM teams WHERE id = ${key}`);
       await rejects('ST-S006', `DELETE FROM tags WHERE id = ${key}`, 'INSERT INTO queue VALUES (1)');

@@ -56,7 +56,7 @@ before(async () => {
 });
 after(() => twins.platform.destroy());
 
-test('a dump has the rows of tables whose policies do not apply to the owner', async () => {
+test('a sharded dump has all rows of tables whose row security exempts the owner', async () => {
   const { stdout } = await twins.platform.cli(['dump']);
   for (const row of ['note 1', 'note 6', 'share 1', 'plan 1', 'job 1']) assert.equal(stdout.split(row).length, 2, row);
   assert.doesNotMatch(stdout, /strata_guard|strata_shards/);
@@ -73,7 +73,7 @@ test('a scatter read can use the functions that an extension has overloaded', ()
     "SELECT replace(name, 'A', 'x'), strpos(name::text, 'B') FROM folders ORDER BY k",
   ));
 
-test('reference table writes work with an ltree key, check functions and revoked privileges', () =>
+test('reference tables with an ltree key, check functions or revoked privileges are writable', () =>
   succeed(
     "INSERT INTO topics VALUES ('x.y', 'old'), ('x.z', 'gone')",
     "UPDATE topics SET name = 'new' WHERE path = 'x.y'; DELETE FROM topics WHERE path = 'x.z'",

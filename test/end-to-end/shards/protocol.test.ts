@@ -348,7 +348,7 @@ test('statements that are too large or too deep are rejected, and the session co
   await client.end();
 });
 
-test('the router sends no statement that it cannot route to a shard', async () => {
+test('the router rejects unroutable statements instead of sending them to a shard', async () => {
   const client = await twins.platform.connect(twins.url);
   await assert.rejects(client.query('BEGIN; SELECT 1 / 0'), { code: '22012' });
   await assert.rejects(client.query('ROLLBACK AND CHAIN'), { message: /^ST-S011/ });

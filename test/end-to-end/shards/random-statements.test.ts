@@ -45,7 +45,7 @@ after(() => twins.platform.destroy());
 
 for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
   const count = Math.min(ROUND_STATEMENTS, STATEMENTS - first);
-  test(`statements ${first + 1} to ${first + count} match Postgres or are rejected (seed ${SEED})`, (t) =>
+  test(`random statements ${first + 1} to ${first + count} match Postgres or are rejected (seed ${SEED})`, (t) =>
     compare(t, count, [1, 2, 5]));
 }
 

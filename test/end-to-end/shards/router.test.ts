@@ -68,7 +68,7 @@ test('the rows of each shard key are on one of three shards', async () => {
   assert.deepEqual([...shards].sort(), ['s1', 's2', 's3']);
 });
 
-test('a sharded branch rejects the direct connection string', async () => {
+test('a sharded branch rejects clients that use its unpooled connection string', async () => {
   await assert.rejects(platform.connect(direct), /would reach only one shard/);
 });
 
@@ -135,7 +135,7 @@ test('a transaction keeps its settings, savepoints and now() when it is routed t
   });
 });
 
-test('a reference table is equal on all shards, and their foreign keys protect it', async () => {
+test('a reference table is equal on all shards, and foreign keys to it are enforced', async () => {
   const [[id, made]] = (await rows("INSERT INTO plans (name) VALUES ('pro') RETURNING id, made::text")) as [
     [number, string],
   ];
@@ -166,7 +166,7 @@ test('DDL that fails on one shard leaves no trace on the others', async () => {
   await client.query('VACUUM orders');
 });
 
-test('a new table has unique IDs and the OIDs of the home shard on all shards', async () => {
+test('a new sharded table has unique row IDs, and the same type OIDs on all shards', async () => {
   await client.query(`CREATE TYPE mood AS ENUM ('calm');
     CREATE TABLE notes (tenant_id bigint NOT NULL, id bigserial, mood mood DEFAULT 'calm', PRIMARY KEY (tenant_id, id));
     CREATE TABLE tags (id int PRIMARY KEY)`);

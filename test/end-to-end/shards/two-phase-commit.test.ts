@@ -143,7 +143,7 @@ for (const [name, work] of Object.entries(WORKS)) {
 const roleCounts = (name: string) =>
   Promise.all(shards.map((_, index) => ask(index, `SELECT count(*) FROM pg_roles WHERE rolname = '${name}'`)));
 
-test('a role that one shard rejects is created on none', async () => {
+test('if one shard fails to create a Postgres role, no shard creates it', async () => {
   const admin = await shop.platform.connectAdmin(shards[2]!.endpointId);
   await admin.query('CREATE ROLE taken').finally(() => admin.end());
   const { body } = await shop.platform.api('POST', branchPath('roles'), { role: { name: 'taken' } });
@@ -151,7 +151,7 @@ test('a role that one shard rejects is created on none', async () => {
   assert.deepEqual([await roleCounts('taken'), await preparedCount(1)], [[0, 0, 1], 0]);
 });
 
-test('deleting a role that owned a database at a shard split affects all shards or none', async () => {
+test('a Postgres role that owned a database during a split is dropped on all shards or none', async () => {
   const setOwner = (name: string) =>
     shop.api('PATCH', branchPath('databases/stratadb'), { database: { owner_name: name } });
   await setOwner('former');

@@ -19,7 +19,7 @@ interface Waiting {
   result?: string;
 }
 
-describe('cancelling a commit that waits for the quorum', () => {
+describe("a cancel request cannot end a commit's wait for the quorum", () => {
   let platform: TestPlatform;
 
   before(async () => {

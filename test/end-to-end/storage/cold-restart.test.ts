@@ -8,7 +8,7 @@ import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('a compute restarted without its local files', () => {
+describe('a compute that restarts without its local files has all committed data', () => {
   let platform: TestPlatform;
 
   before(async () => {

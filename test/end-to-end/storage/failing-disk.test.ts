@@ -11,7 +11,7 @@ import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
 import type { Fault } from '../../pageserver/faulty-disk.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('a platform with a failing pageserver disk', () => {
+describe('commits continue and the pageserver recovers when its disk fails', () => {
   let scratch: string;
   let platform: TestPlatform | undefined;
   let disk: FaultyDisk | undefined;

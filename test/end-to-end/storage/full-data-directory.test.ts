@@ -74,7 +74,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
     assert.equal(existsSync(cacheDir), false);
   };
 
-  describe(`a full disk under the data directory, with ${title}`, { skip }, () => {
+  describe(`a platform with ${title} survives a full disk`, { skip }, () => {
     before(async () => {
       disk = mount();
       ballast = join(disk, 'ballast');
@@ -106,7 +106,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await deletePermanently(branch);
     });
 
-    test("a reset removes the branch's compute cache, and the storage report labels snapshots", async () => {
+    test("a branch reset deletes its compute's cache; the storage report names snapshots", async () => {
       const branch = await createBranch('reset');
       const path = `${project}/branches/${branch.id}`;
       await platform.psql('SELECT * FROM t', branch.uri);

@@ -38,7 +38,7 @@ interface Status {
   }[];
 }
 
-describe('safekeepers that have lost their disks', () => {
+describe('WAL is rebuilt after safekeepers lose their disks', () => {
   let platform: TestPlatform;
   let rows = 0;
 
@@ -178,7 +178,7 @@ describe('safekeepers that have lost their disks', () => {
     assert.equal((await rebuilt()).length, count);
   });
 
-  test('an operator can abandon two dead safekeepers, and first sees what will be retained', async () => {
+  test('safekeepers rebuild abandons two dead safekeepers after showing what WAL remains', async () => {
     const rebuild = async (...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> =>
       platform.cli(['safekeepers', 'rebuild', ...args]).then(
         (result) => ({ ...result, code: 0 }),

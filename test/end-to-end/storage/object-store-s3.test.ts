@@ -13,7 +13,7 @@ import type { MinioServer } from '../../object-store/s3-servers.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, type StoreStatus, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
-describe('a platform with the object store in S3', { skip: noMinio }, () => {
+describe("a platform on S3 survives an outage and the loss of the pageserver's disk", { skip: noMinio }, () => {
   let server: MinioServer;
   let proxy: FaultProxy;
   let platform: TestPlatform;

@@ -12,7 +12,7 @@ import { parseIndexName } from '../../../src/pageserver/remote/object-names.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
-describe('a platform with the object store in a directory', () => {
+describe('a platform recovers its data from an object store in a directory', () => {
   let platform: TestPlatform;
 
   before(async () => {

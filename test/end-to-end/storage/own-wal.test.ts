@@ -12,7 +12,7 @@ import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.t
 
 const ROUNDS = Number(process.env['STRATA_TEST_ROUNDS'] ?? 3);
 
-describe('a platform with one safekeeper', () => {
+describe('a platform with one safekeeper loses no acknowledged commit', () => {
   let platform: TestPlatform;
   let next = 0;
   const acknowledged: number[] = [];
@@ -72,7 +72,7 @@ describe('a platform with one safekeeper', () => {
     await assertAllThere();
   });
 
-  test('commits continue while the safekeeper is stopped, and survive any crash meanwhile', async () => {
+  test('commits continue while the safekeeper is paused, and survive a crash in that time', async () => {
     for (let round = 0; round < ROUNDS; round++) {
       const writing = write(1 + (round % 8));
       await sleep(Math.random() * 300);
@@ -109,7 +109,7 @@ describe('a platform with one safekeeper', () => {
     }
   });
 
-  test('WAL that is unsent when the stream breaks during a suspend reaches the safekeeper', async () => {
+  test('all WAL reaches the safekeeper even if the walsender dies during a suspend', async () => {
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
     for (let round = 0; round < ROUNDS; round++) {
@@ -132,7 +132,7 @@ describe('a platform with one safekeeper', () => {
     }
   });
 
-  test('branching an endpoint that is being suspended lets its Postgres stop cleanly', async () => {
+  test("creating a branch during its parent's suspend lets Postgres stop cleanly", async () => {
     await platform.psql('CREATE SEQUENCE turns');
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const [project] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);

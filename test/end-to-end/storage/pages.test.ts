@@ -65,7 +65,7 @@ const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   brin: RM_BRIN,
 };
 
-describe('pages that the pageserver serves after a pgbench run', () => {
+describe("after a pgbench run, the pageserver's pages equal those of Postgres", () => {
   let platform: TestPlatform;
   let admin: Client;
   let pageserver: PageserverClient;

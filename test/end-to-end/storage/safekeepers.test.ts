@@ -22,7 +22,7 @@ interface Listing {
   readonly change?: { readonly members: readonly number[] };
 }
 
-describe('safekeeper membership changes, starting from one safekeeper', () => {
+describe('safekeepers can be added and replaced without losing a commit', () => {
   let platform: TestPlatform;
   let committed = 0;
 

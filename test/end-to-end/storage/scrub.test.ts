@@ -6,7 +6,7 @@ import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
 const { platform, pageserver, timelineId, stored, scrub } = await startScrubbedPlatform();
 
-describe('scrub of a healthy platform', () => {
+describe('scrub reports no problem on a healthy platform', () => {
   test('scrub passes on a healthy platform, and verifies sampled pages against the WAL', async () => {
     await platform.cli(['branches', 'create', '--name', 'side']);
     const { code, report, error } = await scrub('--seed', '7', '--sample', '600');
@@ -43,7 +43,7 @@ describe('scrub of a healthy platform', () => {
     await stored();
   });
 
-  test("scrub reports no false positive for a database copied with a dropped one's OID", async () => {
+  test("scrub reports no false positive if a copied database reuses a dropped one's OID", async () => {
     const url = new URL(platform.connectionString);
     url.pathname = '/first';
     await platform.psql('CREATE DATABASE first OID 70000');

@@ -31,7 +31,7 @@ function assertBalanced(line: string): number {
   return Number(count);
 }
 
-describe('crashes under pgbench load', () => {
+describe('committed data survives crashes under pgbench load', () => {
   let platform: TestPlatform;
 
   before(async () => {

@@ -14,7 +14,7 @@ import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 const ROWS = 24_000;
 const SEGMENT_BYTES = 16 * 1024 * 1024;
 
-describe('WAL that is only in the object store', () => {
+describe('readers of WAL keep working after safekeepers remove it from their disks', () => {
   let platform: TestPlatform;
   let timelineId: string;
   let tenantId: string;

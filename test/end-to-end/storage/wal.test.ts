@@ -23,7 +23,7 @@ interface DumpedRecord {
   readonly blocks: readonly { readonly rel: number }[];
 }
 
-describe('strata wal dump', () => {
+describe('strata wal dump prints the WAL records of a branch', () => {
   let platform: TestPlatform;
   let relation: string;
 
@@ -109,7 +109,7 @@ describe('strata wal dump', () => {
   });
 });
 
-describe('strata wal verify', () => {
+describe("strata wal verify compares redo's pages with those of Postgres", () => {
   let directory: string;
   let start: number;
 
