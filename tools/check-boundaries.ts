@@ -94,7 +94,10 @@ function rowOf(path: string, order: readonly string[]): string {
   return below !== undefined || order.includes(name!) ? name! : '.';
 }
 
-/** The formatters do not wrap comments and strings. In tests, a pattern or a sample may be longer, but no comment. */
+/**
+ * Returns a message for each line that is too long. This check is needed because the formatters do not wrap comments
+ * and strings. In test files only comments are checked, so that patterns and sample data can be longer.
+ */
 function longLines(): string[] {
   const files = globSync('{src,bench,test,tools}/**/*.{ts,tsx,c,h,css}', {
     exclude: ['**/node_modules', 'src/console/build'],
