@@ -30,7 +30,7 @@ const ALL_OPTIONS = {
   extraEnv: [{ name: 'A', value: 'b' }],
 };
 
-describe('the Helm chart', { skip: noHelm }, () => {
+describe('the Helm chart renders valid and secure manifests', { skip: noHelm }, () => {
   let trial: Manifest[];
   let production: Manifest[];
   let full: Manifest[];
@@ -64,7 +64,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     }
   });
 
-  test('only the control plane can use the Kubernetes API, for its namespace and one Secret', () => {
+  test('only the control plane can use the Kubernetes API, and only in its namespace', () => {
     assert.deepEqual(
       pods(trial).flatMap(({ spec }) =>
         spec['automountServiceAccountToken'] === false ? [] : spec['serviceAccountName'],
@@ -94,7 +94,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.deepEqual(names(annotated), ['strata-control', 'strata-pageserver', 'strata-safekeeper']);
   });
 
-  test('keys and passwords outlive the release, and an upgrade cannot overwrite the keys', () => {
+  test('helm uninstall retains keys and passwords, and helm upgrade cannot overwrite keys', () => {
     const retained = trial.filter(({ metadata }) => metadata.annotations?.['helm.sh/resource-policy'] === 'keep');
     assert.deepEqual(names(retained), [
       'strata-keys',
@@ -150,7 +150,7 @@ describe('the Helm chart', { skip: noHelm }, () => {
     assert.notEqual(revisionWith({ compute: { walLimit: '1GB' } }), revision(trial));
   });
 
-  test('the chart gives the control plane the proxy address, and large numbers as integers', () => {
+  test('the chart passes the proxy address, and large numbers as plain integers, to control', () => {
     const variable = (objects: Manifest[], name: string) =>
       pod(objects, 'control').spec.containers[0]!.env!.find((each) => each.name === name)?.value;
     assert.equal(variable(trial, 'STRATA_PROXY_ADDRESS'), 'strata-proxy.db.svc:5432');
