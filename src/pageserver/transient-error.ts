@@ -1,6 +1,6 @@
 /**
- * Decides which errors are transient. Ingest and layer repair must use the same definition, because ingest keeps
- * retrying until the repair that it needs succeeds.
+ * Decides which errors are transient, and thus worth a retry. WAL ingest and layer repair must agree on this, because
+ * ingest that needs a layer repaired keeps retrying until the repair succeeds.
  */
 
 import { StrataError, toStrataError } from '../base/errors.ts';

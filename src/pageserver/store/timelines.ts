@@ -70,9 +70,15 @@ export interface StoreLimits {
    * processed yet.
    */
   readonly collectBytesMin: number;
-  /** A compaction above this size runs alongside smaller ones instead of blocking them. */
+  /**
+   * A compaction whose input exceeds this many bytes counts as large. Small compactions may run while a large one does,
+   * instead of waiting for it.
+   */
   readonly largeMergeBytes: number;
-  /** A busy timeline is compacted once it has received little WAL for this long. */
+  /**
+   * A compaction that was deferred because of heavy ingest starts once the timeline has received little WAL for this
+   * long.
+   */
   readonly mergePauseMs: number;
   /** How long a lease on an LSN lasts without renewal. */
   readonly leaseMs: number;
@@ -97,7 +103,9 @@ export interface TimelinesOptions {
   readonly replay: Replay;
   readonly log: Logger;
   readonly limits?: Partial<StoreLimits>;
-  /** Runs compactions, by default on this thread. It is closed together with the set of timelines. */
+  /**
+   * Runs compactions. The default compactor runs them on this thread. Closing `Timelines` also closes the compactor.
+   */
   readonly compactor?: Compactor;
   /**
    * Returns a timeline's LSN at a time in milliseconds since 1970. If this option is omitted, garbage collection is
@@ -111,7 +119,10 @@ export interface TimelinesOptions {
   readonly remote?: Remotes;
   /** The timelines whose newest index in the object store is unusable, with the reason. */
   readonly brokenInStore?: ReadonlyMap<string, string>;
-  /** Replaces corrupt local indexes of these timelines from the object store, where possible. */
+  /**
+   * Replaces the corrupt local index files of the given timelines with their copies in the object store, where
+   * possible.
+   */
   readonly takeDamaged?: (timelineIds: readonly string[]) => Promise<void>;
   /** Called when a compaction finds a corrupt layer. Must resolve once the layer is repaired. */
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
@@ -132,13 +143,16 @@ export interface NewImport {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly pgVersion: PgVersion;
-  /** The end of the cluster's last record. The imported state has this LSN, and the timeline's WAL begins here. */
+  /**
+   * The end LSN of the last WAL record of the Postgres cluster being imported. The imported state has this LSN, and the
+   * new timeline's WAL begins here.
+   */
   readonly lsn: Lsn;
   /** The start of the record that ends at `lsn`. */
   readonly recordLsn: Lsn;
   /**
-   * Set for a major upgrade: the ancestor timeline and its LSN, which is below `lsn`. The new timeline inherits from
-   * there all keys that the import does not write.
+   * Set only for a major upgrade: the ancestor timeline, and an LSN in it that is below `lsn`. For every key that the
+   * import does not write, the new timeline inherits the ancestor's value at that LSN.
    */
   readonly ancestor?: TimelineIndex['ancestor'];
 }
@@ -166,7 +180,9 @@ export class Timelines {
   /** The branch points of each timeline's children, by parent ID and then child ID. */
   readonly #children = new Map<string, Map<string, Lsn>>();
   readonly leases: Leases;
-  /** The timelines with progress that has not been reported to the safekeepers yet. */
+  /**
+   * The timelines whose progress, such as their ingested or uploaded LSN, has not been reported to the safekeepers yet.
+   */
   #moved = new Set<Timeline>();
   readonly #flushFailing = new Set<Timeline>();
   readonly #compactor: Compactor;
@@ -282,8 +298,9 @@ export class Timelines {
   }
 
   /**
-   * Stops and unloads a project's timelines, but leaves their files. `knownIds` includes timelines that could not be
-   * loaded. Returns the IDs of all of them.
+   * Stops and unloads a project's timelines, but leaves their files on disk. `knownIds` lists timelines that the caller
+   * knows the project to have, including any that failed to load. Returns those IDs and the IDs of the unloaded
+   * timelines.
    */
   async unload(tenantId: string, knownIds: readonly string[]): Promise<string[]> {
     const ids = new Set(knownIds);
@@ -388,8 +405,8 @@ export class Timelines {
   }
 
   /**
-   * Resolves when the object store has the new timeline, and also has an index of its ancestor that this pageserver
-   * uploaded.
+   * Resolves when the new timeline is in the object store, and this pageserver has also uploaded an index file for the
+   * timeline's ancestor.
    */
   async #storedWith(timeline: Timeline, ancestor: Timeline): Promise<void> {
     if (this.#remote === undefined) return;
@@ -430,11 +447,11 @@ export class Timelines {
         layers: [],
       };
       const timeline = this.#make(index, ancestor);
-      // Write to the disk and the store concurrently, because the caller is waiting. A crash may leave the timeline
-      // only in the store, which is harmless because the caller repeats the request.
+      // Write the new timeline to the local disk and to the object store concurrently, to reduce latency. A crash may
+      // leave the timeline only in the object store. That is harmless, because the caller then repeats the request.
       remote?.created(timeline);
       const stored = this.#storedWith(timeline, ancestor);
-      // Ignore an upload failure here. The caller handles it when it awaits the upload promise, `stored`.
+      // Avoid an unhandled rejection if the upload fails. The caller gets the error when it awaits `stored`.
       stored.catch(() => {});
       try {
         await this.#install(timeline);
@@ -699,8 +716,9 @@ export class Timelines {
   }
 
   /**
-   * Reports that the timeline's garbage collection horizon has moved, also for descendants that have no horizon of
-   * their own and so inherit it.
+   * Called when a timeline's garbage collection horizon has moved. Marks the timeline's progress as changed, so that it
+   * is reported to the safekeepers. Does the same for descendants that have no horizon of their own, and so inherit
+   * this one.
    */
   #horizonMoved(timeline: Timeline): void {
     const left = [timeline];

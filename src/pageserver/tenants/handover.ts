@@ -37,8 +37,8 @@ export async function prepareHandover(
     // Ignore flush errors, so that a full disk cannot block the project's move to another pageserver. That pageserver
     // ingests the missing WAL again.
     await timeline.flush().catch(() => {});
-    // Check the object store for lost objects first. Moving the project to another pageserver deletes the local files,
-    // which may be their last copies.
+    // Before the project moves to another pageserver, check whether the object store has lost any of this timeline's
+    // files. The move deletes the local files, which may be the last copies.
     const mayBeLost = timeline.index.layers.length > 0 || !indexes.has(timeline.timelineId);
     if (mayBeLost && !timeline.isStopped) await remote.findLoss(timeline, new Set());
     if (!timeline.isStopped) await timelines.stored(timeline).catch(unlessDeleted);
@@ -58,8 +58,9 @@ export async function prepareHandover(
 }
 
 /**
- * Prepares the next pageserver for a project's reads. This only reduces latency, so failures are ignored; a read of the
- * same data reports them.
+ * Warms up the pageserver that is taking over a project, for example by downloading the project's recently used layers.
+ * This only reduces the latency of the first reads, so failures are ignored. A later read of the same data reports
+ * them.
  */
 export async function warmUp(
   { timelines, receiver }: { readonly timelines: Timelines; readonly receiver: WalReceiver },

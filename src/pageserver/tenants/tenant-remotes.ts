@@ -1,6 +1,6 @@
 /**
- * A cluster pageserver's interfaces to the object store: one for each attached project, which writes under that
- * attachment's generation.
+ * Holds the object store clients of a pageserver in a multi-host cluster. There is one for each project that is
+ * attached to the pageserver. Each client names its objects with the generation of that attachment.
  */
 import { type Attachment, notAttached, TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 import { combinedStatus } from '../../api/pageserver.ts';
@@ -15,13 +15,14 @@ export class TenantRemotes implements Remotes {
   readonly #remotes = new Map<string, Remote>();
 
   /**
-   * `options.generation` is the generation of this pageserver process, not of a project's attachment. It is used for
-   * the templates that this process imports.
+   * `options.generation` is the generation number of this pageserver process. It is used only to upload the template
+   * timelines that this process imports. Each project's uploads use the generation of that project's attachment
+   * instead.
    */
   constructor(options: Options) {
     this.#options = options;
-    // A template timeline never changes, so the index that any pageserver uploaded for it is valid. The generation
-    // check therefore always passes.
+    // The uploads of template timelines skip the check that this pageserver's generation is the latest. A template
+    // never changes, so the index file that any pageserver uploaded for it is valid.
     this.#add(TEMPLATE_TENANT_ID, { ...options, since: 0, generations: { isLatest: async () => true } });
   }
 

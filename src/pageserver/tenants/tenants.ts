@@ -61,7 +61,7 @@ interface RoutedParams {
 }
 
 /**
- * The time that compute agents need to switch away from a project's previous pageserver, after the new one has warmed
+ * How long compute agents need to switch to a project's new pageserver, counted from when that pageserver has warmed
  * its caches.
  */
 const SWITCH_MS = 3_000;
@@ -71,8 +71,8 @@ export class Tenants implements TenantService {
   readonly #directory: string;
   readonly #attached = new Map<string, Tenant>();
   /**
-   * The timelines that may have a local directory, by tenant. Timelines created while a project is attached to this
-   * pageserver are added when it is detached.
+   * For each project, the IDs of the timelines that may have a directory on this pageserver's disk. A timeline that is
+   * created while the project is attached is added only when the project is detached.
    */
   readonly #onDisk = new Map<string, string[]>();
   readonly #locks = new KeyedMutex();
@@ -149,8 +149,8 @@ export class Tenants implements TenantService {
   }
 
   /**
-   * Wraps RPC methods so that a call for a project succeeds only if the project stays attached to this pageserver,
-   * under the generation named in the call, until the call ends.
+   * Wraps the pageserver's RPC methods with a check of the project's attachment. A call succeeds only if its project is
+   * attached to this pageserver under the generation that the call names, and stays attached until the call ends.
    */
   guard(methods: Readonly<Record<string, RpcMethod>>): Record<string, RpcMethod> {
     const guarded = (method: RpcMethod): RpcMethod => ({
@@ -161,8 +161,8 @@ export class Tenants implements TenantService {
   }
 
   /**
-   * Rejects all further requests to attach a project to this pageserver. The caller closes the timelines and their
-   * uploads.
+   * Rejects all further requests to attach a project to this pageserver. It does not close the loaded timelines or stop
+   * their uploads, which the caller must do.
    */
   close(): void {
     this.#isClosed = true;
@@ -243,7 +243,10 @@ export class Tenants implements TenantService {
     return { folders: findTimelineDirectories(this.#directory, timelineIds), broken };
   }
 
-  /** Loads any of the given timelines that are templates. Templates are never unloaded. */
+  /**
+   * Loads from the object store those of the given timelines that are templates (newly initialised Postgres clusters)
+   * and are not loaded yet. Templates are never unloaded.
+   */
   async #loadTemplates(timelineIds: Iterable<string | undefined>): Promise<void> {
     const { store, timelines } = this.#options;
     for (const id of timelineIds) {

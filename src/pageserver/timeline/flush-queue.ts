@@ -21,7 +21,7 @@ export interface FrozenLayer {
 }
 
 export interface FlushQueueOptions {
-  /** Makes the layer durable, and switches reads to the file. */
+  /** Writes the in-memory layer durably to layer files, and makes reads use those files instead. */
   readonly write: (frozen: FrozenLayer) => Promise<void>;
   /** Called after each flush, with the error if it failed. */
   readonly onFlush: (error: unknown) => void;
@@ -40,7 +40,7 @@ export class FlushQueue {
     () => this.#flushAll(),
     () => this.#layers.length > 0 && this.#error === undefined && !this.#isStopped,
   );
-  /** Resolves when a failed flush is retried. */
+  /** After a failed flush, resolves when the retry begins. */
   #retry: Promise<void> | undefined;
   #error: Error | undefined;
 
@@ -67,7 +67,10 @@ export class FlushQueue {
     this.#flushes.start();
   }
 
-  /** Removes the oldest in-memory layer from the flush queue. `write` calls this once reads use the layer's file. */
+  /**
+   * Removes the oldest in-memory layer from the flush queue. The `write` callback calls this after it has switched
+   * reads from that layer to its files.
+   */
   shift(): void {
     this.#layers.shift();
   }
@@ -89,8 +92,8 @@ export class FlushQueue {
   }
 
   /**
-   * Stops the queue, and resolves when no flush is running. Failed flushes are not retried. If `isGivenUp` is true,
-   * only the current flush is completed, and the other queued layers are not flushed.
+   * Stops the flush queue, and resolves when no flush is running. Failed flushes are no longer retried. If `isGivenUp`
+   * is true, the running flush finishes, but the layers queued behind it are not flushed.
    */
   async stop(isGivenUp: boolean): Promise<void> {
     this.#isStopped = true;

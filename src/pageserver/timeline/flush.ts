@@ -14,8 +14,8 @@ import type { MemoryLayer } from '../layers/memory-layer.ts';
 const SLICE_MS = 2;
 const TOUCHED_AT_ONCE = 32;
 /**
- * Flushed layers use larger blocks than compacted ones: compression is cheaper, and most are compacted before they are
- * read.
+ * The block size in the layer files that a flush writes. It is larger than in compacted layers, because large blocks
+ * are cheaper to compress, and most flushed layers are compacted before they are read.
  */
 const VALUE_BLOCK_BYTES = 64 * 1024;
 
@@ -25,8 +25,8 @@ export interface FlushOptions {
   /** The end of the LSN range of the layers to write. */
   readonly lsnEnd: Lsn;
   /**
-   * The layer files that were written directly for one very large record, with the same LSN range. They cover a
-   * contiguous key range, which the flushed layers must not overlap.
+   * The layer files to which the pages of one very large WAL record were written directly, bypassing memory. They have
+   * the same LSN range as the layers being flushed, so the flushed layers must not overlap their contiguous key range.
    */
   readonly bulk: readonly LayerDescription[];
 }

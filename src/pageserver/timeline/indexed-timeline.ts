@@ -1,6 +1,6 @@
 /**
- * Adapts a timeline for searches in its WAL index (timeline/wal-search.ts). Adapters for its ancestors are created on
- * demand.
+ * Wraps a timeline in the interface that timeline/wal-search.ts needs to find WAL records by LSN or by time. The
+ * wrappers of its ancestors are created on demand.
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -8,7 +8,7 @@ import type { TimelineReader } from './timeline-access.ts';
 import type { WalIndexChunk } from './wal-index.ts';
 import { type IndexedTimeline, stateOfTime } from './wal-search.ts';
 
-/** The parts of a `Timeline` that a lookup of a record by LSN or by time reads. */
+/** The members of `Timeline` that are needed to find a WAL record by LSN or by time. */
 interface SearchableTimeline extends TimelineReader {
   readonly branchLsn: Lsn;
   readonly horizon: { readonly lsn: Lsn } | undefined;

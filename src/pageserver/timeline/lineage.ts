@@ -41,7 +41,8 @@ export interface Ancestor {
  */
 export function makeLineage(own: History, ancestors: readonly Ancestor[]): LineageStep[] {
   const steps: LineageStep[] = [{ history: own, endLsn: Infinity, filter: undefined, groups: NO_GROUPS }];
-  // Reads can skip an ancestor that has ingested WAL up to the branch point and has no value at or before that point.
+  // Reads skip an ancestor from which there is nothing to inherit: it has ingested all WAL up to the branch point, and
+  // has stored no value at or before that LSN.
   const hasValues = ({ history, endLsn }: Ancestor): boolean =>
     history.lastRecordLsn < endLsn || oldestValueLsn(history) <= endLsn;
   if (ancestors.length < FILTERED_FROM) {
@@ -94,8 +95,8 @@ function oldestValueLsn({ memoryLayers, layerMap }: History): Lsn {
 }
 
 /**
- * The cached Bloom filters of ancestors' keys, by timeline (for a group of ancestors, its nearest member) and then by
- * group size and end LSN.
+ * Caches the Bloom filters of the keys in groups of ancestor timelines. The outer map's key is the group's nearest
+ * ancestor. The inner map's key is the group's size and the LSN up to which that ancestor is inherited.
  */
 const made = new WeakMap<History, Map<string, KeyFilter>>();
 

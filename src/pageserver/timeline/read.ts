@@ -58,7 +58,7 @@ export interface LineageStep {
   readonly groups: readonly { readonly filter: KeyFilter; readonly next: number }[];
 }
 
-/** A timeline's history and those that it inherits, nearest first. */
+/** The timelines that a read searches: the timeline itself, followed by its ancestors, nearest first. */
 export type Lineage = readonly LineageStep[];
 
 /**
@@ -67,7 +67,7 @@ export type Lineage = readonly LineageStep[];
  */
 export type Replay = (page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion) => void;
 
-/** A scan result: an existing key and the image of its value. */
+/** One result of a scan over a key range: a key that exists, and its complete value. */
 export type KeyImage = [key: Key, image: Buffer];
 
 /** Receives the stored images and WAL records from which each of a range of pages is built. */
@@ -76,7 +76,10 @@ export interface PageCollector extends Collector {
   endPage(base: Buffer | undefined): void;
 }
 
-/** A cached fork size at a visible LSN of a timeline, where it can no longer change. */
+/**
+ * The cached size of a relation fork at one LSN of a timeline. Ingest has already reached that LSN, so the size cannot
+ * change.
+ */
 interface KnownSize extends RelationFork {
   readonly number: number;
   readonly lsn: Lsn;
@@ -102,7 +105,7 @@ export class HistoryReader {
   #ownerLsn: Lsn = 0;
   readonly #sizes: (KnownSize | undefined)[] = Array.from({ length: 256 }, () => undefined);
 
-  /** `blocks` must be the block cache of all layers that this reader reads. */
+  /** `blocks` must be the same block cache that the layers use, for every layer that this reader reads. */
   constructor(cache: PageCache, blocks: BlockCache, replay: Replay) {
     this.#cache = cache;
     this.#blocks = blocks;
@@ -329,8 +332,9 @@ export function buildPage(
 }
 
 /**
- * Skips the largest group of ancestors whose Bloom filter rules out the key, and returns the position of the next
- * ancestor to search. Returns `step` if every group may have the key.
+ * Skips the largest group of ancestor timelines whose combined Bloom filter rules out the key. Returns the position in
+ * the list of ancestors at which the search continues. This is the current position, `step`, if no filter rules out the
+ * key.
  */
 function skipGroups(groups: LineageStep['groups'], step: number, first: number, second: number): number {
   for (let i = 0; i < groups.length; i++) {

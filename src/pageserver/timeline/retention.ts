@@ -77,7 +77,10 @@ export function historyGone(timelineId: string, lsn: Lsn, oldestLsn: Lsn, horizo
   return gone(timelineId, formatLsn(lsn), oldestLsn, horizon);
 }
 
-/** Builds the `history-gone` error for a time in milliseconds since 1970. */
+/**
+ * Builds the `history-gone` error for a request for a point in time whose history is no longer retained. `timeMs` is in
+ * milliseconds since 1970.
+ */
 export function timeGone(
   timelineId: string,
   timeMs: number,

@@ -76,9 +76,9 @@ export interface TimelineWriter extends Pick<TimelineReader, 'pgVersion' | 'last
  */
 export interface TimelineReader {
   readonly pgVersion: PgVersion;
-  /** The end of the last visible record. */
+  /** The end LSN of the last WAL record that has been ingested and is visible to readers. */
   readonly lastRecordLsn: Lsn;
-  /** The start of the last visible record, which is the next record's xl_prev. */
+  /** The start LSN of the last WAL record that is visible to readers. The next record's xl_prev points to it. */
   readonly lastRecordStartLsn: Lsn;
   /** Returns the value at `lsn`, or undefined if the key did not exist. The caller must not modify it. */
   getImage(key: Key, lsn: Lsn): Buffer | undefined;
@@ -86,6 +86,9 @@ export interface TimelineReader {
   getPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn): Buffer;
   /** Returns the keys in the range that existed at `lsn`, in order. */
   scan(range: KeyRange, lsn: Lsn): KeyImage[];
-  /** Resolves when `lsn` is visible; rejects with `timeout`, or `unavailable` on abort and when ingest has stopped. */
+  /**
+   * Resolves when the timeline has ingested WAL up to `lsn`. Rejects with `timeout` if the wait times out, and with
+   * `unavailable` if the signal aborts or ingest has stopped.
+   */
   waitLsn(lsn: Lsn, timeoutMs: number, signal?: AbortSignal): Promise<void>;
 }

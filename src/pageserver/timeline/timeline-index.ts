@@ -39,8 +39,8 @@ export interface TimelineIndex {
   readonly pgVersion: PgVersion;
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
   /**
-   * The start of the timeline's own WAL: ancestor.lsn, or the end of the last record of the imported or upgraded
-   * cluster.
+   * The LSN at which the timeline's own WAL starts. For a branch, this is `ancestor.lsn`. After an import or a major
+   * upgrade, it is the end of the new Postgres cluster's last WAL record.
    */
   readonly startLsn: Lsn;
   /** Start of the record that ends at startLsn. */
@@ -48,7 +48,10 @@ export interface TimelineIndex {
   readonly diskConsistentLsn: Lsn;
   /** Start of the record that ends at diskConsistentLsn. */
   readonly diskConsistentRecordLsn: Lsn;
-  /** The garbage collection horizon. History below it is unreadable, except at retained points (retention.ts). */
+  /**
+   * The garbage collection horizon. History below it is unreadable, except at branch points and leased LSNs
+   * (retention.ts).
+   */
   readonly horizon?: Horizon | undefined;
   /**
    * Marks the timeline as deleted. It is set before any file is removed, and the timeline then no longer exists,
@@ -66,7 +69,10 @@ export function branchLsnOf({ ancestor, startLsn }: TimelineIndex): Lsn {
   return ancestor?.lsn ?? startLsn;
 }
 
-/** Returns the LSN before which neither the retained history nor a replication slot needs the timeline's WAL. */
+/**
+ * Returns the LSN of the timeline's oldest WAL that is still needed, either for the retained history or by a
+ * replication slot.
+ */
 export function oldestWalLsnOf({ horizon, startLsn }: TimelineIndex): Lsn {
   return horizon?.slotLsn ?? horizon?.lsn ?? startLsn;
 }
@@ -77,7 +83,7 @@ interface HorizonJson {
   slotLsn?: string;
 }
 
-/** The JSON form of the index, which remote/remote-index.ts also uses. */
+/** The JSON form of a timeline's index file. remote/remote-index.ts uses it too. */
 export interface TimelineIndexJson {
   tenantId: string;
   timelineId: string;
@@ -130,8 +136,8 @@ export function encodeChecked(magic: string, version: number, json: unknown): Bu
 }
 
 /**
- * Verifies the output of `encodeChecked`, and passes its JSON to `read`. If either step fails, throws the error that
- * `damaged` builds.
+ * Checks the header line and checksum of bytes that `encodeChecked` produced, and passes their JSON to `read`. If the
+ * check or `read` fails, throws the error that `damaged` builds.
  */
 export function decodeChecked<T>(
   bytes: Buffer,

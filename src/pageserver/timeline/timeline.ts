@@ -68,7 +68,10 @@ export interface TimelineOptions {
   readonly retainedLsns: (timeline: Timeline) => readonly Lsn[];
   /** Called after each change of the timeline's index file, which lists its layers. */
   readonly onIndex?: (timeline: Timeline) => void;
-  /** Called when more of the timeline is confirmed durable in the object store. */
+  /**
+   * Called when the timeline's `remoteConsistentLsn` or `remoteOldestLsn` changes. These LSNs describe its confirmed
+   * copy in the object store.
+   */
   readonly onRemote?: (timeline: Timeline) => void;
   /** Called when the timeline's garbage collection horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
@@ -127,7 +130,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #remoteConsistentLsn: Lsn;
   #remoteOldestLsn: Lsn;
 
-  /** `localFiles` lists the files in the directory. If it is omitted, all layers are assumed to be local. */
+  /**
+   * `localFiles` lists the files in the timeline's directory, which shows which layers are on the local disk. If it is
+   * omitted, all layers are assumed to be on the local disk.
+   */
   constructor(
     directory: string,
     index: TimelineIndex,
@@ -173,7 +179,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#index.pgVersion;
   }
 
-  /** The timeline's durable state. */
+  /** The contents of the timeline's index file: its metadata and its list of layers, as they are on disk. */
   get index(): TimelineIndex {
     return this.#index;
   }
@@ -199,9 +205,11 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * The LSN of the oldest WAL that the timeline's index in the object store needs. It is updated when the control plane
-   * confirms this pageserver's generation. Until the first confirmation, it comes from the local index. That value
-   * cannot make safekeepers delete WAL, because `remoteConsistentLsn` is then still the timeline's start.
+   * The LSN of the oldest WAL that safekeepers must retain, according to the timeline's index file in the object store.
+   * It is updated when the control plane confirms that this pageserver's generation is the latest.
+   *
+   * Until the first confirmation, the value comes from the local index file. That is safe: `remoteConsistentLsn` is
+   * then still the timeline's start, so safekeepers delete no WAL.
    */
   get remoteOldestLsn(): Lsn {
     return this.#remoteOldestLsn;
@@ -259,8 +267,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     if (this.#horizon !== undefined) return this.#horizon.lsn;
     let oldestLsn = this.branchLsn;
     for (const ancestor of this.ancestors()) {
-      // If the ancestor's garbage collection horizon is after the branch point, the branch point itself is still
-      // readable, but no earlier LSN is guaranteed to be.
+      // History is readable from the ancestor's garbage collection horizon on. If that horizon is after the branch
+      // point, use the branch point, which garbage collection always retains.
       if (ancestor.#horizon !== undefined) return Math.min(oldestLsn, ancestor.#horizon.lsn);
       oldestLsn = ancestor.branchLsn;
     }
@@ -273,7 +281,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return [this, ...this.ancestors()].find((timeline) => timeline.horizon?.lsn === oldestLsn)?.horizon;
   }
 
-  /** Returns the LSNs that stay readable below the horizon: branch points and leases. */
+  /**
+   * Returns the LSNs that stay readable although they are below the garbage collection horizon: the branch points of
+   * child timelines, and leased LSNs.
+   */
   retainedLsns(): readonly Lsn[] {
     return this.#options.retainedLsns(this);
   }
@@ -337,7 +348,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#frozen.error;
   }
 
-  // ---- writing
+  // ---- Writing values
 
   put(key: Key, lsn: Lsn, value: Buffer): void {
     assert(lsn >= this.#lastRecordLsn, 'a put is above what is visible');
@@ -350,9 +361,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Writes the pages of a WAL record that is too large for memory directly to layer files. These files enter the
-   * timeline's index only when the record's other values are flushed. A crash before then leaves only unreferenced
-   * files.
+   * Writes the pages of a WAL record that is too large for memory directly to layer files. The timeline's index file
+   * lists these layers only once the record's remaining values have been flushed from memory. A crash before then
+   * leaves only unreferenced files.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void> {
     const done = this.#writeBulk(pieces, endLsn, signal);
@@ -366,8 +377,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // An ancestor with the same ID means that this is the temporary timeline of a layer repair. It has no WAL index
-    // chunk to continue: it begins where a flush ended, and that flush stored the complete chunk.
+    // A layer repair uses a temporary timeline, which has the same ID as its ancestor. Such a timeline inherits no
+    // partial chunk of the WAL record index, because it begins where a flush ended, and that flush stored the complete
+    // chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
@@ -396,14 +408,14 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Returns undefined if ingest may continue, or else a promise that resolves when it may or the timeline stops. Ingest
-   * thus waits while flushes fail, which bounds memory.
+   * Returns undefined if ingest may continue. If too many in-memory layers await their flush, returns a promise that
+   * resolves when there is room or the timeline stops. Ingest thus pauses while flushes fail, which bounds memory use.
    */
   writable(): Promise<void> | undefined {
     return this.#frozen.isFull ? this.#frozen.room() : undefined;
   }
 
-  // ---- reading
+  // ---- Reading values
 
   getImage(key: Key, lsn: Lsn): Buffer | undefined {
     this.assertReadable(lsn);
@@ -423,7 +435,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.reader.readPages(this.lineage, fork, firstBlk, count, lsn, this.versions, out, offset);
   }
 
-  /** Whether a read of this many pages is part of a scan of a large relation. */
+  /** Returns true if a read of `count` pages counts as part of a sequential scan of a large relation. */
   isScan(fork: RelationFork, count: number, lsn: Lsn): boolean {
     this.assertReadable(lsn);
     return fork.spc !== 0 && this.#options.reader.isScan(this.lineage, fork, count, lsn, this.versions);
@@ -477,9 +489,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return this.#lineage;
   }
 
-  // ---- lifecycle
+  // ---- Flushing, stopping and deleting the timeline
 
-  /** Stops this timeline's ingest and fails its waiters with `error`. Passing undefined lets ingest resume. */
+  /**
+   * Stops ingesting WAL into this timeline, and rejects the requests that are waiting for an LSN. `error` is the cause.
+   * Passing undefined lets ingest resume.
+   */
   setIngestError(error: Error | undefined): void {
     this.#ingestError = error;
     if (error !== undefined) this.waiters.fail(this.#stoppedError());
@@ -566,8 +581,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Stops the timeline without a flush, because its project is being attached anew, here or on another pageserver.
-   * Afterwards it writes nothing to its directory.
+   * Stops the timeline without flushing its in-memory layers. This is used when its project is about to be loaded again
+   * from the object store, by this pageserver or by another. Afterwards the timeline writes nothing to its directory.
    */
   async detach(): Promise<void> {
     if (this.#stopped === undefined) await this.#stop('detached');
@@ -596,7 +611,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#memoryLayers = [];
   }
 
-  // ---- internals
+  // ---- Private methods
 
   async #writeBulk(
     pieces: AsyncIterable<readonly KeyValue[]>,
@@ -685,7 +700,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     layer.release();
   }
 
-  /** Durably replaces the index with the result of `change`. Index writes are serialized. */
+  /** Durably replaces the timeline's index file with the result of `change`. These writes run one at a time. */
   #writeIndex(change: (index: TimelineIndex) => TimelineIndex): Promise<void> {
     const written = this.#indexWritten.then(async () => {
       const index = change(this.#index);
@@ -713,7 +728,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return new LayerFile(layerPath(this.directory, description), description, this.#options.layerCache);
   }
 
-  /** Returns the nearest ancestor that has not yet ingested the history that a read at `lsn` inherits from it. */
+  /**
+   * Returns the nearest ancestor that has not yet ingested all the WAL that a read of this timeline at `lsn` depends
+   * on, with the LSN that it must reach.
+   */
   #invisibleAncestor(lsn: Lsn): { timeline: Timeline; lsn: Lsn } | undefined {
     if (this.#areAncestorsVisible) return undefined;
     let endLsn = Math.min(lsn, this.branchLsn);

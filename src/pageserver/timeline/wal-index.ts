@@ -59,7 +59,8 @@ const BUCKET_SIZE = 65536;
 const CHUNK_VERSION = 2;
 const CHUNK_HEADER_SIZE = 21;
 /**
- * The header size of a WAL index chunk in format version 1, which lacked the LSN at which the clock was last set back.
+ * The header size of a chunk in version 1 of this format. That version did not store the LSN at which Postgres' clock
+ * was last set back.
  */
 const CHUNK_HEADER_SIZE_1 = 15;
 /**
@@ -67,7 +68,7 @@ const CHUNK_HEADER_SIZE_1 = 15;
  * the clock and logging its commit, and below typical manual adjustments.
  */
 export const SET_BACK_US = 10_000_000;
-/** The time before any commit, which is less than every real time. */
+/** Stands for the latest commit time while there has been no commit. It is less than every real time. */
 export const NO_TIME = -Infinity;
 
 export class WalIndexError extends Error {
@@ -85,7 +86,10 @@ export interface WalIndexChunk {
   readonly setBackLsn: Lsn;
   readonly starts: readonly Lsn[];
   readonly ends: readonly Lsn[];
-  /** The record index and time of each commit, in WAL order. */
+  /**
+   * The commits in this chunk, in WAL order. `record` is the commit's position in `starts` and `ends`, and `timeUs` is
+   * its timestamp.
+   */
   readonly commits: readonly { readonly record: number; readonly timeUs: number }[];
 }
 
@@ -101,9 +105,14 @@ export function bucketOfChunkKey(key: Key): number {
   return key.spc * 2 ** 32 + key.db;
 }
 
-/** The state of Postgres' clock at a position in the WAL, inferred from the commit timestamps up to that position. */
+/**
+ * What the commit timestamps up to a position in the WAL show about Postgres' system clock: the latest time, and where
+ * the clock was last set back.
+ */
 export interface ClockState {
-  /** The latest commit time since the clock was last set back; NO_TIME before any commit. */
+  /**
+   * The latest commit time since Postgres' system clock was last set back, or NO_TIME if there has been no commit yet.
+   */
   readonly latestUs: number;
   /** The start of the last commit at which the clock was set back, or 0 if there is none. */
   readonly setBackLsn: Lsn;
@@ -161,8 +170,9 @@ export class WalIndexTail {
   }
 
   /**
-   * Adds a record to the WAL index; pass `commitTimeUs` if it is a commit. If the record starts a new bucket (64 KiB of
-   * WAL), returns the completed chunk and its bucket number.
+   * Adds a WAL record to the index of record boundaries and commit times. Pass `commitTimeUs` if the record is a
+   * commit. The index has one chunk for each 64 KiB range (bucket) of WAL. If the record is the first of a new bucket,
+   * returns the previous bucket's completed chunk and that bucket's number.
    */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs?: number): { bucket: number; bytes: Buffer } | undefined {
     let complete: { bucket: number; bytes: Buffer } | undefined;

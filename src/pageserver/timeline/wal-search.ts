@@ -24,10 +24,13 @@ export interface IndexedTimeline {
   readonly reader: TimelineReader;
   /** The start of the timeline's own history: the branch point or, without an ancestor, the LSN of the import. */
   readonly startLsn: Lsn;
-  /** The newest chunk of the WAL index, which ingest still holds only in memory (`Ingest.indexTail`). */
+  /**
+   * The newest chunk of the index of WAL record boundaries and commit times. Ingest still holds this chunk only in
+   * memory (`Ingest.indexTail`).
+   */
   readonly tail?: WalIndexChunk | undefined;
   readonly ancestor?: IndexedTimeline | undefined;
-  /** The garbage collection horizon, if any. The index may lack entries below it. */
+  /** The garbage collection horizon, if any. WAL records below it may no longer be indexed. */
   readonly horizonLsn?: Lsn | undefined;
 }
 
@@ -147,9 +150,13 @@ function ownerOf(timeline: IndexedTimeline, lsn: Lsn): IndexedTimeline {
   return owner;
 }
 
-/** Returns the time of the commit that starts at `startLsn`, or undefined if the index no longer has it. */
+/**
+ * Returns the time of the commit record that starts at `startLsn`, or undefined if the index of WAL records no longer
+ * has that commit.
+ */
 function timeOfCommit(timeline: IndexedTimeline, startLsn: Lsn): number | undefined {
-  // Add 1, because a record that starts exactly at a branch point belongs to the child timeline, not to its ancestor.
+  // `ownerOf` finds the timeline of the record that ends at an LSN. Add 1 to get the timeline of the record that starts
+  // at `startLsn`, which at a branch point is the child.
   const found = chunkAtOrBefore(ownerOf(timeline, startLsn + 1), walIndexBucket(startLsn));
   const record = found?.chunk.starts.indexOf(startLsn) ?? -1;
   return found?.chunk.commits.find((commit) => commit.record === record)?.timeUs;
@@ -209,8 +216,9 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // If a commit before this chunk is already later than `timeUs`, that commit precedes the WAL index, which begins at
-  // an import or at the garbage collection horizon. Return the LSN at which the index begins.
+  // If the latest commit before this chunk is already later than `timeUs`, the commit being searched for is older than
+  // the indexed WAL. Return the LSN at which the indexed WAL begins: the timeline's import, or its garbage collection
+  // horizon.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;
@@ -249,8 +257,8 @@ function chunkAtOrBefore(
   const lsn = reader.lastRecordLsn;
   const direct = reader.getImage(walIndexChunkKey(bucket), lsn);
   if (direct !== undefined) return { bucket, chunk: decodeChunk(direct) };
-  // The WAL index has no chunk for a 64 KiB range that lies inside one large record, so search backwards in growing
-  // steps.
+  // No record starts in this 64 KiB range of WAL, as when it lies inside one large record, so it has no index chunk.
+  // Search backwards for the nearest chunk, in growing steps.
   for (let end = bucket, width = 16; end > 0; width *= 16) {
     const start = Math.max(0, end - width);
     const last = reader.scan({ start: walIndexChunkKey(start), end: walIndexChunkKey(end) }, lsn).at(-1);

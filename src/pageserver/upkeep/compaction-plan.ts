@@ -22,7 +22,7 @@ export const RUNS_TO_MERGE = 4;
 export const RUNS_TO_HURRY = 12;
 /** If the newest sorted run of layers covers at least this much WAL, ingest counts as heavy. */
 export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
-/** When planning a compaction, smaller sorted runs of layers are treated as having this size. */
+/** When a compaction is planned, a sorted run of layers that is smaller than this counts as having this size. */
 export const RUN_BYTES_MIN = 1024 * 1024;
 
 export interface LayerRun {

@@ -236,7 +236,8 @@ describe("compaction of a timeline's layers", () => {
     };
     for (let i = 0; i < RUNS_TO_MERGE - 1; i++) await write();
     const before = new Set(readdirSync(root.directory));
-    // Put a directory at the temporary index path, so that the index write fails before it can replace the old index.
+    // Make the write of the timeline's index file fail before it replaces the old index, by creating a directory where
+    // the temporary file would go.
     const next = join(root.directory, 'index.partial');
     mkdirSync(next);
     await assert.rejects(

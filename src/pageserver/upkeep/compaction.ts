@@ -141,7 +141,10 @@ export class Compaction {
     });
   }
 
-  /** Runs work that replaces layers, after all such work that was queued earlier. */
+  /**
+   * Queues a task that replaces layer files. It starts when all earlier such tasks, including compactions, have
+   * finished.
+   */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#last.then(() => this.#small).then(work);
     this.#last = done.catch(() => {});
@@ -151,7 +154,7 @@ export class Compaction {
   async #run(): Promise<void> {
     for (const timeline of this.#waiting) {
       this.#waiting.delete(timeline);
-      // If the timeline needs another compaction, it is queued behind the other timelines.
+      // After a compaction, check whether the timeline needs another one. If so, it goes to the back of the queue.
       await this.merge(timeline, planMerge)
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
@@ -214,7 +217,7 @@ export class Compaction {
   #repair(timeline: Timeline, damage: LayerCorruptError): void {
     this.#options.repair?.(damage).then(
       () => this.request(timeline),
-      () => {}, // The layer repair has already logged its error.
+      () => {}, // Ignore a failure of the repair, which logs its own error.
     );
   }
 

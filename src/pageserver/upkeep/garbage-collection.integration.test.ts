@@ -142,8 +142,8 @@ describe('garbage collection of page history', () => {
             const size = model.read(SIZE, model.lastRecordLsn)?.readUInt32LE(0) ?? 0;
             if (what < 8) {
               const next = a % 4;
-              // As in ingest, each block that is added when a relation fork grows gets a tombstone, which hides its
-              // older contents.
+              // When the relation fork grows, write a tombstone for each new block, as real WAL ingest does. The
+              // tombstone hides the block's contents from before an earlier truncation.
               for (let blk = size; blk < next; blk++) put(BLOCKS[blk]!, encodeTombstone());
               put(SIZE, next === 0 ? encodeTombstone() : encodeCountImage(next));
             } else if (what < 15) {
@@ -391,7 +391,7 @@ describe('garbage collection of page history', () => {
     await root.flush();
     nowMs += LEASE_MS;
     windowStart.set(id(1), root.lastRecordLsn);
-    // A directory at the temporary index path makes the index write fail.
+    // Make the write of the timeline's index file fail, by creating a directory where the temporary file would go.
     const partial = join(root.directory, 'index.partial');
     mkdirSync(partial);
     await timelines.garbage.run(timelines.all(), true);

@@ -99,15 +99,18 @@ export class GarbageCollection {
 
   /** Returns the history that a compaction of the timeline must keep readable, or undefined for all of it. */
   retentionOf(timeline: Timeline): Retention | undefined {
-    // Use the garbage collection horizon that is on disk, so that a compaction never drops history that would be
-    // readable again after a restart.
+    // Use the garbage collection horizon that is stored on disk, not the newer one in memory. A restart goes back to
+    // the stored horizon, so history after it must not be dropped yet.
     const { horizon } = timeline.index;
     if (horizon === undefined || !this.#isAllowed(timeline)) return undefined;
     const lsns = [...new Set(timeline.retainedLsns())].filter((lsn) => lsn < horizon.lsn);
     return { horizonLsn: horizon.lsn, lsns: lsns.sort((a, b) => a - b) };
   }
 
-  /** Call when a retained LSN of the timeline is released, so that its layers are collected again. */
+  /**
+   * Call when a branch point or a leased LSN of the timeline is no longer needed. Garbage collection then processes the
+   * timeline's old layers again.
+   */
   released(timeline: Timeline): void {
     this.#collectedLsns.delete(timeline);
   }

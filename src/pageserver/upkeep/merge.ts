@@ -107,11 +107,14 @@ class Merge {
   readonly #lsnEnd: Lsn;
   readonly #written: LayerDescription[] = [];
   #writer: LayerWriter | undefined;
-  /** A reusable buffer for the latest image, because allocating one per image costs more than building it. */
+  /**
+   * A reusable buffer for the page image that compaction built last. Allocating a buffer for each image would cost more
+   * than building the image.
+   */
   readonly image = newImage();
   /**
-   * The relation fork that compaction handled last. `#sizes` caches its sizes at the retained LSNs and at the garbage
-   * collection horizon.
+   * The relation fork whose sizes are cached in `#sizes`. These are its sizes at each retained LSN (branch point or
+   * lease) and at the garbage collection horizon.
    */
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
@@ -227,8 +230,8 @@ class Merge {
       for (let point = 0; !isNeeded && point < lsns.length; point++) {
         isNeeded = lsn <= lsns[point]! && lsns[point]! < nextBaseLsn && isVisibleAt(point);
       }
-      // For a value at or below the garbage collection horizon, check only whether a read exactly at the horizon needs
-      // it. No read at a later LSN can need the value otherwise.
+      // A value at or below the garbage collection horizon is also retained if a read exactly at the horizon needs it.
+      // Later LSNs need no check: a read at a later LSN can need this value only if the read at the horizon does.
       if (lsn <= horizonLsn && nextBaseLsn > horizonLsn && isVisibleAt(lsns.length)) {
         lastOfHorizon ??= entry;
         if (!isNeeded) {
@@ -332,8 +335,9 @@ class ImageChain {
   readonly #merge: Merge;
   readonly #key: Key;
   /**
-   * The page image on which `#values` are replayed. If undefined, replay starts from zeros when `#isBaseKnown` is true,
-   * and otherwise from the page as it was before the layers being compacted.
+   * The page image on which the changes in `#values` are replayed. If it is undefined and `#isBaseKnown` is true,
+   * replay starts from a page of zeros. If it is undefined and `#isBaseKnown` is false, the starting page is read from
+   * layers older than those being compacted.
    */
   #page: Buffer | undefined;
   #isBaseKnown = false;
@@ -347,8 +351,9 @@ class ImageChain {
   }
 
   /**
-   * Adds the page's next stored value. Returns a page image to store after it, which the caller must copy immediately,
-   * or undefined. `nextLsn` is the LSN of the following value.
+   * Adds the page's next stored value (an image or a change). If too many changes have accumulated, returns a page
+   * image for compaction to store after this value. The caller must copy that image immediately. `nextLsn` is the LSN
+   * of the following value, if any.
    */
   add(value: Buffer, lsn: Lsn, nextLsn: Lsn | undefined): Buffer | undefined {
     const kind = value[0]!;
@@ -368,7 +373,8 @@ class ImageChain {
       return this.#image();
     } catch (error) {
       if (error instanceof LayerAbsentError) throw error;
-      // If the page cannot be built, keep its records unchanged. A read of it then reports the error.
+      // Redo failed, so store no image of this page, and keep its WAL records unchanged. A later read of the page
+      // reports the error.
       this.#isBroken = true;
       return undefined;
     }
@@ -396,7 +402,7 @@ class ImageChain {
  */
 class RunCursor {
   readonly #entries: Iterator<KeyEntries, undefined>;
-  /** Reusable block memory, by size. */
+  /** Free buffers that can be reused for decoding layer blocks, by size in bytes. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
   /** The buffers of the decoded layer blocks that the iterator has moved past. `recycle` makes them reusable. */
   readonly #left: ArrayBufferLike[] = [];
@@ -407,7 +413,7 @@ class RunCursor {
     this.current = this.#entries.next().value;
   }
 
-  /** Appends the entries of `key` to `to`. */
+  /** Appends the layer entries of `key` to the array `to`, and advances the cursor past them. */
   take(key: Key, to: LayerEntry[]): void {
     while (this.current !== undefined && compareKeys(this.current.key, key) === 0) {
       const { entries, left } = this.current;

@@ -60,7 +60,7 @@ function read(file: string): Record<string, number> | undefined {
   const rest = text.slice(head?.[0].length ?? 0);
   if (head !== null && crc32c(Buffer.from(rest)) !== parseInt(head[1]!, 16)) return undefined;
   try {
-    // A retention file without the header line was written by an earlier version of Strata.
+    // Also accept a file without the header line, which an earlier version of Strata wrote.
     return JSON.parse(rest) as Record<string, number>;
   } catch {
     return undefined;

@@ -99,8 +99,9 @@ export async function openWalDirectory(directory: string, startLsn?: Lsn): Promi
 }
 
 /**
- * Opens a directory at the redo LSN of the first checkpoint whose redo LSN is also in the directory. From there, the
- * first change to each page has a full-page image. Without such a checkpoint, opens it at the first record.
+ * Opens a directory of WAL segments for reading. Reading starts at the earliest checkpoint redo LSN that the directory
+ * contains, because after it the first change to each page has a full-page image. If there is no such checkpoint,
+ * reading starts at the first record.
  */
 export async function openWalDirectoryAtCheckpoint(directory: string): Promise<WalSource> {
   const source = await openWalDirectory(directory);

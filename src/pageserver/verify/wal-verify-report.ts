@@ -72,8 +72,8 @@ export interface VerifyReport {
   /** The counts by resource manager and record type, in order of first appearance. */
   readonly types: readonly TypeReport[];
   /**
-   * The number of visibility map bits that redo had set but the primary did not, and that no later record cleared. They
-   * also count as mismatches.
+   * The number of visibility map bits that are set in a replayed page but not in Postgres' own page, and that no later
+   * WAL record cleared. These bits are also included in `mismatches`.
    */
   readonly visibilityBitsLeft: number;
 }

@@ -37,7 +37,10 @@ before(async () => {
 
 after(() => wal[Symbol.dispose]());
 
-/** Copies a database with WAL_LOG, which loses its visibility map bits in WAL, and then changes some of those maps. */
+/**
+ * Copies a database with the WAL_LOG strategy, whose WAL omits the bits of the visibility map pages. Then changes some
+ * of those maps in the copy.
+ */
 async function copyDatabase(client: pg.Client): Promise<void> {
   await client.query('CREATE DATABASE copied STRATEGY wal_log');
   const copied = new pg.Client({ host: client.host, port: client.port, user: 'postgres', database: 'copied' });

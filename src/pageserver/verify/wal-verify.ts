@@ -99,7 +99,10 @@ class Verifier {
   readonly #version: PgVersion;
   readonly #pages: VerifyPages;
   readonly #types = new Map<number, TypeReport>();
-  /** The relations that were created in this WAL. Their unseen pages are known to be zeros. */
+  /**
+   * The relations that were created in the WAL being verified. Any of their pages that no record has touched yet is
+   * known to be all zeros.
+   */
   readonly #created = new Set<string>();
   /**
    * The visibility map pages whose contents are unknown, because their last full-page image omitted the map bits as its
@@ -159,8 +162,8 @@ class Verifier {
       }
       await setImmediate();
     }
-    // If no valid WAL was found after the point where reading stopped, use the LSN at which the source's WAL resumes
-    // after a missing segment file, if any.
+    // Report where valid WAL resumes after the point at which verification stopped. If no such WAL was found, use the
+    // LSN at which the source continues after a missing segment file, if any.
     if (!isLimited) resumesAtLsn ??= this.#source.resumesAtLsn;
     this.#settlePendingClears();
     this.#progress();
@@ -211,7 +214,8 @@ class Verifier {
       applyRecord(page, record, block.id, this.#version);
     } catch (error) {
       if (!(error instanceof RedoError)) throw error;
-      // An unsupported record is not a mismatch, and has already been counted.
+      // Count a redo failure as a mismatch, unless the record is of a type that Strata does not support. Such a record
+      // has already been counted as unsupported.
       if (!isRefused(record)) this.#mismatch(type, { ...placeOf(record, block), reason: error.message });
       this.#takeExpected(record, block, fork, page);
       return;
