@@ -21,7 +21,7 @@ import { Tenants } from './tenants.ts';
 const TENANT = 'a'.repeat(32);
 const TIMELINE = `b${ROOT.slice(1)}`;
 
-describe('moving a project between pageservers', () => {
+describe('a project moves between pageservers without losing data', () => {
   let root: string;
   let store: ObjectStore;
   let latest: number;
@@ -90,7 +90,7 @@ describe('moving a project between pageservers', () => {
   });
 
   for (const prefix of [LAYERS_PREFIX, INDEXES_PREFIX]) {
-    test(`a handover uploads the project again if the store has lost ${prefix}`, async () => {
+    test(`a handover re-uploads a project if the object store has lost ${prefix}`, async () => {
       await lose(prefix);
       await first.tenants.handOver(attachment);
       await attach(second);
@@ -118,7 +118,7 @@ describe('moving a project between pageservers', () => {
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
   });
 
-  test("WAL is released only below a GC horizon that the project's current pageserver uploaded", async () => {
+  test("a pageserver that has lost a project cannot release the project's WAL", async () => {
     const [retained, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
     for (const lsn of [retained, end]) {
@@ -144,7 +144,7 @@ describe('moving a project between pageservers', () => {
     assert.equal(await released(first), retained, 'it is fenced');
   });
 
-  test("a pageserver keeps a project's files if the store lost them, and can take it back", async () => {
+  test('a project is recovered from its old pageserver if the object store lost it', async () => {
     await lose('');
     await attach(second);
     await first.tenants.detach(attachment);

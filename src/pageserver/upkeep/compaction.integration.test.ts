@@ -53,7 +53,7 @@ test('compaction keeps the number of sorted runs logarithmic in the total layer 
   );
 });
 
-describe("compaction of a timeline's layers", () => {
+describe('compaction bounds the cost of reads and does not change their results', () => {
   let directory: string;
   let timelines: Timelines;
   let replayCount = 0;
@@ -136,7 +136,7 @@ describe("compaction of a timeline's layers", () => {
     },
   );
 
-  test('under heavy ingest, compaction waits for many sorted runs or a pause in WAL', async () => {
+  test('heavy ingest defers compaction until ingest pauses or many layers pile up', async () => {
     const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
     const writeRuns = async (count: number): Promise<void> => {
       const root = timelines.get(ID);
@@ -177,7 +177,7 @@ describe("compaction of a timeline's layers", () => {
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test('a large compaction blocks only ancestor and descendant timelines', { timeout: 60_000 }, async () => {
+  test('during a large compaction, only unrelated timelines can be compacted', { timeout: 60_000 }, async () => {
     const gate = Promise.withResolvers<void>();
     const begun = Promise.withResolvers<void>();
     const inline = inlineCompactor(replayPoke);
@@ -260,7 +260,7 @@ describe("compaction of a timeline's layers", () => {
     assert(!root.index.layers.some((layer) => layerFileName(layer) === written[0]));
   });
 
-  test('compaction runs in a thread, and leaves only the files that the index lists', async () => {
+  test('compaction in a worker thread leaves no unreferenced layer files', async () => {
     await open(new ThreadCompactor());
     const root = await importRoot();
     for (let i = 0; i < 9; i++) {

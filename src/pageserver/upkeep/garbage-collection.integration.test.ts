@@ -25,7 +25,7 @@ const OTHERS = [databaseKey(1663, 5), slruPageKey(0, 0, 3)];
 const log = createLog({ name: 'test', level: 'silent' });
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('garbage collection of page history', () => {
+describe('garbage collection removes only page history that can no longer be read', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);
@@ -272,7 +272,7 @@ describe('garbage collection of page history', () => {
     assert.equal(again.getImage(BLOCKS[1]!, again.lastRecordLsn), undefined);
   });
 
-  test('garbage collection trims the WAL index without changing lookups of retained LSNs', async () => {
+  test('trimming the WAL record index does not change lookups of retained LSNs', async () => {
     const root = await importRoot();
     const index = new WalIndexWriter(root);
     root.beforeFlush = () => index.flush();
