@@ -36,7 +36,7 @@ export interface ClientsOptions extends PoolOptions {
   readonly tls: TlsServer;
 }
 
-/** A client that has been admitted to its compute and is about to be connected. */
+/** A client whose compute is awake and has admitted it, and that the proxy is about to connect to Postgres. */
 interface Entry {
   readonly passage: Passage;
   /** The bytes that the client sent while it waited for its compute. The client's stream is now paused. */

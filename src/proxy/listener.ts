@@ -22,7 +22,7 @@ export interface ListenOptions {
    * `0.0.0.0` and `::` mean all addresses.
    */
   readonly host: string;
-  /** Listens on `host` alone, and not on loopback too. */
+  /** If true, the proxy listens only on `host`. By default it also listens on loopback. */
   readonly isHostOnly?: boolean;
   /**
    * The directories that may hold the proxy's native library. If undefined, the system cannot listen on all loopback
@@ -60,7 +60,9 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        : // Bind to the network device, to avoid a conflict with the socket that listens on all loopback addresses.
+        // Bind this socket to the address's network device. Otherwise it would conflict with the socket that listens on
+        // the same port for all loopback addresses.
+        :
           { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;

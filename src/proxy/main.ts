@@ -18,7 +18,7 @@ export function runProxyProcess(): Promise<void> {
   });
 }
 
-/** Resolves when clients can connect. */
+/** Starts the proxy, and resolves when clients can connect. */
 async function runProxy(
   config: ProxyProcessConfig,
   token: Token,

@@ -68,8 +68,8 @@ export class HttpClients {
 
   /** Serves HTTP requests on a client's connection, `stream`. */
   serve(stream: Duplex, arrival: Arrival): void {
-    // Reject HTTP that arrives inside a WebSocket, because nested tunnels could overflow the stack. `isPasswordAhead`
-    // identifies this case, since only a WebSocket sets it.
+    // Reject HTTP that arrives inside a WebSocket, because nested tunnels could overflow the stack. Only a connection
+    // that came through a WebSocket has `isPasswordAhead` set.
     if (arrival.isPasswordAhead === true) return void stream.destroy();
     this.#arrivals.set(stream, arrival);
     this.#server.emit('connection', stream);
@@ -143,8 +143,8 @@ export class HttpClients {
 }
 
 /**
- * Describes the connection of a client whose request was forwarded from the API port. It counts as encrypted, because
- * that port accepts remote clients only over TLS.
+ * Builds the connection details (addresses and encryption) for a request that was forwarded from the API port. The
+ * connection counts as encrypted, because that port accepts remote clients only over TLS.
  */
 function forwarded(clientAddress: string | string[] | undefined): Arrival {
   return { serverAddress: LOOPBACK, clientAddress: String(clientAddress), isEncrypted: true };

@@ -8,7 +8,10 @@ const FIRST_BYTES = 4096;
 const QUOTE = 0x22;
 const BACKSLASH = 0x5c;
 const FIRST_PRINTABLE = 0x20;
-/** Control characters are all escaped as \u00XX, the only form that covers every one of them. */
+/**
+ * The JSON escapes of the control characters. All use the form \u00XX, because short forms such as \n exist for only a
+ * few.
+ */
 const ESCAPES = Array.from({ length: FIRST_PRINTABLE }, (_, byte) => `\\u${byte.toString(16).padStart(4, '0')}`);
 const LONGEST_ESCAPE = 6;
 /** A value is escaped in pieces of this size, so that space is not reserved for the worst case of the whole value. */

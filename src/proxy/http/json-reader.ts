@@ -4,7 +4,10 @@
  */
 import { SLICE_LENGTH } from './slices.ts';
 
-/** `literal`: a number, `true`, `false` or `null`. Commas and colons are checked, but not returned. */
+/**
+ * The kinds of JSON token. A `literal` is a number, `true`, `false` or `null`. Commas and colons are checked, but are
+ * not returned as tokens.
+ */
 export type Token = '{' | '}' | '[' | ']' | 'key' | 'string' | 'literal' | 'end';
 
 export const DEPTH_MAX = 10_000;

@@ -1,11 +1,15 @@
 /**
- * An array or object among a request's parameters, as the text that Postgres reads. An object becomes JSON, and an
- * array becomes a Postgres array whose elements are quoted. Numbers keep their digits.
+ * Converts an array or object among the parameters of an HTTP SQL request to the text that is sent to Postgres. An
+ * object becomes JSON, and an array becomes a Postgres array literal with quoted elements. Numbers are copied as
+ * written, so no digit is lost.
  */
 import type { JsonReader, Token } from './json-reader.ts';
 import { SLICE_LENGTH, type Sliced, sliceEnd, TextBuilder } from './slices.ts';
 
-/** `first` is the opening bracket, which `reader` has just returned. */
+/**
+ * Reads a JSON array or object from `reader`, and returns it as the text of a Postgres parameter. `first` is its
+ * opening bracket, which `reader` has just returned.
+ */
 export function* readParameterText(reader: JsonReader, first: '{' | '['): Sliced<string> {
   const result = new TextBuilder();
   const endDepth = reader.depth - 1;

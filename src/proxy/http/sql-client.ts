@@ -203,7 +203,9 @@ class ResponseBuilder {
       case 'E':
         this.#error ??= postgresError(payload);
         return;
-      case 'Z': // The first ReadyForQuery only marks the start of the session.
+      // The first ReadyForQuery only means that the session has started. The second one means that the request's
+      // statements have finished.
+      case 'Z':
         this.isComplete = this.#isSessionReady;
         this.#isSessionReady = true;
         return;

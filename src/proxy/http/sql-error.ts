@@ -43,7 +43,7 @@ export class SqlError extends Error {
   }
 }
 
-/** `payload` is the payload of an ErrorResponse. */
+/** Converts the payload of a Postgres ErrorResponse to a SqlError with HTTP status 400. */
 export function postgresError(payload: Buffer): SqlError {
   const fields: Record<string, string> = {};
   for (const field of payload.toString('utf8').split('\0')) {

@@ -85,7 +85,9 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
   const { endpointId, at, user, database, parameters } = findTarget(target.parameters, arrival.serverName);
   const { serverAddress, clientAddress } = arrival;
   const [stream, served] = duplexPair();
-  stream.once('close', () => served.destroy()); // Close the other end too, as a real socket pair would.
+  // When the HTTP side closes its end of the in-memory stream pair, close the pool's end too, as with a real socket
+  // pair.
+  stream.once('close', () => served.destroy());
   const attached = pool.attach(served, {
     request: { endpointId, at, user, database, serverAddress, clientAddress },
     parameters,

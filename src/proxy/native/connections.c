@@ -20,14 +20,15 @@
 #define READ_MAX (16 * 1024) /* bytes read from one connection per event */
 
 /*
- * For each event, JavaScript receives the connection's ID, and either the number of bytes read or one of these values.
+ * Status codes of an epoll event. For each event, JavaScript receives the connection's ID, and either the number of
+ * bytes read or one of these codes.
  */
 #define IS_WRITABLE (-1)
 #define HAS_ENDED (-2)
 
 /*
- * A flag that is set if the connection is being read. It is packed into an epoll event's data, together with the
- * connection's ID and descriptor.
+ * A bit in an epoll event's user data that is set if JavaScript wants to read from the connection. The other bits hold
+ * the connection's ID and descriptor.
  */
 #define READS 0x80000000u
 
@@ -215,7 +216,7 @@ napi_value end_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* cutConnection(fd: number): number. Returns a negative errno on failure. */
+/* cutConnection(fd: number): number. Shuts down both directions of the socket. Returns a negative errno on failure. */
 napi_value cut_connection_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;

@@ -10,7 +10,6 @@ napi_value send_to_connection_js(napi_env env, napi_callback_info info);
 napi_value end_connection_js(napi_env env, napi_callback_info info);
 napi_value copy_descriptor_js(napi_env env, napi_callback_info info);
 napi_value cut_connection_js(napi_env env, napi_callback_info info);
-/* start_joiner_js is defined in joiner.c. */
 napi_value start_joiner_js(napi_env env, napi_callback_info info);
 
 #endif

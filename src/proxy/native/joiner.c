@@ -101,7 +101,10 @@ static bool copy_from(struct side *side, char *bytes)
 	return other->unsent != NULL;
 }
 
-/* Remove a socket that awaits no event from the epoll set, because epoll would keep reporting its hangup. */
+/*
+ * Sets the events for which epoll watches the socket. If there are none, the socket is removed from the epoll set,
+ * because epoll would otherwise keep reporting its hangup.
+ */
 static bool await_events(int epoll, struct side *side, uint32_t events)
 {
 	struct epoll_event event = {.events = events, .data.ptr = side};

@@ -20,8 +20,8 @@ export interface NativeSockets extends SocketHandoff {
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;
   /**
-   * Returns the number of bytes sent on the socket. On failure, this function and those below it return a negative
-   * errno.
+   * Sends bytes on a socket, and returns how many were sent. On failure, it returns a negative errno, as do the
+   * following functions of this interface.
    */
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;

@@ -12,7 +12,10 @@ const RETAINED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
 /** "prepared statement does not exist": SQL has deallocated it on this server connection. */
 const OUTDATED = '26000';
-/** Marks the context field of an ErrorResponse. The field is present if the error was raised inside a function. */
+/**
+ * The bytes that begin the context field ('W') of an ErrorResponse. That field is present if the error was raised
+ * inside a function.
+ */
 const CONTEXT_FIELD = '\0W';
 const REPEATS_MAX = 5;
 const OUTDATED_MAX = 1;
@@ -51,7 +54,10 @@ export class Attempt {
     return bytes.length <= RETAINED_BYTES_MAX;
   }
 
-  /** Starts recording the client's messages afresh, for a possible retry. No message may be in flight. */
+  /**
+   * Discards the recorded client messages, and starts recording new ones for a possible retry. Call it only when none
+   * of the client's messages is in flight.
+   */
   begin(): void {
     this.#clear();
     this.#repeats = 0;
@@ -80,8 +86,9 @@ export class Attempt {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
     const { severity, code } = decodeErrorResponse(error.subarray(5));
     const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
-    // If a prepared statement turned out to be deallocated on the server connection, retry only if the client has sent
-    // nothing after that batch's Sync. Postgres would execute any later messages before the retry.
+    // The pool can retry after a FATAL error, or after an error that a prepared statement no longer exists on the
+    // server connection. In the second case, the client must have sent nothing after the failed batch's Sync, because
+    // Postgres would execute those later messages before the retry.
     if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
     this.heldError = error;
     return true;
@@ -94,13 +101,14 @@ export class Attempt {
   }
 
   /**
-   * Records that Postgres' response so far is being sent to the client. `isWhole` means that this response answers
-   * every message that the client has sent.
+   * Records that the client is being sent the response that Postgres has given so far, which normally rules out a
+   * retry. `isWhole` is true if that response answers every message that the client has sent.
    */
   noteSeen(isWhole: boolean): void {
     if (!this.#isRetainedLonger || !this.isAnswered || this.#isSeen) return;
-    // If all messages so far have only prepared or described statements, the request can still be retried without them.
-    // The pool prepares a statement again on any connection that needs it.
+    // If the client's messages so far have only prepared or described statements, its later messages can still be
+    // retried, and the earlier ones need not be resent. The pool prepares a statement again on any connection that
+    // needs it.
     if (isWhole && this.#isWhole && this.#retained.every((message) => PREPARES.has(message[0]!)))
       this.isAnswered = false;
     else this.#isSeen = true;

@@ -42,7 +42,10 @@ const ITERATIONS = 4096;
 const KNOWN_PASSWORDS_MAX = 1000;
 
 export class Authenticator {
-  /** The key from which stable fake salts are derived for roles without a verifier. */
+  /**
+   * The secret from which a fake SCRAM salt is derived for a database role that has no password verifier. The same role
+   * thus always gets the same salt.
+   */
   readonly #mockKey = randomBytes(32);
   readonly #hashKey = randomBytes(32).toString('base64');
   /**
@@ -117,7 +120,8 @@ async function exchange(client: Duplex, verifier: ScramVerifier): Promise<ScramK
     throw new SessionError('08P01', 'client selected an invalid SASL authentication mechanism');
   const scram = new ScramServer(verifier, mechanism === BINDING_MECHANISM ? endPoint : undefined);
   const first = initial.toString('utf8', nameEnd + 5); // skips the 4-byte length after the mechanism name
-  // The flag "y" means that the client supports channel binding, but believes that the server does not.
+  // Reject a possible downgrade attack. The SCRAM flag "y" means that the client supports channel binding and believes
+  // that the server does not, but this server does support it.
   if (endPoint !== undefined && first.startsWith('y')) {
     throw new SessionError('28000', 'SCRAM channel binding negotiation error');
   }

@@ -26,15 +26,15 @@ import { NAME_PREFIX, Prepared, type SharedStatements, Statement } from './state
 
 const HEADER_BYTES = 5;
 /**
- * A Describe of a statement that does not exist, which the pool sends to make Postgres fail and abort the transaction.
- * The statement's name is the real reason, so that the reason appears in the Postgres log.
+ * A Describe message for a statement that does not exist. The pool sends it to make Postgres raise an error and abort
+ * the transaction. The statement's name spells out why the pool did so, and thus puts that reason in the Postgres log.
  */
 const FAIL = encodeDescribe('strata: cached plan must not change result type');
 const UNDEFINED_STATEMENT = '26000';
 const IN_FAILED_TRANSACTION = '25P02';
 /**
- * The pool prepares a statement twice under this name, to make Postgres produce its own error for a duplicate statement
- * name.
+ * A statement name that the pool uses when a client prepares a name that it already has. The pool prepares this name
+ * twice, so that Postgres itself raises the duplicate statement error.
  */
 const DUPLICATE = `${NAME_PREFIX}duplicate`;
 /**
@@ -101,8 +101,8 @@ export class ClientStatements {
     if (prepared === undefined || isDecided(server, prepared)) return true;
     const isDescribe = type === FROM_CLIENT.describe;
     if (isDescribe && prepared.description?.returnsRows === false) {
-      // The pool itself answers the Describe of a statement that returns no rows. It first waits for earlier messages,
-      // which may deallocate the statement.
+      // For a statement that returns no rows, the pool answers the Describe itself. It first waits for the responses to
+      // the client's earlier messages, because one of them may deallocate the statement.
       if (hasResponded(server)) return true;
     } else if (!prepared.isDescribing) {
       if (prepared.isNamed && prepared.statement.settings !== settings) {
@@ -149,7 +149,10 @@ export class ClientStatements {
     return this.#named.get(name)?.description !== undefined && this.#named.delete(name);
   }
 
-  /** Forgets the statements that these messages prepared, because the messages will be sent again. */
+  /**
+   * Forgets the prepared statements that the Parse messages among `messages` created, because the pool is about to
+   * resend those messages.
+   */
   forget(messages: readonly Buffer[]): void {
     for (const message of messages) {
       if (message[0] !== FROM_CLIENT.parse) continue;
@@ -237,8 +240,8 @@ export class ClientStatements {
         rejectChanged(server, type, prepared);
       }
     } else if (prepared.isNamed) {
-      // If the session's settings have changed since the Parse, reserve the prepared statement for this client.
-      // Postgres may now analyze its text again, under settings that other clients do not have.
+      // If the session's settings have changed since the statement was prepared, stop sharing it with other clients.
+      // Postgres may now analyze its SQL again under this client's settings, which the other clients do not have.
       if (statement.settings !== settings) Object.assign(parsed, { owner: prepared, sentAt: 0 });
       server.statements.noteUsed(statement);
       const mapError = (error: Buffer): Buffer => withName(error, statement.name, name!);
@@ -313,7 +316,10 @@ function hasResponded(server: ServerConnection): boolean {
   return server.hasOpenBatch ? server.hasAnsweredAll : server.areSyncsAnswered;
 }
 
-/** Whether the server connection's statement behaves like the one that the client prepared. */
+/**
+ * Returns true if a statement that is already prepared on the server connection can be used in place of the client's
+ * own prepared statement.
+ */
 function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boolean {
   if (owner !== prepared && sentAt < prepared.describedAt) return false;
   if (description === undefined || prepared.description === undefined) {

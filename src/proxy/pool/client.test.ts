@@ -11,7 +11,9 @@ import type { Borrower, ServerSource } from './server-source.ts';
 import { encodeForShim, REPORT } from './session/channel.ts';
 import { SharedStatements } from './statements.ts';
 
-/** A fake socket that discards writes. The test plays the peer with `receive`. */
+/**
+ * A fake socket that discards writes. The test calls `receive` to deliver messages as if the other end had sent them.
+ */
 class ScriptedSocket extends PassThrough {
   override write(): boolean {
     return true;

@@ -37,11 +37,14 @@ type Wait =
   | 'none'
   /** The pooled client is waiting, without a server connection, for the read-write endpoint to be found and woken. */
   | 'writer'
-  /** Waiting in the queue for a server connection. */
+  /** The pooled client is waiting in the queue for a server connection. */
   | 'connection'
-  /** Waiting, with or without a server connection, for the read replica to replay the client's writes. */
+  /**
+   * The pooled client is waiting for the read replica to replay the client's writes. It may or may not hold a server
+   * connection meanwhile.
+   */
   | 'replay'
-  /** Waiting for the results of the pool's own queries on the server connection. */
+  /** The pooled client is waiting for the results of queries that the pool itself has sent on the server connection. */
   | 'pool-queries'
   /**
    * The pooled client is waiting for Postgres' responses that decide how its next message is sent, or for its cancel
@@ -54,8 +57,8 @@ type Wait =
    */
   | 'results'
   /**
-   * The pooled client is waiting for other clients to have their turn on the event loop, and for Postgres to read the
-   * messages already sent.
+   * The pooled client has used up its share of this event loop turn. It is waiting for the next turn, and for Postgres
+   * to read the messages already sent.
    */
   | 'turn'
   /** The pooled client has no server connection, and the pool is waiting for it to read its pending responses. */
@@ -101,7 +104,10 @@ export class PooledClient implements Borrower, Served {
   #hasEnded = false;
   /** The parameter values last reported to the client, including reports that are still buffered. */
   #parameters: ReadonlyMap<string, string>;
-  /** The parameter values that the client has actually received. */
+  /**
+   * The ParameterStatus values that the client has actually been sent. Unlike `#parameters`, this excludes reports that
+   * are still buffered in the pool.
+   */
   #knownParameters: ReadonlyMap<string, string>;
 
   readonly #left = new CarriedState();
@@ -198,7 +204,7 @@ export class PooledClient implements Borrower, Served {
     this.#process();
   }
 
-  /** Sends a notice to a client that has been waiting for a long time. */
+  /** Sends the client a NoticeResponse. The pool uses this when the client has waited long for a server connection. */
   tell(notice: Buffer): void {
     if (!this.#stream.destroyed) this.#stream.write(notice);
   }
@@ -222,8 +228,8 @@ export class PooledClient implements Borrower, Served {
    * client's messages up to the first one that requires a ReadyForQuery, if that message has arrived.
    */
   #refuseWaiting(error: unknown): void {
-    // If the client has a transaction that began on the read replica, end its whole session instead of failing only
-    // this request.
+    // If the client has an open transaction that began on the read replica, end the client's session. Otherwise, fail
+    // only the waiting request.
     if (this.#forwarding?.begin !== undefined) return this.refuse(error);
     const waiting: Buffer[] = [];
     for (let bytes = this.#incoming.next(); bytes !== undefined; bytes = this.#incoming.next()) {
@@ -319,8 +325,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Sends the pool's pending reply to the shim's request about prepared statements. If one of the client's CopyData
-   * messages is only partly forwarded, the reply stays pending.
+   * Sends the reply that the shim is waiting for after it asked the pool about the client's prepared statements. The
+   * reply cannot be inserted into a partly forwarded CopyData message, so in that case it stays pending.
    */
   #sendOwedAnswer(): void {
     if (this.#owedAnswer === undefined || this.#incoming.isInsideMessage) return;
@@ -412,7 +418,10 @@ export class PooledClient implements Borrower, Served {
     return this.#wait === 'writer' || this.#wait === 'connection' || this.#wait === 'replay';
   }
 
-  /** Ends the client's wait if it is of this kind. Otherwise returns false and changes nothing. */
+  /**
+   * If the client is currently waiting for the reason `wait`, ends that wait and returns true. Otherwise returns false
+   * and changes nothing.
+   */
   #endWait(wait: Wait): boolean {
     if (this.#wait !== wait) return false;
     this.#wait = 'none';
@@ -517,7 +526,9 @@ export class PooledClient implements Borrower, Served {
     if (this.#sending.send(server, type, bytes)) return;
     this.#wait = 'pool-queries';
     this.#incoming.putBack(bytes);
-    server.sendData(FLUSH); // Flush makes Postgres send its pending responses.
+    // Send a Flush message, so that Postgres sends the results of the pool's own queries, which the client is waiting
+    // for.
+    server.sendData(FLUSH);
   }
 
   #awaitResponses(): void {
@@ -525,7 +536,10 @@ export class PooledClient implements Borrower, Served {
     this.#incoming.unread();
   }
 
-  /** Takes a server connection. Returns undefined if the client has to wait. */
+  /**
+   * Acquires a server connection for the client's next message. It is a connection to the primary if the message is a
+   * write that must be forwarded. Returns undefined if the client has to wait.
+   */
   #acquire(type: number, bytes: Buffer): ServerConnection | undefined {
     const forwarding = this.#forwarding;
     if (forwarding !== undefined && (forwarding.isDue || this.#sending.writes(type, bytes))) {
@@ -550,15 +564,18 @@ export class PooledClient implements Borrower, Served {
     return begin !== undefined && this.#lender === this.#source && server.isQuiet && !this.#left.isPinned;
   }
 
-  /** Whether the messages that the replica is executing could still be sent to the primary instead. */
+  /**
+   * Returns true if the client's messages that the read replica is executing could still be resent to the primary,
+   * should the replica reject them as writes.
+   */
   #canMove({ begin }: Forwarding, server: ServerConnection): boolean {
     if (this.#lender !== this.#source || this.#hasEnded || this.#left.isPinned) return false;
     return this.#attempt.unseen !== undefined && (begin !== undefined || !server.isInTransaction);
   }
 
   /**
-   * Returns true if the pending responses may show that the client's next message must go to the primary instead of the
-   * read replica, or the reverse.
+   * Returns true if the client's next message cannot be routed yet. The responses still to come may decide whether it
+   * goes to the primary or to the read replica.
    */
   #mayGoElsewhere({ refused, writtenLsn }: Forwarding, server: ServerConnection): boolean {
     const isBehind = writtenLsn !== undefined && this.#lender === this.#source;
@@ -592,8 +609,8 @@ export class PooledClient implements Borrower, Served {
     this.#out.clear();
     this.#parameters = this.#knownParameters;
     if (server.hasOpenBatch) {
-      // End the replica's batch with the pool's own Sync, because the client may wait for a response before it sends a
-      // Sync.
+      // Send a Sync, so that the read replica finishes the rejected batch of messages. The pool cannot rely on the
+      // client's Sync, because the client may wait for a response before sending it.
       server.sendSync();
       server.flush();
     }
@@ -631,7 +648,7 @@ export class PooledClient implements Borrower, Served {
     this.#process();
   };
 
-  /** Responds to the client in place of Postgres. */
+  /** Sends the client a response that the pool has generated itself. */
   #answer(bytes: Buffer): void {
     this.#out.add(bytes);
     this.#write();
@@ -674,7 +691,10 @@ export class PooledClient implements Borrower, Served {
     lender.release(server);
   }
 
-  /** Retries the failed messages on the same connection, after forgetting the prepared statements that they used. */
+  /**
+   * Resends the client's failed messages on the same server connection. The pool first forgets that their statements
+   * are prepared on that connection, so that it prepares them again.
+   */
   #repeat(): void {
     const { bound } = this.#attempt;
     const messages = this.#attempt.takeForRetry(true);

@@ -39,7 +39,7 @@ const WAIT_MAX_MS = 60_000;
  * wait.
  */
 const NOTICE_AFTER = 1 / 12;
-/** The retry interval while no further connection can be opened. */
+/** How long the pool waits before it tries again to open a server connection, when it currently cannot open another. */
 const RETRY_MS = 250;
 const REJECTED_FOR_MS = 1000;
 const TOO_MANY_CONNECTIONS = '53300';
@@ -105,8 +105,8 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // If the group still has an idle server connection, this client could not use it. Close it to make room for a new
-    // connection.
+    // Any idle server connection left in the group is retired, and cannot serve this client. Close one to make room for
+    // a new connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -180,8 +180,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Asks the primary to send its WAL to the read replicas now. Only one request runs at a time, and clients that are
-   * still waiting for replay afterwards ask again.
+   * Asks the primary to send its WAL to the read replicas now. Does nothing if such a request is already running. No
+   * request is lost that way, because a client that is still waiting for replay asks again.
    */
   sendWal(): void {
     const { compute } = this.#watch;
@@ -208,7 +208,10 @@ export class EndpointServers implements GroupOwner {
     return Math.max(1, Math.floor((this.#maxConnections * SHARE) / this.#watch.proxyCount));
   }
 
-  /** True if the pool exceeds its limit, which happens when another proxy starts to use the compute. */
+  /**
+   * True if the pool has more server connections than its limit. This happens when another proxy starts to use the same
+   * compute, which lowers each proxy's share.
+   */
   get #hasSurplus(): boolean {
     return this.#serverCount > this.#limit;
   }
@@ -238,10 +241,11 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Opens server connections for waiting clients. Beyond the first SOON_OPEN, it opens one at a time, and only after a
-   * client has waited for PATIENCE_MS. If transactions are short, it opens one only if no connection was released
-   * during that time. More connections do not speed up short transactions, and opening one costs as much as a hundred
-   * such transactions.
+   * Opens server connections for waiting clients. The first SOON_OPEN connections of a group are opened immediately.
+   * Further ones are opened one at a time, each after a client has waited for PATIENCE_MS.
+   *
+   * If the group's transactions are short, the wait restarts whenever a connection is released. More connections do not
+   * speed up short transactions, and opening one costs as much as a hundred such transactions.
    */
   #fill(group: ServerGroup): void {
     if (group.servers.size > 0 && Date.now() < group.opensAgainAtMs) return;
@@ -301,7 +305,8 @@ export class EndpointServers implements GroupOwner {
       this.#serverCount++;
       group.servers.add(server);
       group.reported ??= login.parameters;
-      // Reuse one object for equal ParameterStatus values, because these maps are compared by identity.
+      // If the new connection's ParameterStatus values equal the group's, make it share the group's map. The pool
+      // compares these maps by identity.
       if (isDeepStrictEqual(login.parameters, group.reported)) server.parameters = group.reported;
       else group.reported = login.parameters;
       return server;
@@ -312,8 +317,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   async #logIn(group: ServerGroup, mayRetry = true): Promise<LoggedIn> {
-    // Log in under the address of a client that is waiting, if any. The address stored in the group is that of its most
-    // recent client, and may no longer be allowed to connect.
+    // Open the server connection on behalf of a waiting client's IP address, if a client is waiting. The group stores
+    // only the address of its most recent client, and that address may no longer be allowed to connect.
     const [first] = group.waiting.keys();
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
@@ -351,8 +356,8 @@ export class EndpointServers implements GroupOwner {
 
   #refused(group: ServerGroup, error: unknown): void {
     if (error instanceof SessionError && isTooMany(error)) {
-      // Clients that wait for a server connection are served at the next periodic check, or when a connection is
-      // released.
+      // Postgres has too many connections. Let the clients keep waiting: they are served when a connection is released,
+      // or at the next periodic check.
       this.#refusal = error;
       return;
     }
@@ -376,8 +381,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   #forget(group: ServerGroup, server: ServerConnection): void {
-    // This method runs a second time for a closed connection, once its backend has exited. Only then does the backend
-    // stop counting towards a CONNECTION LIMIT, so opening a connection is tried again.
+    // This method is called when a connection is closed, and again when its backend has exited. The backend counts
+    // towards a CONNECTION LIMIT until it exits, so each call tries to open connections for the waiting clients.
     if (group.servers.delete(server)) this.#serverCount--;
     const at = group.idle.indexOf(server);
     if (at >= 0) group.idle.splice(at, 1);

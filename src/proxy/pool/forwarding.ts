@@ -42,8 +42,8 @@ export const NOT_REPLAYED = new SessionError(
 const WITHHELD_BYTES_MAX = 64 * 1024;
 const WITHHELD_MS_MAX = 1_000;
 /**
- * An empty query, which makes the shim report its WAL position before ReadyForQuery. It takes no snapshot, so it works
- * at any isolation level.
+ * An empty query that the pool sends to learn a compute's WAL position, which the shim reports before ReadyForQuery. An
+ * empty query takes no snapshot, so it can be sent at any isolation level.
  */
 const ASK_POSITION = encodeQuery('');
 
@@ -51,9 +51,12 @@ export class Forwarding {
   /** Resolves to the source of server connections to the primary. */
   readonly open: () => Promise<ServerSource>;
   writer: ServerSource | undefined;
-  /** The messages that the replica has rejected, held until it has finished responding to them. */
+  /**
+   * The client's messages that the read replica has rejected as writes. They are resent to the primary once the replica
+   * has finished responding to them.
+   */
   refused: readonly Buffer[] | undefined;
-  /** True if the next messages must go to the primary. */
+  /** True if the client's next messages must be sent to the primary instead of the read replica. */
   isDue = false;
   /**
    * The Query messages that would recreate the client's open transaction on the primary. Undefined if there is no
@@ -99,7 +102,7 @@ export class Forwarding {
   noteError(): boolean {
     const isRefusal = this.#isRefusal;
     this.#isRefusal = false;
-    // Do not withhold the replica's error from the client, which may wait for it before it sends a Sync.
+    // After an error, stop withholding the response. The client may be waiting for it before it sends a Sync.
     this.#mustDeliver = true;
     return isRefusal;
   }
@@ -146,7 +149,10 @@ export class Forwarding {
     server.flush();
   }
 
-  /** Returns true, once per wait, when a client's wait for the replica to replay its writes has timed out. */
+  /**
+   * Returns true if the client has waited too long for the read replica to replay its writes. It then clears the
+   * deadline, so that the next wait starts a new one.
+   */
   isReplayLate(): boolean {
     if (this.#replayDeadlineMs === undefined || Date.now() <= this.#replayDeadlineMs) return false;
     this.#replayDeadlineMs = undefined;

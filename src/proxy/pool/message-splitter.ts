@@ -79,7 +79,7 @@ export class MessageSplitter {
     this.#at = 0;
   }
 
-  /** Makes the next call return the same protocol message, or part of a message, again. */
+  /** Puts back the protocol message, or part of a message, that was parsed last, so that it is returned again. */
   unread(): void {
     this.#at = this.from;
     this.#bulkLeft = this.#bulkLeftBefore;

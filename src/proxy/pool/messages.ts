@@ -39,7 +39,10 @@ export const FROM_SERVER = {
   parseComplete: 0x31, // '1' (ParseComplete)
   portalSuspended: 0x73, // 's' (PortalSuspended)
   ready: 0x5a, // 'Z' (ReadyForQuery)
-  /** A private report from the shim (session/channel.ts). */
+  /**
+   * A message type that is not part of the Postgres protocol. The shim uses it for its reports to the pool
+   * (session/channel.ts).
+   */
   report: 0x7e, // message type '~'
   rowDescription: 0x54, // 'T' (RowDescription)
 } as const;

@@ -12,8 +12,8 @@ export class Outgoing {
   #parts: Buffer[] = [];
   #bytes = 0;
   /**
-   * The last buffer that is waiting to be written, of which the range `#from` to `#to` is pending. The range is
-   * extended if the next bytes to write directly follow it.
+   * The most recently added buffer that is waiting to be written. Only its bytes from `#from` to `#to` will be written.
+   * If the next output directly follows them in the same buffer, `#to` is advanced instead of adding a buffer.
    */
   #chunk: Buffer | undefined;
   #from = 0;

@@ -62,7 +62,10 @@ export interface RoutedSession {
 export type ServeRouted = (connection: Connection, processId: number) => Pick<PooledClient, 'cancel'>;
 export type OpenRouted = (session: RoutedSession) => Promise<ServeRouted>;
 
-/** The shim requires this startup parameter in every session of a sharded database. */
+/**
+ * The startup parameter that the pool sets on connections to a sharded database. The shim requires it in every session
+ * of such a database.
+ */
 const ROUTING_PARAMETER = 'strata.pool_routes';
 /** The interval of the pool's periodic maintenance, which expires caches and closes idle connections. */
 const TEND_INTERVAL_MS = 1000;

@@ -34,7 +34,7 @@ export class CatalogWatch {
   #place: ComputeHandle | undefined;
   #timer: NodeJS.Timeout | undefined;
   #claimedDatabases: readonly number[] = [];
-  /** The number of proxies whose pools share the compute's connections. */
+  /** The number of proxies that pool connections to this compute. They divide its connection limit among themselves. */
   proxyCount = 1;
   /**
    * Server connections with outdated role and database settings: another connection of the same role and database has
@@ -63,7 +63,7 @@ export class CatalogWatch {
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);
   }
 
-  /** Whether a connection that serves no client has to be closed. */
+  /** Returns true if this idle server connection must be closed instead of being reused. */
   mustClose(group: ServerGroup, server: ServerConnection): boolean {
     if (!group.isRetired) return this.#isClaimed(group);
     return (

@@ -24,7 +24,10 @@ const DURING_COPY = new Set<number>([
 
 export class CopyIn {
   readonly #out: Outgoing;
-  /** Receives each ReadyForQuery that belongs to the client. */
+  /**
+   * Called with each ReadyForQuery that answers one of the client's messages, rather than a Sync that the pool sent
+   * itself.
+   */
   readonly #ready: (message: Buffer) => void;
   readonly #isExtended: boolean;
   #phase: 'data' | 'ended' | 'failed' | 'over' = 'data';
@@ -38,7 +41,7 @@ export class CopyIn {
    */
   #heldReady: Buffer | undefined;
 
-  /** `hasSyncs` is true if a Sync was sent after the COPY command. */
+  /** `hasSyncs` is true if a Sync has already been sent to Postgres after the command that started the COPY. */
   constructor(out: Outgoing, isExtended: boolean, hasSyncs: boolean, ready: (message: Buffer) => void) {
     this.#out = out;
     this.#isExtended = isExtended;
@@ -59,8 +62,9 @@ export class CopyIn {
   accepts(type: number): boolean {
     if (!this.awaitsClient) return false;
     if (DURING_COPY.has(type)) return true;
-    // The client has sent a non-COPY message during the COPY. Postgres would end the session on it, unless the COPY has
-    // already failed. Hold the message back, and send Sync, Close and Sync to find out which is the case.
+    // The client has sent a message that is not allowed during COPY FROM STDIN. Postgres would end the session on
+    // receiving it, unless the COPY has already failed. Hold the message back, and send Sync, Close and Sync. Postgres'
+    // responses to these show whether the COPY has failed.
     this.#phase = 'ended';
     this.#sendFence();
     return false;

@@ -13,7 +13,10 @@ const ORIGIN_BYTES = 6;
 const TYPE_BYTES = 10;
 const FORMAT_BYTES = 2;
 
-/** Drivers recognize this error by its routine, and prepare the statement again. */
+/**
+ * A copy of the error that Postgres raises when a prepared statement's result columns have changed. It includes the
+ * routine name RevalidateCachedQuery, by which drivers recognize the error and prepare the statement again.
+ */
 export const RESULT_CHANGED = encodeMessage(
   'E',
   ...['SERROR', 'VERROR', 'C0A000', 'Mcached plan must not change result type'].map(cstring),
@@ -21,7 +24,10 @@ export const RESULT_CHANGED = encodeMessage(
 );
 
 export class Description {
-  /** The payload of ParameterDescription, in latin1. It is also the end of a Parse message with these types. */
+  /**
+   * The statement's parameter types: the payload of ParameterDescription, in latin1. The last part of a Parse message
+   * has the same format.
+   */
   readonly parameterTypes: string;
   /** The payload of RowDescription, in latin1. Empty if the statement returns no rows. */
   readonly #row: string;
@@ -36,7 +42,10 @@ export class Description {
     return this.#row !== '';
   }
 
-  /** Like Postgres, this compares the names, types and type modifiers of columns, and ignores their tables. */
+  /**
+   * Returns true if both statements have the same parameter types and result columns. Like Postgres, it compares the
+   * columns' names, types and type modifiers, and ignores which tables they come from.
+   */
   equals(other: Description): boolean {
     if (this.parameterTypes !== other.parameterTypes) return false;
     if (this.#row === other.#row) return true;
