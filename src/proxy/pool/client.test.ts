@@ -104,7 +104,7 @@ test("a cancel request is sent as soon as the pooled connection's reset has fini
   assert.equal(mock.callCount(), 1);
 });
 
-test("a settings report during a connection's reset does not replace the new client's settings", () => {
+test('settings that Postgres reports while the pool resets a connection are ignored', () => {
   const { server, answerCleanup } = startBehindCleanup();
   answerCleanup(encodeForShim(REPORT.settings, Buffer.from('\0\0\0\0reloaded')));
   assert.match(server.session.settings, /own$/);
