@@ -49,8 +49,8 @@ export function createDatabaseSql(name: string, form: DatabaseForm): string {
 export interface EmptyDatabase {
   readonly name: string;
   /**
-   * Runs `use` with a connection to `database`, which is on the same server. It logs in as the owner of the database
-   * `name`.
+   * Connects to `database` on the same server, and runs `use` with that connection. The connection logs in as the role
+   * that owns the database `name`.
    */
   readonly connect: <T>(database: string, use: (client: Client) => Promise<T>) => Promise<T>;
 }
@@ -161,8 +161,8 @@ function firstFolded(there: DatabaseProperties, here: DatabaseProperties): strin
 }
 
 /**
- * Returns a predicate for the character codes that mean the same in both databases. Across encodings, that is only
- * ASCII.
+ * Returns a predicate that tells whether a character code stands for the same character in both databases. If their
+ * encodings differ, that is true only for ASCII.
  */
 function commonCharacters(a: DatabaseProperties, b: DatabaseProperties): (code: number) => boolean {
   return a.encoding === b.encoding ? () => true : (code) => code < 127;

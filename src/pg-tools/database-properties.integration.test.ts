@@ -59,7 +59,7 @@ test('a missing locale is replaced by the closest one, and any differences are r
   const pretended = { provider: 'libc', collate: 'tlh_AQ.UTF-8', ctype: 'tlh_AQ.UTF-8' } as const;
   const { locale: _, ...byLanguage } = await database.connect('by_language', propertiesOf);
   const cases: readonly (readonly [source: DatabaseProperties, provider: string, notes: readonly RegExp[]])[] = [
-    // Simulates musl, which sorts by code point whatever the locale's name.
+    // Simulate a source database on musl libc, which sorts by code point in every locale.
     [
       { ...(await database.connect('by_code', propertiesOf)), ...pretended },
       'libc',

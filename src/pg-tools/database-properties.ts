@@ -11,7 +11,7 @@ import type { RestoreError } from './restore-errors.ts';
 export interface DatabaseForm {
   readonly encoding: string;
   readonly provider: 'libc' | 'icu' | 'builtin';
-  /** The libc locales, which every database has whatever its provider. */
+  /** LC_COLLATE and LC_CTYPE. Every database has these libc locales, even if its locale provider is not libc. */
   readonly collate: string;
   readonly ctype: string;
   /** The ICU or builtin locale. Absent for the libc provider. */
@@ -47,7 +47,7 @@ export interface DatabaseProperties extends DatabaseForm {
 
 /** A statement that sets a database property other than the encoding or locale. */
 export interface PropertyStatement {
-  /** The kind of property, in pg_restore's terms. */
+  /** The kind of database property that the statement sets, named as pg_restore names the kinds of dump entries. */
   readonly kind: string;
   readonly name: string;
   /** The statement's SQL. It may contain a secret, because a setting's value can be one. */
@@ -138,8 +138,8 @@ export async function propertiesOf(client: Client): Promise<DatabaseProperties> 
 }
 
 /**
- * Returns the statements that give the target (`here`) the source's (`there`) properties, apart from encoding and
- * locale.
+ * Returns the statements that copy the source database's properties to the target database, apart from encoding and
+ * locale. `there` has the source's properties, and `here` the target's current ones.
  */
 export function differentStatements(
   there: DatabaseProperties,

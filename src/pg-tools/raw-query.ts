@@ -33,7 +33,9 @@ class RawQuery implements Submittable {
   readonly #reject: (error: unknown) => void;
   #rows = 0;
   readonly #over = new AbortController();
-  /** An error on the client side, which takes precedence over the server's error. */
+  /**
+   * An error that occurred in this process rather than in Postgres. It is reported in place of any error from Postgres.
+   */
   #error: unknown;
 
   constructor(

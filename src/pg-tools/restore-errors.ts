@@ -46,8 +46,8 @@ const OPTIONAL = new RegExp(
   'i',
 );
 /**
- * Matches statements that define objects. Their failure does not stop a restore if pg_dump wrote them. The same applies
- * to `STORAGE_SETTING` and `STATISTICS`.
+ * Matches statements that define database objects. If pg_dump wrote such a statement, the restore continues when it
+ * fails. The same applies to statements that match `STORAGE_SETTING` or `STATISTICS`.
  */
 const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOGGED|MATERIALIZED|FOREIGN))* \w+/i;
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;
@@ -87,7 +87,7 @@ export function restoreError(statement: RestoredStatement, error: Error): Restor
   return { ...describe(statement), message, isFatal };
 }
 
-/** Returns true if the restore can continue after at least some errors of this statement. */
+/** Returns true if this statement can fail without stopping the restore. Whether it does may depend on the error. */
 export function canContinueAfter(statement: RestoredStatement): boolean {
   const { sql } = statement;
   return mayFail(statement) || REMOVAL.test(sql) || PUBLIC_SCHEMA.test(sql) || SETTING.test(sql);
@@ -116,7 +116,8 @@ function isHarmless(sql: string, code: string): boolean {
   // Dropping an object that does not exist is harmless, unless the statement has several parts. Its other parts are
   // then not applied either.
   if (UNDEFINED_OBJECT.test(code) && REMOVAL.test(sql)) return /^CREATE/i.test(sql) || !hasSeveralParts(sql);
-  // Postgres before 18 cannot restore statistics. The import runs ANALYZE anyway.
+  // Ignore a failure to restore planner statistics, because Postgres before 18 lacks the functions for it. The import
+  // runs ANALYZE anyway.
   if (UNDEFINED_OBJECT.test(code) && STATISTICS.test(sql)) return true;
   if (code === DUPLICATE_SCHEMA) return PUBLIC_SCHEMA.test(sql);
   // A SET of an unknown parameter is harmless. pg_dump sets the parameters of its own Postgres version, which may be
@@ -167,8 +168,8 @@ function causesOf(error: RestoreError, earlier: readonly RestoreError[]): Restor
   const missing = missingName(error);
   if (missing === undefined) return [];
   const index = earlier.findIndex(({ name }) => name.split(/[\s."(]+/).includes(missing));
-  // If no failed statement names the missing object, blame the failed extensions. The name of a type or function does
-  // not tell which extension provides it.
+  // If no earlier failed statement names the missing object, report the extensions that failed to install as the cause.
+  // One of them may provide the missing type or function, but the name does not tell which.
   if (index < 0) return earlier.filter(({ kind }) => kind.endsWith('EXTENSION')).slice(0, CAUSES_MAX);
   return [...causesOf(earlier[index]!, earlier.slice(0, index)), earlier[index]!];
 }

@@ -1,4 +1,7 @@
-/** The items of a dump. sql-script.ts parses them, and restore.ts runs them. */
+/**
+ * The types of the items that make up a dump, such as statements and COPY data. sql-script.ts parses them, and
+ * restore.ts runs them.
+ */
 
 /** An entry of a dump, with pg_dump's kind (such as `TABLE`, `TABLE DATA` or `ACL`) and name. */
 export interface DumpEntry {

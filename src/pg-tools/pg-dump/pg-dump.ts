@@ -1,6 +1,6 @@
 /**
- * Runs pg_dump, usually relayed over a database session that is already open, so that it needs neither a password nor
- * network access.
+ * Runs pg_dump. Usually, its traffic is relayed over a Postgres session that this process has opened, so that pg_dump
+ * needs neither a password nor network access.
  */
 import { type ChildProcess, spawn, type SpawnOptions } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -33,7 +33,10 @@ export interface LentSession {
   readonly environment: NodeJS.ProcessEnv;
 }
 
-/** The process options with which an installed pg_dump connects to the server itself. */
+/**
+ * The environment and file descriptors that an installed pg_dump needs to connect to the server directly, instead of
+ * through a relayed session.
+ */
 export type ConnectingProcess = Pick<SpawnOptions, 'env' | 'stdio'>;
 
 /** Yields pg_dump's stdout. Throws with its stderr if it fails, and kills it if the caller stops reading. */

@@ -191,7 +191,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
         memory.grow(Math.ceil(((size >>> 0) - memory.buffer.byteLength) / PAGE_SIZE));
         return 1;
       } catch {
-        return 0; // The memory cannot grow, so pg_dump's malloc reports a failure.
+        return 0; // The WebAssembly memory cannot grow. Returning 0 makes pg_dump's malloc fail.
       }
     },
     environ_sizes_get: (count: number, size: number) => {

@@ -33,7 +33,10 @@ export interface ArchiveEntry {
   readonly tableAccessMethod: string;
   readonly owner: string;
   readonly hasData: boolean;
-  /** The file that has the entry's data. Empty in a custom archive. */
+  /**
+   * The name of the file that holds the dump entry's data. Empty for pg_dump's custom format, which has no separate
+   * data files.
+   */
   readonly fileName: string;
 }
 

@@ -47,7 +47,10 @@ export function customData({ compression, readNumber }: ArchiveContents, reader:
 
 export type OpenFile = (name: string) => Readable | undefined;
 
-/** Reads the data files that the entries name. A file may have a suffix for its compression. */
+/**
+ * Reads the data of a directory or tar archive, in which each dump entry names its data file. A compressed file has the
+ * suffix `.gz` or `.zst` after that name.
+ */
 export function filesData(open: OpenFile): ArchiveData {
   const read = (name: string): AsyncIterable<Buffer> => {
     const plain = open(name);
@@ -89,7 +92,8 @@ export function tarFiles(path: string): OpenFile {
     let at = 0;
     while (readSync(file, header, 0, TAR_BLOCK, at) === TAR_BLOCK && header[0] !== 0) {
       const name = header.toString('utf8', 0, header.indexOf(0)).replace(/^.*\//, '');
-      // The size is in octal digits, or in GNU's binary format if its first byte has the 0x80 bit.
+      // A tar header gives the member's size in octal digits. If the field's first byte has the 0x80 bit, the size is
+      // instead a binary number (a GNU extension).
       const size =
         header[124]! & 0x80 ? header.readUIntBE(130, 6) : Number.parseInt(header.toString('latin1', 124, 136), 8);
       const start = at + TAR_BLOCK;

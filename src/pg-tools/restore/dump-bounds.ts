@@ -35,8 +35,8 @@ export class DumpBounds {
   }
 
   /**
-   * Records a statement, and throws if the dump is cut off inside it. `isTerminated` says whether the statement ends
-   * with a semicolon, which pg_dump always writes.
+   * Called for each statement of a script. Throws if the file ends in the middle of a statement that pg_dump wrote.
+   * `isTerminated` is true if the statement ends with a semicolon, which pg_dump always writes.
    */
   noteStatement(beginning: string, isTerminated: boolean, line: number): void {
     // If the dump starts with pg_dump's header, leave the truncation error to `assertComplete`, which has the clearer

@@ -1,4 +1,4 @@
-/** Runs a dump in a database. The role that restores it owns every object. */
+/** Restores a dump into a database. All restored objects are owned by the database role that runs the restore. */
 import type { Client } from 'pg';
 import { CliError } from '../../base/cli-error.ts';
 import { withoutColumnVersion } from '../pg-dump/column-versions.ts';
@@ -19,7 +19,10 @@ import { beginningOf } from './sql-script.ts';
 export interface Restored {
   readonly tableCount: number;
   readonly rowCount: number;
-  /** The subscriptions that were restored. pg_dump creates them disabled. */
+  /**
+   * The names of the logical replication subscriptions that were restored. They are disabled, because pg_dump creates
+   * them that way.
+   */
   readonly subscriptions: readonly string[];
   /** The roles that owned objects in the source. */
   readonly owners: readonly string[];
@@ -50,7 +53,8 @@ const SWITCHES_TRIGGERS = /^(ALTER TABLE .* (DIS|EN)ABLE TRIGGER) ALL$/;
 const JOINED_SIZE = 1 << 16;
 
 /**
- * Restores the items. Throws at the first error that would lose data. `onTable` is called when a table's data begins.
+ * Runs the items of a dump in the client's database. Throws at the first error that would lose data. `onTable` is
+ * called when the loading of each table's data begins.
  */
 export async function restore(client: Client, items: AsyncIterable<RestoreItem>, onTable: OnTable): Promise<Restored> {
   await client.query(SETTINGS);
@@ -137,7 +141,8 @@ class Restoration {
       this.#tables.add(table ?? '');
       this.#onTable(this.#entry?.name ?? table ?? '', ++this.#tableCount);
     }
-    // Use a savepoint, or a non-fatal error would roll back the script's whole transaction.
+    // If the script has an open transaction, run the statement under a savepoint. Otherwise an error that the restore
+    // tolerates would abort the whole transaction.
     const isGuarded = this.#client.getTransactionStatus() === 'T' && canContinueAfter(statement);
     if (isGuarded) await this.#client.query('SAVEPOINT strata_import');
     try {

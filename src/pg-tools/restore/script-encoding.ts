@@ -14,7 +14,10 @@ export function decodeHead(head: Buffer): string {
   return new TextDecoder(encodingOf(head)).decode(head);
 }
 
-/** Returns the script as pg_dump wrote it. `head` has its first bytes. */
+/**
+ * Returns the script as pg_dump wrote it, by undoing any byte order mark, UTF-16 encoding or CRLF line endings that
+ * were introduced later. `head` has the script's first bytes.
+ */
 export function asWritten(chunks: AsyncIterable<Buffer>, head: Buffer): AsyncIterable<Buffer> {
   const decoded = withoutByteOrderMark(chunks, encodingOf(head));
   const addedCount = ADDED_RETURNS.exec(decodeHead(head))?.[1]?.length ?? 0;
@@ -37,7 +40,8 @@ async function* withoutByteOrderMark(chunks: AsyncIterable<Buffer>, encoding: Sc
 }
 
 /**
- * Removes the added CRs. Otherwise every multi-line string literal and function body would be restored with CRs in it.
+ * Removes the carriage returns that were added to each line end when the script was converted to Windows line endings.
+ * Otherwise they would be restored as part of every multi-line string literal and function body.
  */
 async function* withoutReturns(chunks: AsyncIterable<Buffer>, count: number): AsyncGenerator<Buffer> {
   const lineEnd = new RegExp(`\\r{1,${count}}\\n`, 'g');

@@ -1,4 +1,7 @@
-/** A buffer for the current part of a long script, as bytes and as latin1 text with one character per byte. */
+/**
+ * Buffers the part of a long SQL script that is being parsed. The part is available as bytes, and as latin1 text with
+ * one character per byte.
+ */
 
 const READ_SIZE_MIN = 1 << 16;
 

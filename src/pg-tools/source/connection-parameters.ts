@@ -33,16 +33,16 @@ const OTHER_NAMES: Readonly<Record<string, string>> = {
   ...{ kerberosservername: 'krbsrvname', kerberosservicename: 'krbsrvname' },
 };
 /**
- * Parameters that are ignored. They configure an application's connection handling or search path, or something that
- * the import sets itself.
+ * Connection string parameters that an import accepts but ignores. They configure an application's connection handling
+ * or search path, or something that the import sets itself.
  */
 const IGNORED_PARAMETERS = new Set(
   words(
-    // The ignored connection parameters of libpq.
+    // Parameters of libpq that the import ignores.
     'fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout ' +
       'client_encoding sslcompression',
     'load_balance_hosts max_protocol_version sslkeylogfile replication',
-    // The ignored connection parameters of Prisma, Rails, Django, SQLAlchemy, GORM, pgx, node-postgres, asyncpg and
+    // Parameters that the import ignores, from Prisma, Rails, Django, SQLAlchemy, GORM, pgx, node-postgres, asyncpg and
     // Vercel.
     'schema search_path pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size ' +
       'max_idle_connection_lifetime single_use_connections pool',
@@ -52,7 +52,7 @@ const IGNORED_PARAMETERS = new Set(
       'description_cache_capacity timezone',
     'uselibpqcompat encoding charset keepalive command_timeout query_timeout statement_timeout lock_timeout ' +
       'idle_in_transaction_session_timeout supa workaround async_fallback',
-    // The ignored connection parameters of pgjdbc.
+    // Parameters of the pgjdbc driver that the import ignores.
     'current_schema tcp_keep_alive tcp_no_delay prepare_threshold rewrite_batched_inserts stringtype ' +
       'default_row_fetch_size binary_transfer autosave',
     'assume_min_server_version prefer_query_mode prepared_statement_cache_queries ' +
@@ -61,7 +61,7 @@ const IGNORED_PARAMETERS = new Set(
       'cleanup_savepoints cancel_signal_timeout ssl_factory',
     'host_recheck_seconds log_unclosed_connections escape_syntax_call_mode hide_unprivileged_objects ' +
       'log_server_error_detail max_result_buffer',
-    // The ignored connection parameters of Npgsql.
+    // Parameters of the Npgsql driver that the import ignores.
     'pooling minimum_pool_size maximum_pool_size min_pool_size max_pool_size connection_idle_lifetime ' +
       'connection_lifetime max_auto_prepare enlist',
     'include_error_detail no_reset_on_close multiplexing persist_security_info integrated_security ' +

@@ -103,8 +103,8 @@ function hasKeywords(string: string): boolean {
 function readUrl(rest: string): Parameters {
   if (!rest.startsWith('//')) return [['dbname', decode(rest.replace(/^\//, ''), 'the database')]];
   const text = rest.slice(2);
-  // The `user:password@` prefix is optional, and may itself contain any character, including @. Try the text without a
-  // prefix first, and then take the first @ that is followed by a valid address.
+  // Find the @ that ends the optional `user:password@` prefix. The user and password may themselves contain @. So first
+  // try to parse the whole text as an address, and then the text after each @ in turn.
   const ends = [-1, ...[...text.matchAll(/@/g)].map(({ index }) => index)];
   let wrong = '';
   for (const end of ends) {

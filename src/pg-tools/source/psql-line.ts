@@ -10,7 +10,7 @@ export interface PsqlLine {
    * The connection parameters from environment variables that are assigned before `psql` on the pasted command line.
    */
   readonly parameters: (readonly [name: string, value: string])[];
-  /** A connection string that was given in place of the database name. */
+  /** The connection string, if the psql command line has one in place of a database name. */
   readonly connection?: string;
   readonly options: (readonly [name: string, value: string])[];
 }

@@ -106,7 +106,10 @@ function readError(error: unknown): CliError {
   return new CliError(message, 1, { cause: error });
 }
 
-/** Returns an error's message. Node's `AggregateError` for a host with several addresses has none of its own. */
+/**
+ * Returns the message of a connection error. If a host has several addresses, Node throws an `AggregateError` with an
+ * empty message, so the messages of its individual errors are joined.
+ */
 function connectionErrorMessage(error: unknown): string {
   if (error instanceof AggregateError && error.message === '')
     return error.errors.map(connectionErrorMessage).join(', ');
