@@ -83,7 +83,7 @@ test('a missing locale is replaced by the closest one, and any differences are r
   }
 });
 
-test('database properties are recreated, and failures are reported without their values', async () => {
+test("a database's settings are copied, and an error never reveals a setting's value", async () => {
   await using server = new VanillaPostgres(17);
   await server.initdb(['--encoding=UTF8', '--locale=C']);
   await server.start({ fsync: 'off' });

@@ -12,7 +12,7 @@ function refused(kind: string, name: string, message: string, code = '42501', sq
   return restoreError({ sql, entry: { kind, name, owner: 'me' }, isFromPgDump: true }, failure(message, code))!;
 }
 
-test('a restore fails on lost data or violated constraints, not on missing owner privileges', () => {
+test('a restore fails on errors that lose data, but tolerates a lack of privileges', () => {
   for (const [kind, sql, code] of [
     ['TABLE DATA', 'COPY t FROM stdin', '22021'],
     ['SEQUENCE SET', "SELECT pg_catalog.setval('s', 1, true)", '42501'],
@@ -34,7 +34,7 @@ test('a restore fails on lost data or violated constraints, not on missing owner
   assert.equal(restoreError(grant, new Error('read ECONNRESET'))?.isFatal, true);
 });
 
-test('an error in a non-pg_dump script fails the restore depending on the kind of statement', () => {
+test('in a hand-written script, a failed CREATE TABLE is fatal but a failed GRANT is not', () => {
   const failed = (sql: string) => restoreError({ sql, entry: undefined, isFromPgDump: false }, failure('no', '42704'));
   const { kind, name, isFatal } = failed('grant SELECT ON t TO app')!;
   assert.deepEqual([kind, name, isFatal], ['GRANT', 'grant SELECT ON t TO app', false]);

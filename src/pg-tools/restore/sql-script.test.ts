@@ -62,7 +62,7 @@ test('COPY data is read up to its end marker, for any chunk size', async () => {
   }
 });
 
-test("pg_dump's entry comments are reported, and unread COPY data is skipped", async () => {
+test("the script parser turns pg_dump's header comments into dump entries", async () => {
   const script = `--\n-- Name: f(a integer); Type: FUNCTION; Schema: public; Owner: me; Tablespace: x\n--\n
 \\restrict abc
 CREATE TABLE t ();
