@@ -49,7 +49,7 @@ export interface CheckPoint {
    * = replica.
    */
   readonly logicalDecodingEnabled?: boolean;
-  /** Full transaction id: epoch * 2^32 + xid. */
+  /** The next transaction ID to assign, as a full ID: epoch * 2^32 + xid. */
   readonly nextXid: number;
   readonly nextOid: number;
   readonly nextMulti: number;

@@ -191,7 +191,10 @@ const INITIAL_CHECKSUM_OFFSET = 264;
 
 type BuildConstant = readonly [at: number, value: number, what: string];
 
-/** The values that a default build stores at these offsets. The double at 208 is checked as two u32 halves. */
+/**
+ * The compile-time constants that a default Postgres build stores in the control file, with their offsets. The double
+ * at offset 208 is checked as two u32 halves.
+ */
 const BUILD_CONSTANTS: readonly BuildConstant[] = [
   [204, 8, 'maximum alignment'],
   [208, 0, 'floating point format'],
@@ -213,8 +216,8 @@ function buildConstants(version: PgVersion): readonly BuildConstant[] {
 }
 
 /**
- * Returns the offset in `version` of a field after the checkpoint, given its offset in the table at the top of this
- * file.
+ * Converts a control file field's offset in the table at the top of this file to its offset in Postgres `version`. Only
+ * for the fields that follow the checkpoint.
  */
 function fieldOffset(offset: number, version: PgVersion): number {
   return version < 19 ? offset : offset + 8 + (offset >= 224 ? 4 : 0) + (offset >= 252 ? 4 : 0);

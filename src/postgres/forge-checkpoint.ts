@@ -22,10 +22,14 @@ const FIRST_NORMAL_XID = 3;
 
 export interface ForgeCheckpoint {
   /**
-   * Any control file of the cluster, from initdb or later. It supplies the version, system identifier and parameters.
+   * A control file of this Postgres cluster, of any age. Only its Postgres version, system identifier and settings are
+   * needed.
    */
   readonly controlFile: ControlFile;
-  /** The checkpoint's contents. The redo LSN, timeline, wal_level, time and oldest running xid are overwritten. */
+  /**
+   * The values for the forged checkpoint. Its redo LSN, timeline ID, wal_level, time and oldest running xid are
+   * ignored, and are set when the checkpoint is forged.
+   */
   readonly state: CheckPoint;
   /** The end of the last complete WAL record. */
   readonly lsn: Lsn;
@@ -43,7 +47,10 @@ export interface ForgeCheckpoint {
 export interface ForgedCheckpoint {
   /** The 8192 bytes of global/pg_control. */
   readonly controlFile: Buffer;
-  /** The WAL bytes from `lsn` to `endLsn`. */
+  /**
+   * The checkpoint record as WAL bytes, including any page headers. They cover the range from the requested `lsn` to
+   * `endLsn`.
+   */
   readonly wal: Buffer;
   /** The start of the checkpoint record, which is also its redo point. */
   readonly startLsn: Lsn;

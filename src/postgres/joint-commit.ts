@@ -15,7 +15,10 @@ import { literal } from './sql-text.ts';
  * sequence number within that commit.
  */
 const nameOf = (xid: string, number: number): string => `strata: as ${xid} ends, ${number}`;
-/** Selects prepared transactions by owner too, because users can prepare transactions with the same name pattern. */
+/**
+ * Selects the prepared transactions of cross-database commits. It checks their owner as well as their name, because a
+ * user could prepare a transaction with a matching name.
+ */
 const PREPARED = `SELECT gid AS name, database, substring(gid FROM '^strata: as (\\d+) ends, ') AS xid
   FROM pg_catalog.pg_prepared_xacts WHERE gid ~ '^strata: as \\d+ ends, ' AND owner = current_user`;
 /** SQLSTATE undefined_object: the prepared transaction has already ended. */
@@ -46,8 +49,9 @@ export async function commitTogether(
       await client.query(`PREPARE TRANSACTION ${name}`);
       prepared.push({ client, name });
     }
-    // Make the xid durable before reporting it, so that a crash cannot cause its reuse. Committing a message in another
-    // session flushes all earlier WAL. If there are other transactions, their PREPARE has already done that.
+    // Make the xid durable in the WAL before passing it to `willCommit`, so that Postgres cannot reuse it after a
+    // crash. If there are other databases, their PREPARE TRANSACTION has already flushed the WAL. Otherwise, force a
+    // flush by committing an empty logical message in another session.
     if (others.length === 0) await idle.query(`SELECT pg_catalog.pg_logical_emit_message(true, 'strata', '')`);
     await willCommit(xid);
   } catch (error) {
@@ -83,9 +87,10 @@ function refusal(error: unknown): unknown {
 }
 
 /**
- * Resolves the prepared transactions that an interrupted cross-database commit left behind. Each is committed if the
- * transaction that decides that commit has committed, and is rolled back otherwise. Throws `unavailable` if a deciding
- * transaction is still in progress. If `isUndone` is true, all are rolled back unconditionally.
+ * Commits or rolls back the prepared transactions that an interrupted cross-database commit left behind. The name of
+ * each contains the xid of the transaction that decides its outcome. It is committed if that transaction has committed,
+ * and is rolled back otherwise. Throws `unavailable` if a deciding transaction is still in progress. If `isUndone` is
+ * true, all are rolled back unconditionally.
  */
 export async function endJointCommits(
   client: Client,

@@ -12,7 +12,7 @@
 
 const HEADER_BYTES = 24;
 
-/** Returns the main data of a WAL record that carries a Strata message. */
+/** Encodes the main data of a logical message WAL record with this prefix and payload. */
 export function encodeLogicalMessage(prefix: string, message: Buffer): Buffer {
   const name = Buffer.from(`${prefix}\0`);
   const header = Buffer.alloc(HEADER_BYTES);

@@ -4,8 +4,8 @@ import { BLOCK_SIZE, pageChecksum } from './page.ts';
 import { computePageChecksum, stampPageChecksum, verifyPageChecksum } from './page-checksum.ts';
 
 /**
- * Returns a page that contains every byte value. The formula `(i * 7 + 3 + i / 256) % 256` was also used with
- * pageinspect.
+ * Returns a test page that contains every byte value. The expected checksums come from running pageinspect on a page
+ * built with the same formula, `(i * 7 + 3 + i / 256) % 256`.
  */
 function madePage(): Buffer {
   return Buffer.from(Array.from({ length: BLOCK_SIZE }, (_, i) => (i * 7 + 3 + Math.floor(i / 256)) % 256));

@@ -50,7 +50,7 @@ export class PageError extends Error {
   override readonly name = 'PageError';
 }
 
-// --- Header ---
+// --- Page header fields ---
 
 export function pageLsn(page: Buffer): Lsn {
   return page.readUInt32LE(0) * 0x100000000 + page.readUInt32LE(4);
@@ -146,7 +146,7 @@ export function xidPrecedes(a: number, b: number): boolean {
   return ((a - b) | 0) < 0;
 }
 
-// --- Line pointers ---
+// --- Reading and writing line pointers ---
 
 /** Returns a line pointer as a 32-bit value. Offset numbers start at 1. */
 export function itemId(page: Buffer, offset: number): number {
@@ -216,7 +216,7 @@ export function setItemRedirect(page: Buffer, offset: number, target: number): v
   setItemId(page, offset, makeItemId(target, LP_REDIRECT, 0));
 }
 
-// --- Operations ---
+// --- Operations on a page and its items ---
 
 /** Zeroes the page and writes an empty page header, reserving `specialSize` bytes (rounded up to 8) at the end. */
 export function pageInit(page: Buffer, specialSize: number): void {
@@ -398,7 +398,10 @@ export function pageGetFreeSpace(page: Buffer): number {
   return pageGetFreeSpaceForMultipleTuples(page, 1);
 }
 
-/** Returns the free space minus `count` line pointers (PageGetFreeSpaceForMultipleTuples). */
+/**
+ * Returns the page's free space in bytes, after reserving room for `count` more line pointers
+ * (PageGetFreeSpaceForMultipleTuples).
+ */
 export function pageGetFreeSpaceForMultipleTuples(page: Buffer, count: number): number {
   return Math.max(0, pageUpper(page) - pageLower(page) - count * ITEM_ID_SIZE);
 }
@@ -425,7 +428,7 @@ export function copySpecial(from: Buffer, to: Buffer): void {
   from.copy(to, pageSpecial(to), pageSpecial(from), BLOCK_SIZE);
 }
 
-// --- Moving items ---
+// --- Moving items within a page ---
 
 // Scratch arrays for the items that remain when a page is compacted. No page operation calls another while it uses
 // them.

@@ -6,7 +6,10 @@
 import { skipBlanks, StatementScanner } from './statement-scanner.ts';
 
 export interface Scanned {
-  /** Why scanning stopped: a statement is complete, `rest` begins with a backslash command, or the line has ended. */
+  /**
+   * Why scanning stopped. `statement`: a statement is complete. `command`: `rest` begins with a backslash command.
+   * `line`: the line has ended.
+   */
   readonly stop: 'statement' | 'command' | 'line';
   readonly rest: string;
 }
@@ -43,7 +46,10 @@ export class QueryBuffer {
     return this.#text;
   }
 
-  /** The character that psql's prompt shows for %R. */
+  /**
+   * The character that psql's prompt shows for %R: `=` at the start of a statement, `-` within one, or the mark of an
+   * open quote, comment or parenthesis.
+   */
   get state(): string {
     const { open } = this.#scanner;
     if (open !== undefined) return PROMPT_MARKS[open];

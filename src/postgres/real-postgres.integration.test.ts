@@ -141,7 +141,10 @@ for (const pgBinDir of BIN_DIRS) {
   });
 }
 
-/** Starts the cluster from the forged files, queries its rows, writes some data and shuts it down. */
+/**
+ * Writes the forged control file and WAL into the data directory, and starts Postgres from them. Then queries the test
+ * data, writes some more, and shuts Postgres down.
+ */
 async function startFrom(
   dataDir: string,
   forged: ReturnType<typeof forgeShutdownCheckpoint>,

@@ -20,7 +20,7 @@ export interface NamedRelation {
   readonly isCatalog: boolean;
   readonly role: RelationRole;
   readonly relation: string;
-  /** True if the relation that this file belonged to now uses a different file. */
+  /** True if this file is no longer in use, because its relation has since moved to another file. */
   readonly wasReplaced: boolean;
   /** True if the relation has been rewritten, so its current file is not its original file. */
   readonly isRewritten: boolean;
@@ -30,7 +30,10 @@ export interface CatalogNames<File extends RelationFile = RelationFile> {
   find(file: File): NamedRelation | undefined;
   /** Returns the database's name, or undefined if the database is unknown. */
   databaseName(oid: number): string | undefined;
-  /** True if the names of all the cluster's databases were loaded, so a database OID without a name does not exist. */
+  /**
+   * True if the names of all databases in the Postgres cluster were loaded. If `databaseName` then returns undefined,
+   * that database does not exist.
+   */
   readonly isComplete: boolean;
 }
 
@@ -117,8 +120,8 @@ function addRelations(
       wasReplaced: isFirst,
       isRewritten: isMapped !== 't' && filenode !== oid,
     });
-  // Add the original file numbers (the relations' OIDs) first, and the current file numbers second. If a number occurs
-  // as both, the relation that uses it now wins.
+  // Map each relation's original file number, which is its OID, and then its current file number. The second pass
+  // overwrites the first, so a number that occurs in both maps to the relation that uses it now.
   for (const row of rows) add(row, true);
   for (const row of rows) if (row[1] !== null) add(row, false);
 }

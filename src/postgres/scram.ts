@@ -16,8 +16,8 @@ import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
 
 /**
- * The limit on a verifier's iteration count. A role's owner chooses the count, and hashing occupies a thread that all
- * projects share.
+ * The highest iteration count that is accepted in a SCRAM password verifier. Users can choose the count, and hashing a
+ * password occupies a thread that all projects share.
  */
 const ITERATIONS_MAX = 1_000_000;
 /**

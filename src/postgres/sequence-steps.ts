@@ -25,8 +25,8 @@ const MOVE_FORMAT =
   'FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s';
 
 /**
- * Cyclic sequences, and sequences too close to their limit to skip ahead (such as smallint sequences), are not
- * advanced.
+ * Returns a query that generates the statements to advance each sequence by `steps` ranges of values. Cyclic sequences
+ * are not advanced, nor are sequences that are too close to their limit, such as smallint sequences.
  */
 const moves = (steps: number): string => `
   SELECT format('${MOVE_FORMAT}',
@@ -36,8 +36,9 @@ const moves = (steps: number): string => `
   WHERE NOT seqcycle AND c.relpersistence <> 't'`;
 
 /**
- * Advances the database's sequences by `steps` fixed-size ranges, so that copies of the database generate different
- * values. The session's search_path must not let other functions shadow pg_catalog.
+ * Advances each of the database's sequences by `steps` fixed-size ranges of values, so that copies of the database
+ * generate different values. The caller must set a search_path in which no user-defined function can shadow one in
+ * pg_catalog.
  */
 export async function moveSequences(client: Client, steps: number): Promise<void> {
   const { rows } = await client.query<{ statement: string }>(moves(steps));

@@ -41,7 +41,7 @@ export function arrayText(values: readonly (string | null)[]): string {
 
 /**
  * Returns a statement that deletes one row with the given column values. Values are compared as text, because not every
- * type has an equality operator. `table` is a reference from `ownRows`.
+ * type has an equality operator. `table` is the SQL that names the table, as returned by `ownRows`.
  */
 export function deleteOneRow(
   table: string,
@@ -50,7 +50,8 @@ export function deleteOneRow(
   const isSame = cells.map(([name, value]) => {
     const cell = quoteName(name);
     if (value === null) return `${cell} IS NULL`;
-    // format() turns NULL into an empty string, so an empty value needs an explicit NULL check.
+    // The comparison uses format(), which turns NULL into an empty string. To match only an empty string, also require
+    // that the column is not NULL.
     return `${value === '' ? `${cell} IS NOT NULL AND ` : ''}pg_catalog.format('%s', ${cell}) = ${literal(value)}`;
   });
   const one = `SELECT tableoid, ctid FROM ${table} WHERE ${isSame.join(' AND ')} LIMIT 1`;

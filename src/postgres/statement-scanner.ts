@@ -14,7 +14,10 @@ export interface ScannerOptions {
 }
 
 export interface ScanStop {
-  /** `semicolon` means that the statement has ended, and `end` that the scanner needs more text. */
+  /**
+   * Why the scanner stopped. `semicolon`: the statement has ended. `backslash` or `colon`: the scanner has reached that
+   * character. `end`: the scanner needs more text.
+   */
   readonly kind: 'semicolon' | 'backslash' | 'colon' | 'end';
   /** The index of the first character that was not read. */
   readonly at: number;

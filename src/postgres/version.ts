@@ -19,7 +19,10 @@ export interface VersionFacts {
    * The number of hex digits in a pg_twophase file name: 8 (the xid) up to Postgres 16, and 16 (epoch and xid) from 17.
    */
   readonly twoPhaseNameDigits: 8 | 16;
-  /** The size of a multixact offset. From Postgres 19, offsets do not wrap around, and member files have long names. */
+  /**
+   * The size of a multixact offset: 4 bytes up to Postgres 18, and 8 from Postgres 19. With 8 bytes, offsets do not
+   * wrap around, and the files in pg_multixact/members have long names.
+   */
   readonly multixactOffsetBytes: 4 | 8;
   readonly redo: RedoLayout;
 }
@@ -50,7 +53,9 @@ export interface RedoLayout {
    * 64-bit object ids.
    */
   readonly statsItemBytes: 12 | 16;
-  /** From 17: an XLOG_CHECKPOINT_REDO record marks the redo point of an online checkpoint. */
+  /**
+   * True if an XLOG_CHECKPOINT_REDO record marks the redo point of an online checkpoint, as it does from Postgres 17.
+   */
   readonly checkpointRedo: boolean;
   /**
    * From Postgres 19: prune and multi-insert records set visibility-map bits, and there is no VISIBLE record. Inserts

@@ -162,7 +162,10 @@ export function twoPhaseFileBytes(record: WalRecord): Buffer {
 export interface TwoPhaseState {
   readonly xid: number;
   readonly subxacts: readonly number[];
-  /** AccessExclusive locks on relations, by OID. */
+  /**
+   * The relations on which the prepared transaction holds an AccessExclusive lock, each with its database's OID and its
+   * own OID.
+   */
   readonly exclusiveLocks: readonly { readonly db: number; readonly relation: number }[];
 }
 

@@ -31,7 +31,10 @@ export function certificateHash(certificate: X509Certificate): Buffer | undefine
     .digest();
 }
 
-/** An RSA-PSS signature names its hash function in its parameters. */
+/**
+ * Returns the name of the hash function of a certificate that is signed with RSA-PSS. Such a signature names the
+ * function in its parameters.
+ */
 function hashOfPss(der: Buffer): string | undefined {
   const [, signatureAlgorithm] = childrenOf(der);
   const [, parameters] = childrenOf(signatureAlgorithm);
@@ -42,7 +45,10 @@ function hashOfPss(der: Buffer): string | undefined {
   return NIST_HASHES[identifier.at(-1)! - 1];
 }
 
-/** The values inside a constructed DER value, each with its tag and length. OpenSSL has validated the encoding. */
+/**
+ * Splits a constructed DER value, such as a SEQUENCE, into its elements, each including its tag and length. It does not
+ * validate the encoding, because OpenSSL already has.
+ */
 function childrenOf(value: Buffer | undefined): Buffer[] {
   if (value === undefined) return [];
   const children: Buffer[] = [];

@@ -5,15 +5,15 @@ import { BLOCK_SIZE, itemFlags, LP_NORMAL, pageItem, pageMaxOffset } from '../pa
 const ROW_START_OFFSET = 22;
 
 /**
- * File numbers by catalog OID. pg_filenode.map has a magic number, a count, then pairs of OID and file number, each a
- * u32 (src/backend/utils/cache/relmapper.c).
+ * Decodes pg_filenode.map into a map from each system catalog's OID to its file number. The file has a magic number, a
+ * count, and then pairs of OID and file number, each a u32 (src/backend/utils/cache/relmapper.c).
  */
 export function decodeFilenodeMap(bytes: Buffer): ReadonlyMap<number, number> {
   const pairAt = (_: unknown, i: number) => [bytes.readUInt32LE(8 + 8 * i), bytes.readUInt32LE(12 + 8 * i)] as const;
   return new Map(Array.from({ length: bytes.readUInt32LE(4) }, pairAt));
 }
 
-/** The column data of every row version in these heap pages, including dead and uncommitted versions. */
+/** Yields the column data of every row version in these heap pages, including dead and uncommitted versions. */
 export function* rowVersions(pages: Buffer): Generator<Buffer> {
   for (let start = 0; start < pages.length; start += BLOCK_SIZE) {
     const page = pages.subarray(start, start + BLOCK_SIZE);

@@ -30,14 +30,17 @@ import { WalError } from './error.ts';
 export const XLP_FIRST_IS_CONTRECORD = 0x0001;
 export const XLP_LONG_HEADER = 0x0002;
 /**
- * The values of XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag of a WAL page header. In Postgres 19, it took the
- * bit that XLP_BKP_REMOVABLE had before.
+ * The value of XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag of a WAL page header, in Postgres 15 to 18 and in
+ * Postgres 19. In 19, it moved to the bit that XLP_BKP_REMOVABLE had before.
  */
 const XLP_OVERWRITE_15 = 0x0008;
 const XLP_OVERWRITE_19 = 0x0004;
 const MAGIC_19 = versionFacts(19).walPageMagic;
 
-/** The only Postgres timeline id that Strata uses, because a new primary starts at an LSN instead of being promoted. */
+/**
+ * The Postgres timeline ID (TLI) of all WAL that Strata's computes write. It never changes, because a new primary
+ * starts from a forged checkpoint and is never promoted from a standby.
+ */
 export const WAL_TIMELINE_ID = 1;
 
 export interface PageHeaderRules {

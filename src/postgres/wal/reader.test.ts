@@ -117,7 +117,8 @@ test('a corrupt record or page header is detected, and earlier records are still
   const wal = makeWal(BASE + 8000, [100, 9_000, 50, 300]);
   fc.assert(
     fc.property(fc.nat(wal.bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, flip) => {
-      // Skip flips of two xlp_info bits that have no effect on their own. Postgres does not detect them either.
+      // Exclude corruption that changes only bits 0x04 and 0x08 of a page header's xlp_info. These flags have no effect
+      // on their own, so neither this reader nor Postgres detects the change.
       fc.pre((wal.startLsn + at) % 8192 !== 2 || (flip & ~0x0c) !== 0);
       const bytes = Buffer.from(wal.bytes);
       bytes[at]! ^= flip;

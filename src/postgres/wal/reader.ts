@@ -41,8 +41,8 @@ import type { WalRecord } from './record.ts';
 const XLOG_SWITCH = 0x40;
 const XLOG_OVERWRITE_CONTRECORD = 0xd0;
 /**
- * Limits the initial buffer for reassembling a record. The record's length field has not been validated yet, and may be
- * corrupt.
+ * The most memory that is allocated at first to reassemble a WAL record from pieces. The record's length field has not
+ * been validated yet, and a corrupt length must not cause a huge allocation.
  */
 const FIRST_ASSEMBLY_BYTES = 1024 * 1024;
 const NO_RECORD = -1;
@@ -77,7 +77,10 @@ export class WalReader {
   #partialLength = 0;
   #partialTotal = 0;
   #partialHeaderChecked = false;
-  /** The start LSN of a record whose end was never written, and in whose place Postgres wrote the next record. */
+  /**
+   * The start LSN of a WAL record that was cut short, as by a crash. Postgres wrote the next record where the rest of
+   * it would have been.
+   */
   #overwritten: Lsn | undefined;
   /** A validated record that is waiting for the bytes up to its end LSN: padding, or the rest of a switched segment. */
   #pending: WalRecord | undefined;

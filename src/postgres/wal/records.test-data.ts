@@ -1,4 +1,4 @@
-/** Real WAL from Postgres 15, 17 and 18, for the tests in this directory and its parent. */
+/** WAL bytes recorded from Postgres 15, 17 and 18, as test data. */
 
 export interface RealRecord {
   readonly start: string;
@@ -47,14 +47,16 @@ export const BRIN_INIT_17: RealRecord = {
   hex: '34000000bc53000010e51e0d000000000011000070f307d3004000007f060000050000002640000000000000ff06800000000100',
 };
 
-/** Assignment of a subtransaction, with its top-level xid in the header. */
+/** An XLOG_XACT_ASSIGNMENT record of a subtransaction. Its header includes the top-level transaction's xid. */
 export const ASSIGNMENT_17: RealRecord = {
   start: '0/DFCB698',
   end: '0/DFCB6C8',
   hex: '2b000000c353000038b6fc0d0000000050010000d74e698cfcc2530000ff0cc253000001000000c3530000',
 };
 
-/** The PREPARE record of "gid one", with two subtransactions and more than 255 bytes of main data. */
+/**
+ * The PREPARE record of a transaction named "gid one", with two subtransactions and more than 255 bytes of main data.
+ */
 export const PREPARE_17: RealRecord = {
   start: '0/DFCBD00',
   end: '0/DFCBE20',

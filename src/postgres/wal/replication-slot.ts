@@ -11,7 +11,7 @@
 import { crc32c } from '../../base/crc32c.ts';
 import { type Lsn, readLsn, writeLsn } from '../lsn.ts';
 
-/** Postgres invalidates a slot that lags by more than this limit (`max_slot_wal_keep_size`). */
+/** The limit for `max_slot_wal_keep_size`. Postgres invalidates a replication slot that lags by more than this. */
 export const SLOT_LAG_MAX_BYTES = 10 * 1024 ** 3;
 
 const CHECKSUM_OFFSET = 4;

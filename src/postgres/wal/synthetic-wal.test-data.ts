@@ -16,7 +16,10 @@ export const TEST_SYSTEM_ID = 0x1234_5678_9abc_def0n;
 export const TEST_VERSION: PgVersion = 17;
 const XLOG_NOOP = 0x20;
 
-/** Builds one record per main data length. Each record's data is filled with its index. */
+/**
+ * Builds synthetic WAL with one record for each element of `lengths`, which gives the size of that record's main data.
+ * The data is filled with the record's position in the list.
+ */
 export function makeWal(startLsn: Lsn, lengths: readonly number[], version: PgVersion = TEST_VERSION): SyntheticWal {
   const prevLsn = startLsn - 32;
   const parts: Buffer[] = [];

@@ -24,7 +24,7 @@ export class WholeRecords {
   #lsn: Lsn;
   #damage: WalError | undefined;
 
-  /** `startLsn` is the end of a record. */
+  /** `startLsn` is where the WAL stream begins. It must be the end of a WAL record. */
   constructor(startLsn: Lsn, version: PgVersion, options: WholeRecordsOptions = {}) {
     this.#reader = new WalReader(startLsn, version, options);
     this.#onRecord = options.onRecord;

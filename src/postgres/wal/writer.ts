@@ -41,7 +41,10 @@ export interface PageImage extends RelationForkKey {
 export const IMAGES_PER_RECORD = MAX_BLOCK_ID + 1;
 
 export interface RecordToWrite {
-  /** The end of the previous record. It is a multiple of 8 and may be a page boundary. */
+  /**
+   * The LSN at which to write the record, which is the end of the previous record. It is a multiple of 8, and may be a
+   * page boundary.
+   */
   readonly lsn: Lsn;
   /** The start of the previous record. */
   readonly prevLsn: Lsn;
@@ -192,8 +195,8 @@ export async function writeSparseSegments(directory: string, segments: readonly 
 }
 
 /**
- * Returns the header of a page whose first `used` bytes, including the header, are marked as the continuation of an
- * earlier record.
+ * Returns a WAL page header for a page on which a record is to start at offset `used`. The header marks the bytes
+ * between itself and that offset as the continuation of an earlier record.
  */
 function pageHeader(pageLsn: Lsn, used: number, version: PgVersion, systemId: bigint): Buffer {
   const bytes = Buffer.alloc(pageHeaderSize(pageLsn));
