@@ -77,7 +77,7 @@ test('after a crash at any step of a cross-database commit, all databases commit
   }
 });
 
-test("commitTogether's xid for a single database is not reused after a crash before COMMIT", async () => {
+test('the xid that a one-database commit reports is not reused after a crash before COMMIT', async () => {
   const client = await open('one');
   await client.query('BEGIN');
   let xid = '';

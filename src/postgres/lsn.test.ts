@@ -62,7 +62,7 @@ test('LSN arithmetic on WAL pages and segments is exact above 32 bits', () => {
   assert.deepEqual([0, 1, 7, 8, 9].map(maxAlign), [0, 8, 8, 8, 16]);
 });
 
-test('a WAL segment file is named by timeline, high 32 bits of the LSN and segment', () => {
+test("a WAL file's name has the timeline ID, the LSN's high half and the segment number", () => {
   assert.equal(walFileName(1, parseLsn('0/1A6C54C0')), '00000001000000000000001A');
   assert.equal(walFileName(1, parseLsn('1/FF000000')), '0000000100000001000000FF');
   assert.deepEqual(parseWalFileName('0000000100000001000000FF'), { tli: 1, startLsn: parseLsn('1/FF000000') });

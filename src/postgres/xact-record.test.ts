@@ -44,7 +44,7 @@ test('COMMIT PREPARED and ROLLBACK PREPARED records name the prepared transactio
   assert.deepEqual(abort.droppedStats, [{ kind: 2, db: 5, objectId: 0x4029 }]);
 });
 
-test('the longer dropped-statistics entries of Postgres 18 are parsed', () => {
+test('abort records are parsed with the 16-byte dropped-statistics entries of Postgres 18', () => {
   const abort = parseEnd(ABORT_PREPARED_18, 18);
   assert.deepEqual([abort.xid, abort.gid], [0x62df, 'gid two']);
   assert.deepEqual(abort.droppedStats, [{ kind: 2, db: 5, objectId: 0x402d }]);

@@ -215,7 +215,7 @@ for (const [version, flag] of [
   [17, 0x0008],
   [19, 0x0004],
 ] as const) {
-  test(`a record cut short by a crash is replaced by the one overwriting it (Postgres ${version})`, () => {
+  test(`a WAL record cut short by a crash is skipped when overwritten (Postgres ${version})`, () => {
     const start = BASE + 8000;
     const lost = makeWal(start, [100, 500], version);
     const lostStart = lost.records[1]!.startLsn;
