@@ -1,4 +1,4 @@
-/** Tests which safekeepers may be abandoned, and when. */
+/** Tests when `strata safekeepers rebuild` allows an operator to give up unreachable safekeepers and their WAL. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { SafekeeperListing } from '../api/control.ts';

@@ -1,8 +1,8 @@
 /**
- * Composes the roles into a platform on one machine. The safekeepers, the pageserver and the proxy are child processes.
- * The control plane and the agent run in this process.
+ * Starts all of Strata's services on one machine. The safekeepers, the pageserver and the proxy are child processes.
+ * The control plane and the compute agent run in this process.
  *
- * Each step registers its shutdown with `cleanup`, so the platform stops in the reverse order of its start.
+ * Each startup step registers its shutdown with `cleanup`, so the platform stops in the reverse order of its start.
  */
 import { isIP } from 'node:net';
 import type { FastifyInstance } from 'fastify';
@@ -56,7 +56,7 @@ export interface Platform {
   stop(): Promise<void>;
 }
 
-/** The metadata database, and the object store whose location it records. */
+/** The open metadata database, its stored settings, and the URL of the object store. */
 interface OpenedMetadata {
   readonly metadata: Metadata;
   readonly settings: Settings;
@@ -65,7 +65,10 @@ interface OpenedMetadata {
   readonly lost: Promise<string>;
 }
 
-/** A platform whose safekeepers and pageserver are ready. */
+/**
+ * The parts of the platform that exist once the safekeepers and the pageserver are ready. The later startup steps build
+ * on them.
+ */
 interface Foundation extends OpenedMetadata {
   readonly options: StartOptions;
   readonly version: string;
@@ -110,7 +113,8 @@ async function bringUp(
   const services = await startStorageServices({ ...opened, options, host, wakeService: wakeService.promise }, cleanup);
   const foundation: Foundation = { ...opened, options, version, host, services, shim: await host.shim };
   const proxy = startProxy(options, host, services);
-  proxy.catch(() => {}); // Avoid an unhandled rejection until `proxy` is awaited.
+  // Avoid an unhandled rejection if the proxy fails to start. The error is thrown later, where `proxy` is awaited.
+  proxy.catch(() => {});
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
   const store = await openObjectStore(opened.objectStoreUrl);
@@ -122,7 +126,8 @@ async function bringUp(
   // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
-  // At shutdown, abort compute starts before the control plane stops, because the control plane waits for them.
+  // At shutdown, abort the computes that are still starting before stopping the control plane. The control plane would
+  // otherwise wait for those starts to finish.
   cleanup.add(() => agent.computes.endStarts());
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
@@ -241,7 +246,8 @@ function agentConfig({ options, host, services, shim }: Foundation): AgentConfig
     memoryLimitBytes: options.computeMemoryBytes,
     diskLimitBytes: options.computeDiskBytes,
     installations,
-    // A test platform reuses one certificate, because signing one per test would dominate each compute's startup time.
+    // On a platform for tests, all computes share one TLS certificate. Signing a certificate for each would dominate a
+    // compute's startup time.
     certificates: options.kind === 'test' ? { for: () => host.certificateFor([]), watch: () => {} } : certificates,
     domains: [LOCAL_DOMAIN, ...(isIP(name) === 0 ? [name.toLowerCase()] : [])],
     environment: {
@@ -319,7 +325,7 @@ async function serveApi(
   forwardSql(api.server, proxySocketPath(directory));
   const tls = new TlsServer(certificateFor);
   await listenForApi(api, { host, port: options.httpPort }, tls).catch((error: unknown) => {
-    // Another service may have taken the API port since it was checked.
+    // The API port was free when it was checked at startup, but another program may have taken it since.
     throw portRefused(options.httpPort, '--http-port', error);
   });
   if (host !== LOOPBACK) {

@@ -1,9 +1,10 @@
 /**
  * Manages the safekeeper processes and directories of one machine. membership.ts maintains the list of members.
  *
- * A change starts the new processes, sets a joint configuration, and moves every timeline (membership-change.ts). It
- * then stops the former members and removes their directories. After a crash, the next start finishes a joint
- * configuration, and removes any directory that belongs to no member.
+ * A membership change starts the new processes, sets a joint configuration (of the old and the new members), and moves
+ * every timeline to the new members (membership-change.ts). It then stops the former members and removes their
+ * directories. After a crash, the next start completes an interrupted change, and removes any directory that belongs to
+ * no member.
  */
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -191,9 +192,9 @@ export function chooseSafekeepers(settings: Settings, dataDir: string, count: nu
 }
 
 /**
- * Checks that the platform has a single safekeeper, which is required if the metadata database is in Postgres. While
- * the supervisor waits for a metadata query, it sends no WAL to the safekeepers. With several safekeepers, commits
- * would be blocked during that time.
+ * Returns checks that the platform has exactly one safekeeper, which is required if the metadata database is in
+ * Postgres. While the supervisor waits for a metadata query, it sends no WAL to the safekeepers. With several
+ * safekeepers, users' commits wait for that WAL, so every metadata query would block them.
  */
 export function oneSafekeeperCheck(dataDir: string, requestedCount: number | undefined): PostgresCheck {
   return {

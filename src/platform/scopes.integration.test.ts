@@ -1,6 +1,6 @@
 /**
- * Tests which token scopes each operation accepts, against real servers with TLS. The Postgres protocols go through the
- * relay.
+ * Tests which token scopes each operation accepts, against real servers with TLS. The protocols that a compute's
+ * Postgres uses are tested through the relay.
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -117,8 +117,8 @@ test('the page service accepts only the permitted token scopes', async () => {
     issuer,
     operations: ['pages'],
     expected: { pages: READERS },
-    // Classify the error by its message. The page protocol has a single status for all rejections, and even an accepted
-    // token fails because the timeline does not exist.
+    // Tell a rejected token from other errors by the error message, because the page protocol has one status for all
+    // errors. Even a request with an accepted token fails here, because the test's timeline does not exist.
     attempt: (_, { token }) =>
       PageClient.connect({ ...relay.pageAddress, token, timelineId: TARGET.timelineId }).catch((error: Error) => {
         if (/needs scope|not for timeline/.test(error.message)) throw new StrataError('forbidden', error.message);

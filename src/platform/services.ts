@@ -51,16 +51,16 @@ export interface Services {
   /** Address at which child processes call the supervisor. */
   readonly supervisor: ServiceAddress;
   readonly issuer: Issuer;
-  /** Credentials with the scope `control`. */
+  /** The supervisor's credentials for calls to the other services. Their token has the scope `control`. */
   readonly token: Identity;
-  /** Separate credentials and pageserver client for the agent, which runs in this process. */
+  /** The compute agent's own credentials and pageserver client. The agent runs in the supervisor's process. */
   readonly agent: { readonly identity: Identity; readonly pageserver: PageserverClient };
   readonly processors: SharedCpu | undefined;
 }
 
 /**
- * Tokens last a year, so that they are still valid when the machine resumes from a long sleep. They never leave the
- * machine.
+ * The lifetime of the tokens with which the platform's processes authenticate to each other. It is a year, so that they
+ * are still valid when the machine resumes from a long sleep. The tokens never leave the machine.
  */
 const TOKEN_SECONDS = 365 * 24 * 3600;
 
@@ -115,7 +115,8 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
     safekeepers.start(new Map(nodes.map((nodeId) => [nodeId, ports.safekeeperPorts[nodeId - 1]!]))),
     startPageserver(config, services),
   ]);
-  // Ignore failures: a restarting pageserver gets the current safekeepers in its configuration.
+  // Tell the pageserver whenever the set of safekeepers changes. Ignore a failure, because a pageserver that restarts
+  // gets the current set in its configuration.
   safekeepers.watch(() => void pageserver.setSafekeepers(addressesOf(safekeepers.current)).catch(() => {}));
   return services;
 }

@@ -27,7 +27,9 @@ export interface WalRepairConfig {
 
 export interface WalRepair {
   readonly safekeeperAdmin: SafekeeperAdmin;
-  /** Registers a listener for each later WAL rebuild. */
+  /**
+   * Registers a listener that is called with a timeline's ID whenever that timeline's lost WAL is rebuilt from now on.
+   */
   onRebuilt(listener: (timelineId: string) => void): void;
 }
 

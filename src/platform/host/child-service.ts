@@ -26,7 +26,7 @@ export interface ChildServiceOptions {
   readonly command: readonly string[];
   /** Node flags to add to those of this process. */
   readonly nodeFlags?: readonly string[];
-  /** Called each time a process of the service becomes ready. */
+  /** Called each time the service's process becomes ready, after the first start and after each restart. */
   readonly onStarted?: (child: ChildProcess) => void;
   /**
    * Returns the configuration, which is sent as one line of JSON and may contain secrets. Called at each start of the
@@ -135,7 +135,8 @@ export class ChildService {
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
     const gone = new Promise<void>((resolve) => child.once('exit', () => resolve()));
     child.stdin?.end();
-    // SIGKILL is safe: it only costs the service some recovery time at its next start.
+    // Kill a service that has stopped answering pings, instead of waiting for it. SIGKILL is safe, and only costs the
+    // service some recovery time at its next start.
     if (this.#unansweredPings > 1) child.kill('SIGKILL');
     const limit = {
       step: `stopping ${this.name}`,

@@ -42,7 +42,7 @@ export interface Host {
   readonly secrets: Secrets;
   readonly defaultPgVersion: number;
   readonly installations: Installations;
-  /** The shim library. It may still be compiling while storage starts. */
+  /** Resolves to the shim library, which may still be compiling while the storage services start. */
   readonly shim: Promise<ShimLibrary>;
   readonly sharedMemoryDir: string;
   readonly certificates: Certificates;
@@ -58,7 +58,7 @@ export interface Host {
   readonly log: Logger;
 }
 
-/** A data directory that this process has locked. */
+/** The platform's data directory, after this process has locked it. */
 export interface ClaimedDirectory extends Pick<Host, 'user' | 'directory' | 'progress'> {
   readonly defaultInstallation: PostgresInstallation;
 }
@@ -100,7 +100,7 @@ export async function prepareHost(
 ): Promise<Host> {
   const installations = new Installations(defaultInstallation, user, directory.runDir, progress);
   const installation = await installations.of(defaultInstallation.pgVersion);
-  // Do not await the shim: it may need compiling, and the services can start without it.
+  // Do not wait for the shim library here. It may have to be compiled, and the storage services can start without it.
   const shim = ShimLibrary.open(directory.libraryDirs, { installation, user });
   const shimSettled = shim.then(
     () => {},

@@ -32,7 +32,10 @@ import type { PrivatePlatform } from './private-platform.ts';
 const LINGER_MS = 2_000;
 const LOCK_POLL_MS = 50;
 const DELETION_POLL_MS = 500;
-/** How long to wait for the lock while a previous platform is still stopping. */
+/**
+ * How long to wait for the lock on the test platform's directory, which a previous platform holds while it is still
+ * stopping.
+ */
 const LOCK_WAIT_MS = 60_000;
 
 export async function runPrivatePlatform(requestText = ''): Promise<void> {
@@ -71,7 +74,7 @@ async function run(request: JoinRequest): Promise<void> {
   await once(server, 'listening');
   console.log('listening');
   const starting = import('./private-platform.ts').then((module) => module.startPrivatePlatform(request));
-  // Ignore a startup error here, because it is reported to each session.
+  // Ignore a failure to start the platform here. Each client session receives that error from `starting`.
   const started = starting.catch(() => undefined);
   await Promise.race([serveUntilUnused(server, starting), onceAskedToStop(), onceDeleted(path)]);
   server.close();
@@ -111,7 +114,8 @@ function serveUntilUnused(server: Server, platform: Promise<PrivatePlatform>): P
       users.delete(socket);
       if (users.size > 0) return undefined;
       unused.resolve();
-      // Never respond to this last `close`. The client learns that the platform has stopped when this process exits.
+      // The last session has called `close`, so the platform now stops. Never respond to that call: the client waits
+      // for this process to exit, which shows that the platform has stopped.
       return new Promise(() => {});
     });
   });

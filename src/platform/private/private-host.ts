@@ -1,6 +1,6 @@
 /**
- * Hooks for the broker that leases test databases on a private test platform. They connect with the platform's own
- * password, because no API route creates a superuser.
+ * Implements the operations that the broker of test databases needs from a private test platform. They log in to
+ * Postgres with the platform's own superuser password, because no API route creates a superuser.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';

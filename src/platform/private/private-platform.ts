@@ -27,7 +27,8 @@ export interface PrivatePlatform {
 }
 
 export async function startPrivatePlatform({ dataDir, pgBinDir }: JoinRequest): Promise<PrivatePlatform> {
-  // Reuse the ports, so that the connection string of a failed test's database works after a restart.
+  // Use the same ports at every start, so that the connection string of a failed test's database still works after the
+  // platform restarts.
   const [pgPort, pooledPort, httpPort] = await stablePorts(join(dataDir, SESSIONS_DIRECTORY), LOOPBACK, 3);
   const platform = await startPlatform(
     {
