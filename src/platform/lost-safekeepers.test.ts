@@ -55,7 +55,7 @@ function world(silent: readonly number[], lostIds: readonly string[], more: Part
   return { told, lostSafekeepers };
 }
 
-test('abandoning safekeepers fails unless WAL is lost and just the unreachable ones are named', async () => {
+test('abandoning safekeepers is refused if no WAL is lost or the wrong ones are named', async () => {
   const refused = async (
     silent: readonly number[],
     ids: readonly number[],

@@ -74,7 +74,7 @@ test('a hung service is killed and restarted', async (context) => {
   assert.equal(service.restartCount, 1);
 });
 
-test('concurrent metrics requests share a response, and time out if the service hangs', async (context) => {
+test('concurrent metrics requests get the same result, or none if the service hangs', async (context) => {
   const service = await startService(context);
   const [first, second] = await Promise.all([service.metrics(), service.metrics()]);
   assert(first?.some(({ name }) => name === 'process_cpu_seconds_total'));
