@@ -16,7 +16,7 @@ test('the safekeepers that get WAL first form exactly a quorum, and differ betwe
 test('a safekeeper that gets WAL first loses that role if it is late several times in a row', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
-  peers.choose(() => true); // Peer 0 responds in time again, which resets its lateness count.
+  peers.choose(() => true); // Safekeeper 0 responds in time once, which resets its count of consecutive late responses.
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   assert.deepEqual(eagerOf(peers, 3), [0, 1]);
   peers.choose((index) => index !== 0);

@@ -21,7 +21,10 @@ export class EagerPeers {
   /** The safekeepers, in the order of preference for getting WAL first. */
   #order: readonly number[];
   readonly #quorum: number;
-  /** For each peer, the number of consecutive calls of `choose` at which it had a response outstanding. */
+  /**
+   * For each safekeeper, the number of consecutive checks (calls of `choose`) at which it was late in acknowledging
+   * WAL.
+   */
   readonly #latePauses: number[];
 
   /**

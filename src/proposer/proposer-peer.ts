@@ -78,8 +78,8 @@ export interface ProposerPeerOptions {
   readonly state: ProposerState;
   readonly buffer: () => WalBuffer;
   /**
-   * Returns true if a small WAL append may be sent to this safekeeper now. If it returns false, the WAL accumulates
-   * until `catchUp` is called.
+   * Returns true if the proposer may send this safekeeper a small amount of WAL now. If it returns false, the WAL
+   * accumulates and is sent later as one batch.
    */
   readonly mayBegin: () => boolean;
   readonly perform: (actions: readonly ProposerAction[]) => void;
@@ -151,8 +151,8 @@ export class ProposerPeer {
   }
 
   send(message: VoteRequest | Elected | Renew): void {
-    // Forget the unacknowledged appends of an earlier election. The safekeeper will never acknowledge them, and they
-    // would block new appends.
+    // When a newly elected proposer announces itself, forget the appends that are unacknowledged from the earlier
+    // election. The safekeeper will never acknowledge them, and they would block new appends.
     if (message.kind === 'elected') this.#unacknowledged = [];
     this.#connection?.write(encodeProposerMessage(message));
   }
@@ -178,10 +178,10 @@ export class ProposerPeer {
   }
 
   /**
-   * Returns `state`, changed so that the log being restored on this safekeeper starts at the oldest record that another
-   * safekeeper has on disk. Earlier WAL need not be copied: it is in the object store with its layers, or is no longer
-   * retained. The skipped WAL is committed and part of the leader's log, so the returned state uses the leader's term
-   * history for it.
+   * Chooses where to start restoring a log that this safekeeper has lost, and returns `state` adjusted to that LSN. The
+   * restored log starts at the oldest record that another safekeeper has on disk. Earlier WAL need not be copied: it is
+   * in the object store with its layers, or is no longer retained. The skipped WAL is committed, so the returned state
+   * takes the leader's term history for it.
    */
   async #resumed(state: AcceptorState): Promise<AcceptorState> {
     const { state: proposer, index, addressOf, token, timeline } = this.#options;
@@ -367,8 +367,8 @@ export class ProposerPeer {
       perform(state.absent(index, greeting.incarnation));
       const { timelineId } = this.#options.timeline;
       if (state.peer(index).state !== 'absent') return;
-      // If this safekeeper is joining the configuration, do not create the timeline's log on it here. The code that
-      // changes the membership creates that log.
+      // If this safekeeper is being added to the set of safekeepers, the proposer must not create the timeline on it.
+      // The membership change does that.
       const isNewcomer = state.isNewcomer(index);
       if (isNewcomer || state.phase !== 'electing') {
         const connection = this.#connection;
@@ -490,8 +490,8 @@ export class ProposerPeer {
           this.#roomWaiter = undefined;
           this.#sourceSilentSinceMs = performance.now();
         }
-        // Stop if the term or the safekeeper's position has changed meanwhile. A new election may have chosen a
-        // different log, which invalidates the WAL read in the old term.
+        // Stop the catch-up if the term or the lagging safekeeper's position changed during the wait. A new election
+        // may have chosen another safekeeper's log, and the WAL read in the old term may then be wrong.
         if (signal.aborted || state.term !== term || peer.state !== 'streaming' || peer.sendLsn !== sendLsn) return;
         this.#append(sendLsn, needed);
         ({ sendLsn } = peer);

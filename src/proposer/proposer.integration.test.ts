@@ -213,7 +213,10 @@ async function hangAfter(
   return { host: '127.0.0.1', port: (server.address() as AddressInfo).port, hangs, arm: () => (isArmed = true) };
 }
 
-/** A relay to a safekeeper. Between `hold` and `release`, it buffers the data that clients send. */
+/**
+ * Starts a TCP relay to a safekeeper. Between calls of `hold` and `release`, the relay buffers the data sent to the
+ * safekeeper instead of forwarding it.
+ */
 async function gateTo(context: TestContext, { host, port }: SafekeeperAddress) {
   let held: (() => void)[] | undefined;
   const sockets: Socket[] = [];
@@ -245,7 +248,7 @@ test('appended WAL is committed, and all safekeepers get the WAL and the commit 
   const proposer = await cluster.elect();
   assert.equal(proposer.startLsn, MID_SEGMENT_LSN);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 30_000, 5, 1_000_000, 77]);
-  // Append in chunks that ignore record boundaries.
+  // Append the WAL in chunks that begin and end in the middle of records.
   for (let at = 0; at < wal.bytes.length; at += 9_999) {
     proposer.append(MID_SEGMENT_LSN + at, wal.bytes.subarray(at, at + 9_999));
   }
@@ -402,11 +405,11 @@ test('a safekeeper catches up from a second peer if the first hangs', async (con
   await append(wal.ends[10]!);
   await cluster.stopOne(0);
   for (let record = 11; record < 300; record++) await append(wal.ends[record]!);
-  // Wait until both running safekeepers have the WAL. The proposer then normally chooses the one with the lower index
-  // as the source for catching up the third.
+  // Wait until safekeepers 1 and 2 both have the WAL. The proposer then normally chooses safekeeper 1, which has the
+  // lower number, as the source from which safekeeper 0 catches up.
   for (const index of [1, 2]) await cluster.reaches(index, wal.ends[299]!);
-  // Arm the TCP relay to hang only now. Until this point, safekeepers 1 and 2 may have needed a working relay to copy
-  // WAL from each other.
+  // From now on, make the TCP relay hang in the middle of a transfer. It had to work until now, because safekeepers 1
+  // and 2 may have needed it to copy WAL from each other.
   hanging.arm();
   await cluster.startOne(0);
   await Promise.race([hanging.hangs, cluster.flushes(0, wal.ends[299]!)]);
@@ -448,7 +451,8 @@ test('a proposer reports invalid WAL and does not send it, but commits the earli
   const proposer = await cluster.elect();
   const { bytes, ends } = makeWal(MID_SEGMENT_LSN, [100, 200]);
   const [firstEnd] = ends as [number];
-  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN); // This record length exceeds what Postgres can read.
+  // Give the second record a length of 1 GiB, which is more than Postgres can read.
+  bytes.writeUInt32LE(0x40000000, firstEnd - MID_SEGMENT_LSN);
   proposer.append(MID_SEGMENT_LSN, bytes.subarray(0, firstEnd - MID_SEGMENT_LSN));
   const unfit = once(proposer, 'unfit');
   proposer.append(firstEnd, bytes.subarray(firstEnd - MID_SEGMENT_LSN));
@@ -490,8 +494,8 @@ test("a proposer still commits after a rival's election discards the WAL that it
   await first.close();
   for (const index of [1, 2]) await cluster.startOne(index);
 
-  // Safekeepers 0 and 1 elect the proposer. Then block the copying of the uncommitted WAL from safekeeper 0 to
-  // safekeeper 1.
+  // Let safekeepers 0 and 1 elect the proposer. Once it starts copying the uncommitted WAL from safekeeper 0 to
+  // safekeeper 1, block its connection to safekeeper 1.
   for (const index of [0, 2]) gates[index]!.hold();
   const holdCopy = (_: unknown, message: string) => message.startsWith('recovering') && gates[1]!.hold();
   const electing = cluster.elect({
@@ -654,7 +658,8 @@ test('old terms are pruned from the term history, and a safekeeper that missed t
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };
   const cluster = await Cluster.start(context, 3, { objectStore, offload });
-  // Register this cleanup after that of the safekeepers, because they write to the object store until they are closed.
+  // Remove the object store's directory only after the safekeepers have closed, because they write to it until then.
+  // This hook must therefore be registered after theirs.
   context.after(() => rm(objectStore, { recursive: true }));
   const wal = makeWal(MID_SEGMENT_LSN, Array<number>(50).fill(3_000));
   for (const [wake, endLsn] of wal.ends.slice(0, 12).entries()) {

@@ -59,7 +59,10 @@ export interface ProposerOptions {
 export interface ProposerEvents {
   /** A quorum has made everything before the LSN durable. */
   commit: [lsn: Lsn];
-  /** A quorum has written all WAL before the LSN, which may lie inside a record. */
+  /**
+   * Emitted when a safekeeper acknowledges WAL. A quorum of safekeepers has written all WAL before `lsn`. Unlike the
+   * commit LSN, `lsn` may lie inside a record.
+   */
   taken: [lsn: Lsn];
   /**
    * Another proposer leads with a higher term, so this proposer will never commit again. Its Postgres must be killed.
@@ -130,9 +133,12 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   readonly #state: ProposerState;
   readonly #safekeepers: SafekeeperDirectory;
   readonly #stopWatching: () => void;
-  /** The peers by their index in the state machine, including removed peers. */
+  /**
+   * The connections to the safekeepers, including removed safekeepers. A position in this array is the number by which
+   * the consensus state machine identifies that safekeeper.
+   */
   readonly #peers: ProposerPeer[];
-  /** The indexes of the peers that have not been removed. */
+  /** The positions in `#peers` of the safekeepers that no membership change has removed. */
   #active: readonly number[] = [];
   /**
    * Chooses the quorum of safekeepers that gets new WAL before the others do. Safekeepers are identified by their
@@ -351,7 +357,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
           this.#peers[action.peer]!.reconnect(action.reason);
           break;
         case 'stream':
-          // Try sending to all safekeepers, because one that lags may have been waiting to catch up from this one.
+          // This safekeeper is now ready for streaming. Send WAL to all safekeepers, because a lagging one may have
+          // been waiting to catch up from this one.
           this.#pump();
           break;
         case 'leading': {
@@ -435,9 +442,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Returns true if the safekeeper may be sent a small WAL append now. Small appends go only to a preferred quorum, in
-   * rounds of one append each. A member of that quorum may be sent its append at the start of a round. It may also be
-   * sent it later, if it was still busy with the previous round when the current one began.
+   * Returns true if the proposer may send this safekeeper a small amount of WAL now. Small amounts go only to a
+   * preferred quorum, in rounds. Each member of that quorum gets one append per round, normally at the round's start. A
+   * member that was still busy with the previous round then gets its append later.
    */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
@@ -457,9 +464,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Sends WAL to the safekeepers. Small appends are sent to a preferred quorum in rounds: the next round begins only
-   * when a quorum has written the previous round's WAL. A commit waits for the whole quorum, so sending more to the
-   * fastest safekeeper would not speed it up. It would only split the same WAL into more messages and writes.
+   * Sends buffered WAL to the safekeepers. Small amounts of WAL go to a preferred quorum, in rounds. The next round
+   * begins only when a quorum has written the previous round's WAL. Sending to the fastest safekeeper sooner would not
+   * speed up a commit, which needs the whole quorum, and would split the same WAL into more messages and writes.
    */
   #pump(): void {
     this.#isBeginning = !this.#isRoundUnderWay;
@@ -514,7 +521,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const retainedLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
     this.#buffer.trim(Math.min(lsn, retainedLsn), ackedByAll);
     this.#startPause();
-    // Try sending again, because the safekeepers that have this commit may now be able to catch up a lagging one.
+    // Schedule another send. The safekeepers that have the newly committed WAL may now be able to supply it to a
+    // lagging safekeeper.
     this.#schedulePump();
   }
 
