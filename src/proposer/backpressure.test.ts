@@ -20,7 +20,7 @@ test('the allowed WAL rate is unlimited up to the soft lag limit, and 0 at the h
   assert.equal(rate(2 * hardBytes), 0);
 });
 
-test('the soft limit on safekeeper WAL scales with the configured hard limit', () => {
+test('WAL throttling starts at a quarter of the configured limit on retained WAL', () => {
   const limits = backpressureLimits(1024 * MB);
   const rate = (keepBytes: number): number => allowedRate({ ingestBytes: 0, keepBytes }, limits);
   assert.deepEqual(

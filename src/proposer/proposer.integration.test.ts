@@ -593,7 +593,7 @@ test('a safekeeper that loses its disk gets the WAL back from the running leader
   assert.deepEqual(await cluster.walOf(1, wal.endLsn), wal.bytes);
 });
 
-test("a leader is fenced once a majority's lost log is rebuilt with a higher term", async (context) => {
+test('a proposer is fenced when WAL that a majority lost is rebuilt in a higher term', async (context) => {
   const cluster = await Cluster.start(context);
   const proposer = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -638,7 +638,7 @@ test("an election fails if a majority of the safekeepers has lost the timeline's
   third.close();
 });
 
-test('a proposer with yieldsToLeader raises no term until the leader disconnects', async (context) => {
+test('with yieldsToLeader, an election fails while another proposer is connected', async (context) => {
   const cluster = await Cluster.start(context);
   const leader = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
@@ -653,7 +653,7 @@ test('a proposer with yieldsToLeader raises no term until the leader disconnects
   assert.equal(next.term, leader.term + 1);
 });
 
-test('old terms are pruned from the term history, and a safekeeper that missed them catches up', async (context) => {
+test('a safekeeper catches up after the terms that it missed were pruned from the history', async (context) => {
   const objectStore = await mkdtemp(join(tmpdir(), 'strata-proposer-store-'));
   await FileSystemStore.open(objectStore);
   const offload = { quietMs: 20, turnMs: 20, lookMs: 10 };
