@@ -118,8 +118,8 @@ export abstract class BaseCompute {
   }
 
   /**
-   * True if the compute is prewarmed and its base was newly created, which means that no compute on this host has
-   * fetched its pages yet.
+   * True if the compute has a prewarm task and its base was newly created for it. No compute on this host has then
+   * fetched its pages before.
    */
   get isCold(): boolean {
     return this.#warming !== undefined && this.#base?.isNew === true;

@@ -1,4 +1,7 @@
-/** The options for starting a primary or a read replica, and the shim's environment that follows from them. */
+/**
+ * The options for starting a primary or a read replica, and the shim's environment variables that are derived from
+ * them.
+ */
 import { dirname, join } from 'node:path';
 import type { BackpressureLimits } from '../api/settings/backpressure-limits.ts';
 import type { ComputeSpec } from '../api/control.ts';
@@ -26,7 +29,7 @@ export interface ComputeEnvironment {
   readonly user: UnixUser | undefined;
   readonly shim: ShimLibrary;
   readonly sharedMemoryDir: string;
-  /** The platform's data directory. Postgres rejects writes while its disk is full. */
+  /** The platform's data directory. While the disk that holds it is full, the compute rejects writes. */
   readonly storageDir: string;
   readonly safekeepers: SafekeeperDirectory;
   readonly pageserver: PageserverClient;
@@ -44,7 +47,7 @@ export interface ComputeEnvironment {
    * sessions to these ports.
    */
   readonly servicePorts?: readonly number[];
-  /** The CPU that Postgres' walsender shares with the proposer. Undefined leaves placement to the kernel. */
+  /** The CPU on which both Postgres' walsender and the proposer run. If undefined, the kernel chooses their CPUs. */
   readonly processors?: SharedCpu | undefined;
   /** The tokens that give the compute access to its timeline in storage. */
   readonly access: TimelineAccess;

@@ -71,8 +71,8 @@ const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /**
- * At a suspend, a page cache that is larger than its limit times this factor is deleted instead of kept. The shim never
- * evicts unlogged tables, so this is the only way to free their space.
+ * At a suspend, the page cache is deleted instead of kept if it exceeds its size limit by more than this factor. The
+ * shim never evicts unlogged tables, so this is the only way to free their space.
  */
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
@@ -97,7 +97,7 @@ export class Compute extends BaseCompute {
    * requested.
    */
   readonly disabledSubscriptions: readonly string[] | undefined;
-  /** The transfer of the final WAL to the safekeepers, once it has begun. */
+  /** Set once the compute has begun to send its last WAL to the safekeepers. Resolves to whether that succeeded. */
   #lastWal: Promise<boolean> | undefined;
   /**
    * `#pgSettings` holds the endpoint's Postgres settings. `#naptime` is a temporary override of `autovacuum_naptime`,
@@ -156,7 +156,8 @@ export class Compute extends BaseCompute {
       throw error;
     });
     let instance = await early;
-    const onAbort = (): void => instance?.postgres.kill(); // killing Postgres also ends any wait for it
+    // On abort, kill Postgres, which also ends any of the waits for it below.
+    const onAbort = (): void => instance?.postgres.kill();
     signal.addEventListener('abort', onAbort);
     try {
       instance ??= await startInstance(branch, proposer.startLsn, signal, times);
@@ -184,8 +185,8 @@ export class Compute extends BaseCompute {
       streaming.catch(() => {});
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
-      // For an internal compute, open the admin session now to save time. The diff or merge needs that session as soon
-      // as its other computes are up.
+      // A compute without clients serves a diff or merge, which needs the admin session as soon as its other computes
+      // are up. Open that session now to save time.
       if (spec.hasNoClients) compute.sessions.shared().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
@@ -336,8 +337,9 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Commits a WAL message, which returns only when all earlier WAL is on a quorum. This makes the disabling of
-   * subscriptions durable before it is reported to the control plane, which will not request it again.
+   * Waits until the disabling of subscriptions is durable. It commits a WAL message, and that commit returns only when
+   * a quorum of safekeepers has all earlier WAL. Call it before reporting to the control plane, which will not ask
+   * again to disable them.
    */
   async #persistDisabledSubscriptions(subscriptions: readonly string[]): Promise<void> {
     const client = await this.sessions.open();
@@ -455,8 +457,8 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Sends any WAL that only this compute has to the safekeepers. Resolves to false if that must wait for the next
-   * start. Nothing else may be appended to the timeline's WAL until then.
+   * Sends the safekeepers any WAL that only this compute has. Resolves to false on failure, and the next start of the
+   * branch then sends it. Until that WAL is sent, nothing else may be appended to the timeline's WAL.
    */
   #sendFinalWal(): Promise<boolean> {
     this.#lastWal ??= (async () => {
@@ -581,9 +583,10 @@ async function startInstance(
 class EndsElsewhere extends Error {}
 
 /**
- * Starts Postgres in parallel with the election, and resolves when the election has confirmed its LSN. If the cluster
- * may have subscriptions, waits for the election first. Subscription workers start with Postgres and acknowledge
- * changes to the publisher, so those changes would be lost if this Postgres were discarded.
+ * Starts Postgres while the proposer's election runs, and resolves when the election confirms that the branch ends at
+ * Postgres' start LSN. If the branch may have logical replication subscriptions, waits for the election before starting
+ * Postgres. Subscription workers start with Postgres and acknowledge changes to the publisher, so those changes would
+ * be lost if this Postgres were discarded.
  */
 async function startConfirmed(
   { spec, environment }: ComputeOptions,
@@ -616,8 +619,8 @@ async function startConfirmed(
 }
 
 /**
- * Kills a Postgres that was started before the election confirmed its LSN. `takeCache` has removed the kept cache's
- * marker file, so the next start deletes the directory.
+ * Kills a Postgres that was started before the election confirmed its LSN, and releases its resources. Its directory is
+ * not deleted here. `takeCache` has removed the marker that makes it reusable, so the next start deletes it.
  */
 async function discard(instance: Instance | undefined): Promise<void> {
   instance?.lease.release();

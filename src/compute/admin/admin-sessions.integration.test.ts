@@ -26,7 +26,7 @@ function openSessions(context: TestContext): AdminSessions {
   return sessions;
 }
 
-/** Records the queries that reach `pg` while the same client is still running another query. */
+/** Records each query that is passed to a `pg` Client while that Client is still running another query. */
 function recordOverlaps(context: TestContext): readonly unknown[] {
   const overlaps: unknown[] = [];
   const busy = new Set<Client>();

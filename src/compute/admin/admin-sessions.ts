@@ -57,7 +57,7 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Serializes activity samples and `visit` calls, so that they never overlap. */
+  /** Prevents activity samples from overlapping with the short admin sessions that `visit` opens. */
   readonly #mutex = new Semaphore(1);
 
   constructor(address: AdminAddress) {

@@ -31,8 +31,8 @@ const STATEMENT_TIMEOUT_MS = 20_000;
 /** How much longer the platform's SQL client waits for a response than Postgres' own statement timeout. */
 const ANSWER_MARGIN_MS = 2_000;
 /**
- * Lock timeout for the query that samples a compute's activity. Login lookups and catalog reads use the same admin
- * session, and may be slow.
+ * Lock timeout of the admin session that samples a compute's activity. It limits only lock waits, because login lookups
+ * and catalog reads use the same session and may be slow.
  */
 const SAMPLE_LOCK_TIMEOUT_MS = 3_000;
 
@@ -101,8 +101,8 @@ export async function createOwnerGroup(client: Client, pgVersion: PgVersion): Pr
 }
 
 /**
- * The template's role and database. Each project renames them as requested and sets the role's password, so the
- * platform never runs CREATE DATABASE in a cluster that has been used.
+ * The Postgres role and database in the project template. Each project renames them as requested and sets the role's
+ * password. The platform therefore need not run CREATE DATABASE in a Postgres cluster that has been used.
  */
 const TEMPLATE_ROLE = 'stratadb_owner';
 const TEMPLATE_DATABASE = 'stratadb';
@@ -110,7 +110,10 @@ const TEMPLATE_DATABASE = 'stratadb';
 export const NO_PASSWORD =
   'SCRAM-SHA-256$4096:AAAAAAAAAAAAAAAAAAAAAA==$' +
   'AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=';
-/** SQL condition that matches the roles that a user may have logged in as. */
+/**
+ * SQL condition that matches the users' Postgres roles. It excludes built-in roles, the owner group and the platform's
+ * roles that have no usable password.
+ */
 const USED_ROLES = `oid >= 16384 AND rolname <> '${OWNER_GROUP}' AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}'`;
 
 /** Creates the template's role and database. Call after `createOwnerGroup`. */
@@ -164,8 +167,9 @@ function passwordStatement({ name, scramVerifier }: RoleSpec): string {
 }
 
 /**
- * A datconnlimit of 0 admits only superusers, and -2 marks an interrupted DROP DATABASE. Older projects, which did not
- * rename the template's role and database, still have those besides their own; the query omits them.
+ * Selects the user's Postgres roles and databases. It omits databases that admit only superusers (datconnlimit = 0),
+ * and those left by an interrupted DROP DATABASE (-2). It also omits the project template's role and database, which
+ * older projects did not rename and still have besides their own.
  */
 const CATALOG_QUERY = `
   SELECT (SELECT json_agg(json_build_array(rolname, coalesce(rolpassword, ''), rolcanlogin) ORDER BY rolname)
@@ -176,7 +180,10 @@ const CATALOG_QUERY = `
            WHERE datallowconn AND datconnlimit NOT IN (0, -2) AND datname NOT IN ('template0', 'template1')
              AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}') AS databases`;
 
-/** Reads the roles and databases with one prepared statement, because every new branch waits for the result. */
+/**
+ * Reads the Postgres roles and databases. Uses one prepared statement for speed, because every new branch waits for the
+ * result.
+ */
 export async function readCatalog(client: Client): Promise<ClusterCatalog> {
   const { rows } = await client.query<{
     roles: [name: string, scramVerifier: string, canLogIn: boolean][] | null;
@@ -196,8 +203,8 @@ export async function readCatalog(client: Client): Promise<ClusterCatalog> {
 }
 
 /**
- * SQL for the role that a session assumes at login through a default `role` setting. The setting applies only while the
- * login role may switch to that role.
+ * SQL for the Postgres role that a session switches to at login because of `ALTER ROLE … SET role` or a similar
+ * default. It selects nothing if the login role is not allowed to switch to that role.
  */
 const DEFAULT_ROLE = `
   SELECT string_agg(target.oid::text, ',') FROM unnest(setconfig) AS setting, pg_authid AS target

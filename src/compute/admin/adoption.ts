@@ -124,8 +124,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
   const notes: string[] = [];
   const client = await connect(ADMIN_DATABASE);
   try {
-    // Skip a cluster that is already adopted, so that later changes made with SQL survive, also in point-in-time
-    // branches.
+    // Do not adopt a Postgres cluster twice, because that would undo changes made with SQL since the first adoption.
+    // This check also covers point-in-time branches.
     const adopted = await client.query('SELECT FROM pg_roles WHERE rolname = $1 AND shobj_description(oid, $2) = $3', [
       ...[OWNER_GROUP, 'pg_authid', ADOPTED],
     ]);
@@ -147,8 +147,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
       await client.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(heir ?? ownerName)}`);
     }
     for (const { name, isClosed } of databases) {
-      // Temporarily open the databases that accept no connections, and adopt them too. Otherwise, an owner could allow
-      // connections later and call functions that the superuser still owns.
+      // Temporarily allow connections to a database that accepts none, so that its objects can be reassigned too.
+      // Otherwise, a project owner could allow connections later and call functions that the superuser still owns.
       const allow = `ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS`;
       if (isClosed) await client.query(`${allow} true`);
       const found = await adoptDatabase(options, name, heir ?? ownerName).finally(async () => {
@@ -205,9 +205,9 @@ async function demoteSuperusers(client: Client, heir: string | undefined): Promi
 }
 
 /**
- * Revokes memberships that would newly give a role a project owner's privileges. These are memberships in former
- * superusers with INHERIT or ADMIN but without SET. They conferred no superuser powers before the import, because
- * superuser status is not inherited.
+ * Revokes memberships in former superusers that have INHERIT or ADMIN but not SET. Before the import, they conferred no
+ * superuser powers, because superuser status is not inherited. Former superusers now have a project owner's privileges,
+ * which such members would gain.
  */
 async function revokeLimitedMemberships(client: Client, superusers: readonly string[]): Promise<string[]> {
   const { rows } = await client.query<{ role: string; member: string; grantor: string }>(
@@ -238,9 +238,9 @@ async function grantOwnerRoles(client: Client, owners: readonly string[]): Promi
     'SELECT rolname FROM pg_authid WHERE NOT rolsuper AND oid >= $1 AND rolname <> $2',
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
-  // Make the owners members of the cluster's other roles. Postgres rejects circular memberships, so the order matters.
-  // First make each owner a member of those before it in `owners`, so that the last one, the project's owner, is a
-  // member of all. Then grant the non-owner roles.
+  // Make the project owners members of all other Postgres roles. Postgres rejects circular memberships, so the order
+  // matters. First, each owner becomes a member of those before it in `owners`. The last one, which is the project's
+  // own owner role, is thus a member of all. Then the roles that are not owners are granted.
   for (const [i, owner] of owners.entries()) {
     for (const earlier of owners.slice(0, i)) await grantUnlessCircular(client, earlier, owner);
   }
@@ -379,8 +379,8 @@ async function checkDatabase(client: Client): Promise<string[]> {
     `SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relpersistence = 'u'`,
   );
   if (unlogged.rows[0]?.count !== '0') notes.push(`${unlogged.rows[0]?.count} unlogged tables are empty`);
-  // Report every collation whose version has changed, including one that had no version before the import. That also
-  // indicates that a different C library, such as musl, sorted the indexes.
+  // Report every collation whose version has changed, because its indexes must be rebuilt. This includes a collation
+  // that had no version before the import: a different C library, such as musl, then sorted its indexes.
   const collation = await client.query<{ of: string; stored: string | null; actual: string | null }>(
     `SELECT 'the database' AS of, datcollversion AS stored, pg_database_collation_actual_version(oid) AS actual
        FROM pg_database WHERE datname = current_database()

@@ -1,8 +1,8 @@
 /**
- * SQL functions that compare branches. They are in the schema of the platform's view, and are hidden from dumps in the
- * same way (compute-nodes.ts). All of them query the control plane through `ask_platform`. Only project owners may call
- * it, because the result shows every role's data. It writes nothing, so it also works on replicas and in read-only
- * transactions.
+ * SQL functions that compare branches. Like the `compute_nodes` view, they are in the schema neon_local_pg and are
+ * hidden from dumps (compute-nodes.ts). All of them query the control plane through the function `ask_platform`. Only
+ * project owners may call `ask_platform`, because a comparison shows the data of every Postgres role. It writes
+ * nothing, so it also works on replicas and in read-only transactions.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';

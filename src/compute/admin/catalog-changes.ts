@@ -22,7 +22,10 @@ export async function changeCatalog(client: Client, change: CatalogChange): Prom
   return readCatalog(client);
 }
 
-/** Applies a change to roles or databases in the caller's transaction block, so it cannot create or drop a database. */
+/**
+ * Applies a change to Postgres roles or databases inside the caller's transaction. The change must not create or drop a
+ * database, which Postgres does not allow in a transaction.
+ */
 export function changeInTransaction(client: Client, change: CatalogChange): Promise<void> {
   return apply(client, change).catch((error: unknown) => Promise.reject(refusal(error, change)));
 }

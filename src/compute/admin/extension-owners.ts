@@ -57,8 +57,8 @@ export async function restoreOwners(client: Client, owners: ExtensionOwners): Pr
 }
 
 /**
- * Gives each trusted language, shell operator and multirange type to the owner of the extension, operator or range type
- * that created it.
+ * Restores the owners of objects that Postgres created implicitly. A trusted language gets the owner of its extension.
+ * A shell operator gets the owner of the operator that created it, and a multirange type that of its range type.
  */
 export async function restoreDependentOwners(client: Client): Promise<void> {
   for (const { sql } of (await client.query<{ sql: string }>(DEPENDENT_OWNERS)).rows) await client.query(sql);

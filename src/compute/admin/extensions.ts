@@ -72,8 +72,8 @@ export function extensionsEnvironment(allowed: readonly string[] = []): Readonly
 }
 
 /**
- * Lists the build's extensions, sorted by name, including installed packages (shim/privileges/installed.c). Installing
- * a package allows its main extension.
+ * Lists the extensions of a Postgres build, sorted by name, including those from installed packages
+ * (shim/privileges/installed.c). Project owners may create the main extension of each installed package.
  */
 export function extensionsOf(installation: PostgresInstallation, allowed: readonly string[] = []): Extension[] {
   const own = controlFilesIn(shareDirectory(installation));

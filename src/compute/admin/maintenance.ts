@@ -30,7 +30,10 @@ export interface MaintenanceOptions {
 interface Database {
   readonly oid: number;
   readonly name: string;
-  /** A fingerprint of a database, which changes with its rows, its transaction ID ages and the autovacuum settings. */
+  /**
+   * A fingerprint of the Postgres database. It changes when rows are written, when its transaction IDs age, and when
+   * the autovacuum settings change.
+   */
   readonly version: string;
   readonly nears_wraparound: boolean;
 }
@@ -39,8 +42,8 @@ const CHECKED_FILE = 'maintenance.json';
 const SHORTEST_NAPTIME = '1s';
 const POLL_MS = 400;
 /**
- * How long one round of autovacuum before a suspend keeps `autovacuum_naptime` low. Time is added for each database,
- * because the launcher starts at most one worker every 110 ms.
+ * Before a suspend, `autovacuum_naptime` is lowered in rounds so that pending vacuums start. This is the length of one
+ * round. Time is added for each database, because the launcher starts at most one worker every 110 ms.
  */
 const ROUND_MS = 5_000;
 const ROUND_MS_PER_DATABASE = 200;
@@ -51,8 +54,8 @@ const ROUND_MS_PER_DATABASE = 200;
 const MEMBER_FILES_MAX = 41_020;
 
 /**
- * Lists the databases to check for autovacuum work. With autovacuum off, Postgres starts anti-wraparound vacuums at
- * once, so a suspend need not wait.
+ * Lists the databases to check for autovacuum work before a suspend. Lists none if autovacuum is off: Postgres then
+ * runs only anti-wraparound vacuums, which it starts at once, so a suspend need not wait for them.
  */
 const DATABASES_QUERY = `
   SELECT oid, datname AS name, nears_wraparound,
@@ -170,8 +173,7 @@ class DueWorkSearch {
   readonly #since = new Date();
   readonly #path: string;
   /**
-   * For each database OID, the fingerprint (`version`) that the database had when it last had no pending autovacuum
-   * work.
+   * For each database OID, the database's fingerprint (`version`) at the last check that found no autovacuum work due.
    */
   readonly #checked: Map<number, string>;
   #databases: readonly Database[] = [];
@@ -210,8 +212,8 @@ class DueWorkSearch {
   }
 
   /**
-   * Records all databases as checked for autovacuum work, including those whose vacuum failed. The next change to a
-   * database starts another attempt.
+   * Records all databases as checked for autovacuum work, including those whose vacuum failed. A failed vacuum is
+   * therefore retried only after its database changes again.
    */
   save(): void {
     this.#options.signal.throwIfAborted();

@@ -83,8 +83,8 @@ export async function readUpgradeInventory(address: AdminAddress): Promise<Upgra
 }
 
 /**
- * After a major upgrade, adds what no dump contains: the platform's objects, the project owners' privileges on the new
- * major, and extension owners.
+ * After a major upgrade, restores what the upgrade does not carry over: the platform's own SQL objects, the project
+ * owners' privileges, and the owners of extensions.
  */
 export async function finishUpgrade(
   address: AdminAddress,

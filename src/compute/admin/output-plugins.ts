@@ -28,8 +28,8 @@ export function outputPluginSettings(installation: PostgresInstallation, allowed
 }
 
 /**
- * Asks the Postgres binary whether it has `output_plugin_libraries`, because distributions backport security fixes
- * without changing the version.
+ * Asks the Postgres binary whether it has the setting `output_plugin_libraries`. The version number does not tell,
+ * because distributions backport security fixes without changing it.
  */
 function hasSetting(installation: PostgresInstallation): boolean {
   const program = join(installation.binDir, 'postgres');

@@ -114,8 +114,8 @@ export async function grantOwnerPrivileges(client: Client, connect: Connect, pgV
 }
 
 /**
- * Grants all privileges of project owners, even if the cluster's recorded revision of them is current. A major upgrade
- * keeps that revision number but loses some of the privileges.
+ * Grants project owners all their privileges, without checking the privilege revision number stored in Postgres. A
+ * major upgrade preserves that number but loses some of the privileges.
  */
 export async function renewOwnerPrivileges(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);
@@ -126,7 +126,8 @@ export async function renewOwnerPrivileges(client: Client, connect: Connect, pgV
     ...(pgVersion >= 19 ? LIBRARY_SETTINGS_19 : []),
   ].join(', ');
   await client.query(`GRANT SET ON PARAMETER ${settings} TO ${OWNER_GROUP}`);
-  // New databases can be copies of template0, so it needs the grants too. It normally accepts no connections.
+  // Include template0, because new databases can be copies of it. It normally accepts no connections, so allow them
+  // temporarily.
   const databases = await client.query<{ name: string }>(
     `SELECT datname AS name FROM pg_database WHERE (datallowconn AND datconnlimit <> -2) OR datname = 'template0'`,
   );

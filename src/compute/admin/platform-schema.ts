@@ -1,8 +1,8 @@
 /**
- * Removes the platform's schema, neon_local_pg, from a cluster that pg_upgrade may read. The schema is a member of the
- * extension plpgsql, so that dumps omit it. pg_upgrade omits it too, but then fails when it restores the schema's
- * privileges. If a user's object depends on the schema, it is not dropped, and stays an ordinary schema until a compute
- * runs the cluster again.
+ * Removes the platform's SQL schema, neon_local_pg, from a Postgres cluster that pg_upgrade may read. The schema is a
+ * member of the extension plpgsql, so that dumps omit it. pg_upgrade omits it too, but then fails when it restores the
+ * schema's privileges. If a user's object depends on the schema, the schema is not dropped. It then stays outside the
+ * extension until a compute next runs that Postgres cluster.
  */
 import type { Client } from 'pg';
 import { OWNER_GROUP } from './admin.ts';

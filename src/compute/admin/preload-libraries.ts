@@ -1,4 +1,6 @@
-/** Finds which preloadable libraries a Postgres build has, and sets up what an owner needs to use them. */
+/**
+ * Finds the libraries of a Postgres build that can be preloaded, and sets up what a project owner needs to use them.
+ */
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Client } from 'pg';

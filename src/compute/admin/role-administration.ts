@@ -21,16 +21,16 @@ const GROUP = `'${OWNER_GROUP}'::regrole`;
 const MEMBERSHIP_CYCLE = '0LP01';
 
 /**
- * Lists the project owners, starting with the one that is a member of the most other owners, because it can manage the
- * most roles.
+ * Lists the Postgres roles that are project owners. Those that are members of more other owners come first, because
+ * they can manage more roles.
  */
 const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM owners AS owner
   ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
 
 /**
- * Selects the memberships that the platform's role granted and that should get a new grantor. It excludes those that
- * must keep the platform as grantor: an owner's membership in the owner group, and that group's memberships in
- * predefined roles.
+ * Selects the role memberships that the bootstrap superuser (OID 10) granted and that should get a new grantor. Two
+ * kinds must keep the superuser as grantor, and are excluded: a project owner's membership in the owner group, and that
+ * group's memberships in predefined roles.
  */
 const PLATFORM_GRANTS = `SELECT * FROM pg_auth_members
   WHERE grantor = 10 AND member >= ${FIRST_NORMAL_OID}
@@ -77,8 +77,8 @@ interface Membership {
 }
 
 /**
- * Grants owners ADMIN on the existing roles, and makes their memberships revocable. Requires Postgres 16 or later. Safe
- * to repeat after a crash.
+ * Grants project owners ADMIN on the existing Postgres roles, and lets them revoke the memberships in those roles.
+ * Requires Postgres 16 or later. Safe to repeat after a crash.
  */
 export async function letOwnersManageRoles(client: Client): Promise<void> {
   const memberships = await readPlatformGrants(client);

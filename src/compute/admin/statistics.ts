@@ -22,7 +22,8 @@ export interface PostgresStatistics {
 }
 
 /**
- * Excludes the platform's own activity: the sessions of its superuser (OID 10), and the transactions in its database.
+ * Selects the server's statistics. They exclude the platform's own activity: the sessions of its superuser (OID 10),
+ * and the transactions in its admin database.
  */
 const QUERY = `
   SELECT databases.*, sessions.*, current_setting('max_connections')::int AS "maxConnections",

@@ -1,8 +1,8 @@
 /**
- * Disables the subscriptions of a cluster that is a copy: a new branch, an import or an export. The original keeps
- * running them, and two subscribers of one slot would take changes from each other. They are disabled in single-user
- * mode, before any worker can start. This happens only once, so a subscription that a user re-enables stays enabled.
- * Slot names are kept, so that a copy can deliberately take over.
+ * Disables the logical replication subscriptions of a copied Postgres cluster: a new branch, an import or an export.
+ * The original keeps running them, and two subscribers of one slot would take changes from each other. They are
+ * disabled in single-user mode, before any worker can start. This happens only once, so a subscription that a user
+ * re-enables stays enabled. Slot names are preserved, so that a user can deliberately make the copy the subscriber.
  */
 import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';

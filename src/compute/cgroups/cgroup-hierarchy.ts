@@ -34,15 +34,19 @@ export interface CgroupHierarchy {
 
 export const CPU_PERIOD_US = 20_000;
 /**
- * The CPU weight, in compute units, of a compute without a size limit. The platform's own cgroup gets the same weight
- * for two reasons: computes depend on the pageserver in it, and Postgres servers that have no size run in it.
+ * The CPU weight, in compute units, of a compute without a size limit. The cgroup of Strata's own processes gets this
+ * weight too. It contains the pageserver, on which all computes depend, and the Postgres servers that have no cgroup of
+ * their own.
  */
 export const UNLIMITED_WEIGHT_CU = 10;
 /** Removal of a cgroup is retried, because killed processes stay in it until the kernel has reaped them. */
 const REMOVE_TRIES = 50;
 const REMOVE_PAUSE_MS = 20;
 
-/** The cgroup of a container. Kubernetes sets its limits, and all computes share it. */
+/**
+ * Returns a hierarchy that only measures usage and sets no limits. It is for a container, where Kubernetes sets the
+ * limits and all computes share one cgroup.
+ */
 export function readOnlyPlace(
   usage: () => Promise<GroupUsage>,
   noteSize?: (sizeCu: number | undefined) => void,

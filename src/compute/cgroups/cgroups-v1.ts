@@ -33,8 +33,8 @@ const NO_LIMIT = -1;
 export type OwnGroups = Readonly<Record<'cpu' | 'cpuacct' | 'memory', string>>;
 
 /**
- * `name` must be unique among the platforms on this machine. Returns undefined if the machine does not use cgroup v1
- * for CPU and memory.
+ * Returns the v1 hierarchy in which to create the computes' cgroups, or undefined if the machine does not use cgroup v1
+ * for CPU and memory. `name` must be unique among the platforms on this machine.
  */
 export async function findPlaceV1(name: string): Promise<CgroupHierarchy | undefined> {
   const own = await readOwnGroups();

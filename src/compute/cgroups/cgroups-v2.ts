@@ -1,8 +1,8 @@
 /**
- * Cgroup v2 (Documentation/admin-guide/cgroup-v2.rst in Linux).
- * memory.max is the greatest size. Below that size, memory.high throttles a compute until the autoscaler has grown it.
+ * Enforces compute sizes with cgroup v2 (Documentation/admin-guide/cgroup-v2.rst in Linux). memory.max is set to the
+ * compute's maximum size. While the compute is smaller, memory.high throttles it until the autoscaler has enlarged it.
  *
- * Strata creates its cgroups in one place, and never modifies a cgroup that other processes use:
+ * Strata never modifies a cgroup that other processes use. It creates its cgroups in one of two places:
  * - Inside the platform's own cgroup, if it contains only the platform's processes. This is the case for a systemd
  *   service with `Delegate=`, a `systemd-run --scope`, or a container. A cgroup with processes cannot enable
  *   controllers for its children, so the platform's processes move to a sibling of the computes' cgroups.
@@ -30,7 +30,7 @@ import {
 
 /** The cpu.weight per compute unit, which divides CPU time under contention. */
 const WEIGHT_PER_CU = 100;
-/** An error hint for machines that run systemd. Few containers do. */
+/** The hint that is appended to cgroup errors. It is empty on machines without systemd, such as most containers. */
 const NEXT_STEP = existsSync('/run/systemd/system')
   ? '. Start Strata with: systemd-run --scope -p "Delegate=cpu memory" (add --user if you are not root)'
   : '';
@@ -43,7 +43,10 @@ const CONTROLLERS = ['cpu', 'memory'];
 /** The child of the platform's own cgroup to which the platform's processes move. */
 const PLATFORM_GROUP = 'platform';
 
-/** `name` must be unique among the platforms on this machine. Throws with the reason if cgroups cannot be created. */
+/**
+ * Chooses where to create the computes' v2 cgroups. `name` must be unique among the platforms on this machine. Throws
+ * with the reason if cgroups cannot be created.
+ */
 export async function findPlaceV2(name: string): Promise<CgroupHierarchy> {
   const top = await mountPoint();
   const path = await ownPath();
@@ -67,7 +70,7 @@ async function ownPath(): Promise<string> {
   return /^0::(\/.*)$/m.exec(await readFile('/proc/self/cgroup', 'utf8'))?.[1] ?? '/';
 }
 
-/** `prefix` marks the names of the platform's cgroups in `parent`. */
+/** Returns a hierarchy that creates the computes' cgroups in `parent`, with names that start with `prefix`. */
 function placeIn(parent: string, prefix: string, leave: () => Promise<void>): CgroupHierarchy {
   const directory = (group: string): string => join(parent, prefix + group);
   return {
@@ -95,7 +98,7 @@ function placeIn(parent: string, prefix: string, leave: () => Promise<void>): Cg
         atMs: Date.now(),
         cpuSeconds: statistic(cpu, 'usage_usec') / 1e6,
         cpuWaitSeconds: statistic(cpu, 'throttled_usec') / 1e6,
-        // Some kernels do not measure memory pressure.
+        // Report 0 on kernels that do not measure memory pressure.
         memoryWaitSeconds: Number(/^some .*total=(\d+)/m.exec(waits!)?.[1] ?? 0) / 1e6,
         workingSetBytes: statistic(memory, 'anon') + statistic(memory, 'shmem') + statistic(memory, 'active_file'),
       };

@@ -140,8 +140,8 @@ export class Cgroups {
   }
 
   /**
-   * Applies a compute's memory limit, first in the shim and then in the cgroup. The shim's limit stops memory use from
-   * growing while the cgroup's hard limit is being chosen from that use.
+   * Applies a compute's memory limit, first in the shim and then in the cgroup. The cgroup's hard limit is computed
+   * from the memory in use, and the shim's limit keeps that from growing in the meantime.
    */
   async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
     const statistics = held.place.memoryStatistics(group);
@@ -154,8 +154,8 @@ export class Cgroups {
   }
 
   /**
-   * A hard cgroup limit below the memory in use would kill a process, so the limit is lowered step by step as usage
-   * falls, down to `limitBytes`.
+   * Sets the cgroup's hard memory limit to `limitBytes`. A limit below the memory in use would kill a process, so in
+   * that case the limit is lowered step by step as usage falls.
    */
   async #capMemory(group: string, held: HeldGroup, limitBytes: number | undefined): Promise<void> {
     clearTimeout(held.capRetry);

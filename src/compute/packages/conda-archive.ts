@@ -35,7 +35,7 @@ export async function unpackArchive(fileName: string, bytes: Buffer, directory: 
   const isZip = fileName.endsWith('.conda');
   await (isZip ? unzip(bytes, 'info-', directory) : untar(Readable.from([bytes]), unbzip2(), directory));
   const { paths } = JSON.parse(await readFile(join(directory, PATHS_FILE), 'utf8')) as { paths: PathEntry[] };
-  // A metapackage has an empty tar file, which tar rejects.
+  // Skip the contents of a package without files (a metapackage). Its tar file is empty, and tar would reject it.
   if (isZip && paths.length > 0) await unzip(bytes, 'pkg-', directory);
   for (const { _path, prefix_placeholder: placeholder, file_mode: mode } of paths) {
     if (placeholder === undefined || !isWanted(_path)) continue;

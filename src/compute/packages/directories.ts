@@ -26,7 +26,10 @@ export function packagePath(name: PackageName, pgVersion: number, directory = pa
   return join(directory, String(pgVersion), name);
 }
 
-/** Returns whether this process runs in a Kubernetes pod, where installed packages reach no other pod. */
+/**
+ * Returns whether this process runs in a Kubernetes pod. A package installed there would not be available to other
+ * pods.
+ */
 export function isInPod(): boolean {
   return process.env['KUBERNETES_SERVICE_HOST'] !== undefined;
 }

@@ -1,4 +1,4 @@
-/** What a Postgres server needs in its environment to use installed packages. */
+/** The environment variables that a Postgres server needs to use installed extension packages. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
@@ -26,7 +26,10 @@ function missingHint(name: PackageName, pgVersion: number): string {
         '(--pg-bin-dir).';
 }
 
-/** Directories for LD_LIBRARY_PATH. They must follow the build's own libraries, so that its ICU stays in use. */
+/**
+ * Returns the packages' library directories for LD_LIBRARY_PATH. They must come after the Postgres build's own
+ * directories, so that Postgres keeps using its own ICU library.
+ */
 export function runtimeDirectories(pgVersion: number): string[] {
   return NEEDS_RUNTIME.map((name) => join(packagePath(name, pgVersion), 'lib')).filter(existsSync);
 }

@@ -18,7 +18,7 @@ export interface Source {
   readonly name: string;
   /** Returns whether this source has the conda archive. Only sources on the local disk implement this. */
   has?(archive: Archive): boolean;
-  /** `onProgress` receives the number of bytes downloaded so far. */
+  /** Returns the archive's contents. `onProgress` receives the number of bytes downloaded so far. */
   read(archive: Archive, onProgress: (doneBytes: number) => void, signal?: AbortSignal): Promise<Buffer>;
 }
 
@@ -26,7 +26,10 @@ const DEFAULT_CHANNEL = 'https://conda.anaconda.org/conda-forge';
 const STALL_TIMEOUT_MS = 60_000;
 const OFFLINE_HINT = 'specify a file that "strata extensions download" of this Strata release created';
 
-/** `location` is a channel's URL, a directory, one conda archive, or a tar file of archives. */
+/**
+ * Opens a source of package archives. `location` is a conda channel's URL, a directory, one conda archive, or a tar
+ * file of archives.
+ */
 export function openSource(location = process.env['STRATA_CONDA_CHANNEL'] || DEFAULT_CHANNEL): Source {
   const url = URL.parse(location);
   if (url?.protocol === 'http:' || url?.protocol === 'https:') return channelSource(url);

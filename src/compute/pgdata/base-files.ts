@@ -99,8 +99,8 @@ export function createBaseFiles(
 }
 
 /**
- * Reads a base's description. Returns undefined if the base is incomplete, corrupt or a copy, has another version, or
- * is from before the last reboot.
+ * Reads a base's base.json. Returns undefined if the base is incomplete or corrupt, was copied from elsewhere, has
+ * another format version, or is from before the last reboot.
  */
 export function readBaseDescription(directory: string): BaseDescription | undefined {
   try {
@@ -220,7 +220,9 @@ function createSparseFile(path: string, start: Buffer, length: number, owner: Fi
   }
 }
 
-/** Writes a header field of the base. Does nothing if the base's files have been deleted. */
+/**
+ * Writes a 32-bit field in the header of the base's `states` file. Does nothing if the base's files have been deleted.
+ */
 function writeWord(directory: string, offset: number, value: number): void {
   try {
     withStates(directory, (file) => writeSync(file, Uint32Array.of(value), 0, 4, offset));

@@ -83,8 +83,8 @@ test('a page map reads unchanged blocks from the base, in every segment of a rel
     { rel: 5, basePage: 0, baseBlocks: 0, unshared: [] },
   ]);
 
-  // Simulate a shutdown while a page is claimed (state 1). On reuse, the page must become unshared (state 4): it may be
-  // a modified page that was being evicted, so the base's copy may be outdated.
+  // Simulate a shutdown while a page is being fetched or evicted (state 1). When the page map is reused, the page must
+  // be marked as not to be read from the base (state 4). It may have been modified, so the base's copy may be outdated.
   const claimed = entries[3]!.statesOffset;
   writeFileSync(path, bytes.fill(1, claimed, claimed + 1));
   assert.equal(reusePageMap(path, user).kind, 'ready');

@@ -139,7 +139,10 @@ export class Bases {
     }
   }
 
-  /** Attaches a kept cache to the base that its page map names. Returns undefined if that base is gone. */
+  /**
+   * Registers a compute that starts from a kept cache as a user of base `id`, which that cache's page map refers to.
+   * Returns undefined if that base is gone.
+   */
   reattach(user: BaseUser, id: string): BaseUse | undefined {
     const base = this.#bases.get(id);
     if (base?.projectId !== user.projectId || areBasesDisabled() || !this.#isIntact(base)) return undefined;
@@ -157,8 +160,8 @@ export class Bases {
   }
 
   /**
-   * Removes a base, or returns false if it is in use. The base leaves the list at once, and its space is free when the
-   * promise resolves.
+   * Removes a base, or returns false if it is in use. New computes stop getting the base at once, and its disk space is
+   * free when the promise resolves.
    */
   async remove(id: string): Promise<boolean> {
     const base = this.#bases.get(id);
@@ -178,7 +181,8 @@ export class Bases {
   }
 
   /**
-   * Sets the base's size limit until its last use ends. The computes that fill the base evict pages beyond the limit.
+   * Sets the base's size limit, which applies until no compute uses the base. The computes that fill the base evict
+   * pages beyond the limit.
    */
   setLimit(id: string, bytes: number | undefined): void {
     const base = this.#bases.get(id);
@@ -196,8 +200,8 @@ export class Bases {
   }
 
   /**
-   * Uses or creates the base that the pageserver chose. Returns undefined if the host's bases have changed since they
-   * were offered, and the pageserver must choose again.
+   * Uses or creates the base that the pageserver chose. Returns undefined if this host's bases have changed since they
+   * were offered to the pageserver. The caller must then ask it to choose again.
    */
   #accept(
     user: BaseUser,
@@ -240,8 +244,8 @@ export class Bases {
   }
 
   /**
-   * Returns whether the base is usable. An unusable base is given to no further compute, and is removed after its last
-   * use.
+   * Returns whether the base is usable. If it is not, new computes no longer get it, and it is deleted once no compute
+   * uses it.
    */
   #isIntact(base: Base): boolean {
     if (!base.isObsolete && !isBaseOpen(base.directory)) this.#retire(base);
@@ -258,7 +262,7 @@ export class Bases {
     base.userCount++;
     let isReleased = false;
     const lease = (async () => {
-      await yieldToOthers(); // Let Postgres start before the lease on the base's LSN is requested.
+      await yieldToOthers(); // Yield, so that Postgres is spawned before the lease on the base's LSN is requested.
       return LsnLease.take(pageserver, timelineId, base.point.lsn, { log, kind: BASE_LEASE_KIND });
     })();
     void lease.then(

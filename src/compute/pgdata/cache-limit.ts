@@ -1,12 +1,13 @@
 /**
- * Manages the size limit of a running compute's own page cache, which excludes its base. It is the configured limit, or
- * less while the host's disk budget is tight. A compute that is far below its limit does no work to enforce it.
+ * Manages the size limit of a running compute's own page cache. Pages in the shared base do not count. The limit is the
+ * configured one, or less while the host's disk budget is tight. A compute that is far below its limit does no work to
+ * enforce it.
  */
 import type { Client } from 'pg';
 import type { Logger } from '../../base/log.ts';
 
 export interface CacheLimitOptions {
-  /** The configured size limit of the compute's page cache, which the shim knows from the start. */
+  /** The configured size limit of the compute's page cache. The shim gets this limit when Postgres starts. */
   readonly configuredBytes: number | undefined;
   /** Returns a session of the platform's superuser. */
   readonly session: () => Promise<Client>;
@@ -36,7 +37,7 @@ export class CacheLimit {
     return this.#needed.promise;
   }
 
-  /** The current size limit of the compute's page cache, or undefined if there is none yet. */
+  /** The current size limit of the compute's page cache, or undefined while the cache is unlimited. */
   get bytes(): number | undefined {
     return this.#bytes;
   }
@@ -54,8 +55,8 @@ export class CacheLimit {
   }
 
   /**
-   * Sends the cache size limit to the shim, which evicts the pages that exceed it or the limit of the compute's base
-   * (shim/pages/clean.c).
+   * Sends the cache size limit to the shim (shim/pages/clean.c). The shim then evicts pages until both the compute's
+   * cache and its base are within their limits.
    */
   trim(): void {
     const { session, signal, log } = this.#options;

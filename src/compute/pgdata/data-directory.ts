@@ -136,13 +136,14 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   const { instanceDir } = target;
   const owned = new OwnedFiles(target.user);
   const warmPages = basebackup.decodingFiles.filter(({ path }) => path === WARM_PAGES_PATH);
-  // Write only the prewarm list, because a standby must not get the primary's replication slots.
+  // Of the basebackup's extra files, write only the list of pages to prewarm. The others include the primary's
+  // replication slots, which a standby must not get.
   writeState(target, basebackup, warmPages);
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
     ...basebackup.parameters,
-    // Mark the cluster as shut down. The standby then treats it as consistent, and does not wait for an end-of-backup
-    // record.
+    // Mark the Postgres cluster as cleanly shut down. The standby then treats its data as consistent, and does not wait
+    // for an end-of-backup record.
     state: DB_SHUTDOWNED,
     time: Math.floor(Date.now() / 1000),
     checkPoint: origin.checkpointLsn,
@@ -167,7 +168,7 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
 
 /**
  * Writes a standby's settings. When the safekeepers change, call this before Postgres reloads its configuration.
- * `parameters` must be those of its start.
+ * `parameters` must be the same as when the standby started.
  */
 export function writeStandbySettings(
   target: Pick<InstanceTarget, 'instanceDir' | 'timelineId' | 'user' | 'pgSettings'>,
@@ -245,7 +246,9 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
     relations,
     baseId: base?.id,
     filesOnFirstUse: true,
-    grows: true, // Always allow growth, because the host's disk budget can impose a limit on any compute's cache.
+    // Always let the page map grow, because eviction needs that, and the host's disk budget can impose a limit on any
+    // compute's cache.
+    grows: true,
     isCompact: !target.hasCacheLimit,
     owner: target.user,
   });
@@ -302,8 +305,8 @@ function writeConfiguration(target: InstanceTarget, owned: OwnedFiles): void {
 }
 
 /**
- * Writes the certificate, and returns true if it differs from the previous one. A running Postgres picks it up at the
- * next reload.
+ * Writes the compute's TLS certificate and key, and returns true if they have changed. A running Postgres reads them at
+ * its next configuration reload.
  */
 export function writeCertificate(instanceDir: string, { cert, key }: Certificate, user: UnixUser | undefined): boolean {
   const path = certificateFileOf(instanceDir);
@@ -314,8 +317,9 @@ export function writeCertificate(instanceDir: string, { cert, key }: Certificate
 }
 
 /**
- * Replaces the list of computes atomically, and returns the file's path. `list` is JSON. If `copyPath` names a file
- * with the same list, it is hard-linked: a project can have a hundred running computes, and a list of thousands.
+ * Atomically replaces the JSON file that the `compute_nodes` view reads, and returns its path. If `copyPath` names a
+ * file with the same list, that file is hard-linked instead of writing the list again. A project can have a hundred
+ * running computes, each with a list of thousands of entries.
  */
 export function writeNodes(instanceDir: string, list: string, user: UnixUser | undefined, copyPath?: string): string {
   const path = join(instanceDir, NODES_FILE);

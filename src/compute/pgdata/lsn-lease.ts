@@ -27,7 +27,7 @@ export class LsnLease {
   #renewMs = 0;
   #isReleased = false;
   #resolveLost: (reason: string) => void = () => {};
-  /** Resolves to the reason when the pageserver no longer has the pages at the leased LSN. */
+  /** Resolves, with a description of the cause, if the pageserver can no longer serve pages at the leased LSN. */
   readonly lost = new Promise<string>((resolve) => (this.#resolveLost = resolve));
 
   private constructor(pageserver: LeaseClient, timelineId: string, lsn: Lsn, kind: string, log: Logger) {
@@ -38,7 +38,10 @@ export class LsnLease {
     this.#log = log;
   }
 
-  /** Takes a lease. `kind` describes the holder. Throws `history-gone` if the LSN can no longer be read. */
+  /**
+   * Takes a lease that keeps the timeline's pages at `lsn` readable. `kind` describes the holder. Throws `history-gone`
+   * if the LSN can no longer be read.
+   */
   static async take(
     pageserver: LeaseClient,
     timelineId: string,

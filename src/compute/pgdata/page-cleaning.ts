@@ -44,14 +44,14 @@ export interface PageCleaningOptions {
 
 const LOOK_MS = 500;
 /**
- * The longest interval between checks for written pages to make evictable. The interval backs off to this while there
- * are few, because each pass costs a commit.
+ * The longest interval between passes that make written pages evictable. Each pass costs a commit, so the interval
+ * grows to this value while passes find few pages.
  */
 const LOOK_MS_MAX = 10_000;
 /**
- * A threshold, as a fraction of the cache's size limit, below which work is not worthwhile. If a pass makes fewer pages
- * than this evictable, the next check is delayed. The page map grows only after more pages than this have been written
- * outside it.
+ * The fewest pages for which eviction work is worthwhile, as a fraction of the cache's size limit. If a pass makes
+ * fewer pages evictable, the next pass is delayed. The page map is extended only after more pages than this have been
+ * written to blocks that it does not cover.
  */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;
@@ -90,8 +90,8 @@ export async function keepCleaning(options: PageCleaningOptions, signal: AbortSi
 }
 
 /**
- * Grows the page map. A failure, as on a full disk, is only logged, because evicting the pages already in the map is
- * then even more important.
+ * Adds newly written blocks to the page map, so that they can be evicted. A failure is only logged, so that the pages
+ * already in the map can still be evicted. That matters most if the cause is a full disk.
  */
 async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOptions, signal: AbortSignal): Promise<void> {
   if ((readCacheUse(pageMap)?.writtenBeyond ?? 0) * BLOCK_SIZE <= cacheBytes * WORTHWHILE_SHARE) return;
@@ -103,8 +103,9 @@ async function growMap({ pageMap, cacheBytes, session, log }: PageCleaningOption
 }
 
 /**
- * Runs one pass that makes written pages evictable, and returns the number of such pages. Adds a lease on the new LSN
- * for page fetches to `leases`. Releases the earlier leases only after Postgres has switched to that LSN.
+ * Runs one pass that makes written pages evictable, and returns the number of such pages. After the pass, Postgres
+ * fetches pages at a later LSN, so a lease on that LSN is added to `leases`. The earlier leases are released only after
+ * Postgres has switched to the new LSN.
  */
 async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: AbortSignal): Promise<number> {
   const { pageserver, timelineId, log } = options;
@@ -122,8 +123,8 @@ async function clean(options: PageCleaningOptions, leases: LsnLease[], signal: A
 }
 
 /**
- * Returns an LSN that covers a primary's changes so far. `writtenLsn` must resolve, to the end of the WAL, once the
- * safekeepers have all WAL written before the call.
+ * Returns an LSN at or after all page changes that a primary has made so far. The callback `writtenLsn` must wait until
+ * the safekeepers have all WAL written before it was called, and then return the end of that WAL.
  */
 export async function writtenEnd(session: Client, writtenLsn: () => Promise<Lsn>): Promise<Lsn> {
   let changers = await changersOf(session);

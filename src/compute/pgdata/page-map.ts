@@ -103,7 +103,7 @@ const FLAG_GROWS = 2;
 const FLAG_FIXED_CATALOGS = 4;
 const FLAGS_OFFSET = 96;
 const ENTRY_ROOM_OFFSET = 100;
-/** The number of spare entries in a growing page map. */
+/** The number of entries that a growable page map reserves for relation files that are created later. */
 const FURTHER_ENTRIES = 16_384;
 const COMPACT_FURTHER_ENTRIES = 1024;
 const FIRST_USER_RELATION = 16_384;
@@ -136,7 +136,10 @@ export interface RelationFork extends RelationForkKey {
   readonly shared?: SharedBlocks;
 }
 
-/** The blocks that a fork shares with the base. Its first `blocks` blocks are the base's pages from `firstPage` on. */
+/**
+ * Where a relation fork's pages are in the base. The fork's first `blocks` blocks are stored there consecutively,
+ * starting at page `firstPage`.
+ */
 export interface SharedBlocks {
   readonly firstPage: number;
   readonly blocks: number;
@@ -168,7 +171,7 @@ export interface PageMapOptions {
    */
   readonly grows?: boolean;
   /**
-   * With `grows`: the page map reserves space for fewer new files, and none for the growth of system catalogs. This
+   * If true, a growable page map reserves space for fewer new files, and none for the growth of system catalogs. This
    * keeps compute starts fast.
    */
   readonly isCompact?: boolean;
@@ -278,13 +281,14 @@ export function reusePageMap(
 }
 
 /**
- * The CRC-32 of a stopped compute's page map, including the parts that change while it runs. Throws like `readPageMap`.
+ * Returns the CRC-32 of a stopped compute's page map. Unlike the CRC in the header, it covers the page states and other
+ * parts that change while the compute runs. Throws if the map is corrupt.
  */
 export function pageMapCrc(path: string): number {
   const file = openSync(path, 'r');
   try {
     const { namesOffset, useOffset, entries } = readOpenPageMap(file);
-    // The page map's entries are covered by this checksum indirectly, because the header contains their CRC.
+    // The entries need not be checksummed here, because the header contains their CRC.
     let crc = crc32(readAt(file, 0, HEADER_BYTES));
     crc = crc32(readAt(file, namesOffset, entries.length * 4), crc);
     if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
@@ -336,7 +340,9 @@ export class LocalPages {
     return this.#entries.has(fileKey(file));
   }
 
-  /** `block` is relative to the start of the segment file. */
+  /**
+   * Returns true if the block is not in the compute's local file. `block` is relative to the start of the segment file.
+   */
   isAbsent(file: RelationFile, block: number): boolean {
     const entry = this.#entries.get(fileKey(file));
     if (entry === undefined || entry.gone || block >= entry.blocks) return false;
@@ -731,7 +737,8 @@ function resetClaims(file: number, map: PageMap): number {
     let changed = false;
     for (const claimed of CLAIMED_STATES) {
       for (let at = states.indexOf(claimed); at >= 0; at = states.indexOf(claimed, at)) {
-        // The page may have been written and then evicted, so the base's copy may be outdated.
+        // If there is a base, mark the page as not to be read from it. The compute may have written and then evicted
+        // the page, in which case the base's copy is outdated.
         states[at] = map.baseId === undefined ? ABSENT : UNSHARED;
         changed = true;
       }

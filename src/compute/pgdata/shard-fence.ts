@@ -62,7 +62,10 @@ export class ShardFence {
     if (this.#fd !== undefined) writeSync(this.#fd, states, 0, BUCKETS, 0);
   }
 
-  /** The process IDs of the backends whose transactions use a bucket numbered `from` or higher. */
+  /**
+   * Returns the process IDs of the backends whose transactions use a shard bucket numbered `from` or higher. With
+   * `allowsReads`, omits backends that only run a single read.
+   */
   users(from: number, allowsReads: boolean): number[] {
     if (this.#fd === undefined) return [];
     const count = Buffer.alloc(4);

@@ -47,15 +47,15 @@ export class Warming {
         if (this.#isFetching) this.#timer.refresh();
         else this.#start(options, onKilled);
       } catch {
-        // Prewarming is optional. It can fail, for example, when no more files can be opened.
+        // Ignore the error, because prewarming is optional. It can fail, for example, when no more files can be opened.
       }
     }, DELAY_MS);
     this.#timer.unref();
   }
 
   /**
-   * Prewarms the pages of this compressed list instead of the list saved at the last suspend, or after that list if
-   * prewarming has already begun.
+   * Prewarms the pages in `list`, a compressed page list. If prewarming has not begun, `list` replaces the list saved
+   * at the last suspend. Otherwise, its pages are fetched afterwards.
    */
   prefer(list: Uint8Array): void {
     if (this.#isStopped) return;

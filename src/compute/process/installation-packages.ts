@@ -162,8 +162,8 @@ function installedPackage(pgVersion: PgVersion): string | undefined {
 }
 
 /**
- * Creates the package's library symlinks, and returns its directory. If the package is read-only, does so in a copy at
- * `copy`.
+ * Creates the npm package's library symlinks, and returns the package's directory. If the package is read-only, copies
+ * it to `copy` and uses that directory instead.
  */
 function withLibraries(root: string, copy: string): string {
   try {
@@ -188,7 +188,10 @@ function withLibraries(root: string, copy: string): string {
 /** Creates the symlinks that the package lists but lacks. Other processes may be doing the same concurrently. */
 function linkLibraries(root: string): void {
   const links = JSON.parse(readFileSync(join(root, 'native', 'pg-symlinks.json'), 'utf8')) as {
-    /** The file and its symlink, both relative to the package's directory. */
+    /**
+     * `source` is the library file, and `target` is the symlink to it. Both paths are relative to the package's
+     * directory.
+     */
     readonly source: string;
     readonly target: string;
   }[];

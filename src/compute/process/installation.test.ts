@@ -6,7 +6,7 @@ import { test, type TestContext } from 'node:test';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { availablePgVersions, defaultPgVersion, provideInstallation } from './installation.ts';
 
-/** Sets STRATA_PG_ROOT for one test. The programs are empty files. */
+/** Points STRATA_PG_ROOT, for one test, at fake builds of `majors` whose `postgres` and `initdb` are empty files. */
 function useRoot(t: TestContext, majors: readonly number[]): string {
   const root = mkdtempSync(join(tmpdir(), 'strata-pg-root-'));
   for (const major of majors) {

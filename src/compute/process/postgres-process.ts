@@ -37,8 +37,9 @@ const READY_STALL_MS = 60_000;
 const LOG_TAIL_BYTES = 2_000;
 
 /**
- * If memory runs out, the kernel should kill a Postgres process rather than storage, on which all computes depend. Each
- * child of the postmaster writes this value when it is forked ("Linux Memory Overcommit" in the Postgres manual).
+ * Raises the OOM score of Postgres' processes, so that the kernel kills one of them rather than a storage process, on
+ * which all computes depend. Each child of the postmaster applies the value when it is forked ("Linux Memory
+ * Overcommit" in the Postgres manual).
  */
 const OOM_ENVIRONMENT = {
   PG_OOM_ADJUST_FILE: '/proc/self/oom_score_adj',
@@ -124,9 +125,9 @@ export class PostgresProcess {
   kill(): void {
     const pid = this.#child.pid;
     if (pid === undefined || this.hasExited) return;
-    // Backends have their own process groups, so they are killed individually. Any that are missed notice the
-    // postmaster's death.
-    // The backends are listed first, because they are no longer the postmaster's children once it is killed.
+    // Backends have their own process groups, so kill them individually. List them first, because they are no longer
+    // the postmaster's children once it is killed. A backend that is missed exits when it notices the postmaster's
+    // death.
     const children = childrenOf(pid);
     this.#child.kill('SIGKILL');
     for (const child of children) killQuietly(child);
@@ -148,7 +149,8 @@ export class PostgresProcess {
           throw new StrataError('unavailable', `Postgres did not start (${this.#describeExit()}): ${this.#logTail()}`);
         }
         if (isReady(this.#options.dataDir, this.#child.pid)) return;
-        // On a slow machine, frequent polls for Postgres' readiness would take CPU time from its startup.
+        // Poll less often after the first second. On a slow machine, frequent polls would take CPU time from Postgres'
+        // startup.
         await sleep(performance.now() - startedMs < 1_000 ? READY_POLL_MS : SLOW_READY_POLL_MS);
       }
     }).catch((error: unknown) => {

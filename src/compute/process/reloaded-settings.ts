@@ -6,7 +6,10 @@ import { StrataError } from '../../base/errors.ts';
 const TIMEOUT_MS = 10_000;
 const POLL_MS = 10;
 
-/** Resolves once new sessions have the reloaded configuration, to whether any setting needs a restart. */
+/**
+ * Reloads Postgres' configuration, and waits until new sessions have it. Resolves to true if any setting needs a
+ * restart.
+ */
 export async function reloadSettings(reload: () => void, connect: () => Promise<Client>): Promise<boolean> {
   const before = await look(connect);
   reload();

@@ -66,7 +66,8 @@ export async function runSingleUser(
   let complaints = '';
   child.stdout.setEncoding('utf8').on('data', (text: string) => (output += text));
   child.stderr.setEncoding('utf8').on('data', (text: string) => (complaints += text));
-  child.stdin.on('error', () => {}); // Postgres exited early; its exit status reports why
+  // Ignore write errors: they mean that Postgres exited early, and its exit status gives the reason.
+  child.stdin.on('error', () => {});
   // End each statement with a semicolon and an empty line, which is the terminator under `postgres --single -j`.
   child.stdin.end(statements.map((statement) => `${statement.trim().replace(/;$/, '')};\n\n`).join(''));
   let stall: StrataError | undefined;
@@ -104,7 +105,8 @@ export async function runInEachDatabase(
   options: Omit<SingleUserOptions, 'database'>,
   statements: readonly string[],
 ): Promise<void> {
-  // Set a lock timeout, because prepared transactions hold their locks even in single-user mode.
+  // Set a lock timeout, because a statement could otherwise wait forever: prepared transactions hold their locks even
+  // in single-user mode.
   const settings = { ...options.settings, search_path: 'pg_catalog', lock_timeout: '1s' };
   const others = `SELECT encode(namesend(datname), 'hex') AS name FROM pg_database WHERE datname <> current_database()`;
   const { values } = await runSingleUser({ ...options, settings, database: 'template1' }, [...statements, others]);

@@ -10,7 +10,7 @@ const GATHERED_BYTES_MAX = 256 * 1024;
 const received = Buffer.allocUnsafeSlow(RECORD_BYTES);
 let gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
 let gatheredBytes = 0;
-/** The target socket to which the buffered, decrypted bytes will be written. */
+/** The socket to which the bytes in `gathered` will be written. */
 let owner: Socket | undefined;
 let isScheduled = false;
 
@@ -46,8 +46,7 @@ export function flushGathered(): void {
     owner.write(Buffer.from(gathered.subarray(0, gatheredBytes)));
   } else if (owner?.writable === true) {
     owner.write(gathered.subarray(0, gatheredBytes));
-    // Switch to a new buffer if the kernel has not taken the whole write, because the socket still references the old
-    // one.
+    // If the write is partly queued, the socket still references this buffer, so use a new buffer from now on.
     if (owner.writableLength > 0) gathered = Buffer.allocUnsafeSlow(GATHERED_BYTES_MAX);
   }
   owner = undefined;

@@ -116,8 +116,9 @@ class Listener {
   }
 
   /**
-   * Rejects a connection to the storage relay. A standby gets an error message, but the shim's connection is simply
-   * closed. The shim retries for a minute after a closed connection, and only for seconds after an error.
+   * Rejects a connection to the storage relay. A standby gets an error message. The shim's connection is closed without
+   * one, so that the shim keeps trying: it retries for a minute after a closed connection, but only for seconds after
+   * an error.
    */
   #refuse(client: Socket, reason: string): void {
     if (reason !== this.#lastFailure) tell({ kind: 'unreachable', reason });

@@ -54,7 +54,10 @@ async function open(address: ServiceAddress, letter: string, hello = pageHello):
   return socket;
 }
 
-/** Sends more than the kernel's buffers hold, and reads the echo after a delay. */
+/**
+ * Writes more data than the kernel's socket buffers hold, waits `delayMs`, and then reads the data that the server
+ * echoes.
+ */
 async function echo(socket: Socket, delayMs: number): Promise<void> {
   const sent = randomBytes(12 << 20);
   socket.pause().write(sent);
