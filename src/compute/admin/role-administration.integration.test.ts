@@ -14,7 +14,7 @@ const PRIVILEGES = `SELECT member.rolname AS member, role.rolname AS role, kind
   FROM pg_roles AS member, pg_roles AS role, unnest('{USAGE,SET,MEMBER WITH ADMIN OPTION}'::text[]) AS kind
   WHERE member.oid >= 16384 AND pg_has_role(member.oid, role.oid, kind) ORDER BY 1, 2, 3`;
 
-test('re-granting role memberships lets an owner revoke them, and changes no privilege', async () => {
+test('repairGrantors lets a project owner revoke role memberships, and changes no privilege', async () => {
   await using server = new VanillaPostgres(17);
   await server.initdb();
   await server.start({ fsync: 'off' });

@@ -32,7 +32,7 @@ const build = findBuild('vector', 17)!;
 const VECTOR = ['vector', '--pg-version', '17'];
 const quiet = (): void => {};
 
-describe('package installation', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
+describe('extension packages are installed completely and verified, or not at all', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
   let archive: Buffer;
   let home: string;
   let directory: string;
@@ -149,7 +149,7 @@ describe('package installation', { skip: build === undefined && 'no builds are p
     assert(!existsSync(directory));
   });
 
-  test('a major upgrade that cannot download pg_upgrade names that package in its error', async (context) => {
+  test('if pg_upgrade cannot be downloaded, the error shows the command that installs it', async (context) => {
     const { env } = process;
     context.after(() => (process.env = env));
     process.env = { ...env, STRATA_EXTENSIONS_DIR: directory, STRATA_CONDA_CHANNEL: home };

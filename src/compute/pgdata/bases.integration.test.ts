@@ -41,7 +41,7 @@ function open(name: string): Bases {
   return new Bases({ directory: join(root, name), user: undefined, log: createLog({ name: 'test', level: 'silent' }) });
 }
 
-test('computes that wake together share one base, but not across projects', async () => {
+test('computes that wake together share one base only if they belong to the same project', async () => {
   const bases = open('at-once');
   const wakes = Array.from({ length: 20 }, (_, n) => bases.attach(USER, 100 + n, [fork(1, 10)], signal));
   const ids = new Set((await Promise.all(wakes)).map(({ base }) => base!.id));
@@ -91,7 +91,7 @@ test('a page map reads unchanged blocks from the base, in every segment of a rel
   assert.equal(readFileSync(path)[claimed], 4);
 });
 
-test('a base is reused after an agent restart, but not after a host reboot or a copy', async () => {
+test('a base is reused after an agent restart, but not after a reboot or if it was copied', async () => {
   const first = open('restart');
   const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
   assert.equal(await first.remove(base!.id), false);
@@ -118,7 +118,7 @@ test('a base that was deleted externally is replaced by one with a new ID', asyn
   assert.equal(bases.reattach(USER, base!.id), undefined);
 });
 
-test('a base with a corrupt description, header or file size is not used again', async () => {
+test('a base is not reused if its base.json or header is corrupt, or a file is truncated', async () => {
   const changes: [name: string, change: (bytes: Buffer) => Buffer | string][] = [
     ['base.json', (bytes) => bytes.toString().replace('"lsn":100', '"lsn":101')],
     ['states', (bytes) => bytes.fill(99, 16, 17)],
@@ -135,7 +135,7 @@ test('a base with a corrupt description, header or file size is not used again',
   }
 });
 
-test('a base whose LSN cannot be leased takes no new pages, and is removed after its last use', async () => {
+test('a shared page cache (base) stops filling and is retired if its LSN cannot be leased', async () => {
   const bases = open('gone');
   const user = userWith([], { leaseLsn: () => Promise.reject(new StrataError('history-gone', 'gone')) });
   const { base } = await bases.attach(user, 100, [fork(1, 10)], signal);
@@ -146,7 +146,7 @@ test('a base whose LSN cannot be leased takes no new pages, and is removed after
   await waitUntil(() => !existsSync(base!.directory), 'the base is removed');
 });
 
-test('a compute starts without a base when none can be chosen', async () => {
+test('a compute starts without a shared page cache (base) if the pageserver cannot choose one', async () => {
   const bases = open('failing');
   const user = userWith([], { chooseBase: () => Promise.reject(new StrataError('unavailable', 'down')) });
   assert.deepEqual(await bases.attach(user, 100, [fork(1, 10)], signal), { base: undefined, relations: [fork(1, 10)] });

@@ -53,7 +53,7 @@ test('keepCleaning logs a corrupt page map instead of throwing', async () => {
   assert.match(await firstFailure({ pageMap, ...unused }), /it ends at byte/);
 });
 
-suite('eviction of modified pages from a size-limited cache', () => {
+suite('a size-limited cache evicts modified pages only after storage has their WAL', () => {
   let server: TestPageServer;
   let cold: ColdCluster;
   let postgres: PostgresProcess;

@@ -75,7 +75,7 @@ test('a page map has two entries for a relation fork over 1 GiB, and none for an
   assert.deepEqual(countPresentPages(path), { present: 0, total: 131_077 });
 });
 
-test('a page map with filesOnFirstUse stores that flag, and has an entry for an empty fork', () => {
+test('a page map records that files are created on first use, and then lists empty forks too', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, empty], filesOnFirstUse: true });
   const map = readPageMap(path);
   assert.equal(map.filesOnFirstUse, true);
@@ -156,7 +156,7 @@ test('reusing a page map recounts the cached pages', () => {
   assert.equal(countPresentPages(path).present, 4);
 });
 
-test('a reused page map keeps the LSN at which the previous server fetched absent pages', () => {
+test('a reused page map still fetches absent pages at the LSN that the last Postgres used', () => {
   create([table]);
   damage((bytes) => bytes.writeBigUInt64LE(0x2_0000_0000n, Number(bytes.readBigUInt64LE(104)) + 16));
   for (let round = 0; round < 2; round++) {
@@ -165,7 +165,7 @@ test('a reused page map keeps the LSN at which the previous server fetched absen
   }
 });
 
-test("a growable page map sparsely reserves page states for each logged segment's full size", () => {
+test('a growable page map reserves sparse space for each logged relation file to reach 1 GiB', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, unlogged], grows: true });
   const { entries, furtherEntries } = readPageMap(path);
   const [first, second, third] = entries.map((entry) => entry.statesOffset);
@@ -175,7 +175,7 @@ test("a growable page map sparsely reserves page states for each logged segment'
   for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
 });
 
-test('a compact page map can grow for user tables and large objects, but not for catalogs', () => {
+test('isCompact lets a page map grow for user tables and large objects, but not for catalogs', () => {
   const relations = [1259, 2613, 16_384].map((rel) => ({ ...table, rel, blocks: 10 }));
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations, grows: true, isCompact: true });
   const { entries, furtherEntries } = readPageMap(path);
@@ -201,7 +201,7 @@ test('a page map from an earlier release, which has no cache counters, can be re
   assert.equal(readCacheUse(path), undefined);
 });
 
-test('a corrupt or foreign page map is reported as unusable, with the reason', () => {
+test('reusePageMap reports a corrupt or unsupported page map as unusable, with the reason', () => {
   const refusals: [(bytes: Buffer) => void, RegExp][] = [
     [(bytes) => bytes.write('X', 0), /not a page map/],
     [(bytes) => bytes.writeUInt32LE(9, 8), /version 9/],

@@ -26,7 +26,7 @@ function options(context: TestContext): PostgresProcessOptions {
   return { installation, dataDir, logFile: join(dataDir, 'log'), user: undefined };
 }
 
-test("the prewarm process's death is fatal after SIGKILL, but not after SIGINT or SIGTERM", async (context) => {
+test('SIGKILL of the prewarm process calls onKilled, but SIGINT and SIGTERM do not', async (context) => {
   for (const [signal, isLost] of [
     ['SIGINT', false],
     ['SIGTERM', false],

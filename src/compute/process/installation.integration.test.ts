@@ -35,7 +35,7 @@ test('every supported major is available from npm, and 17 is the default', async
   assert.equal(findInstallation({}).pgVersion, 17);
 });
 
-test('findInstallation detects the major of a build given by path, and adds no library path', () => {
+test('findInstallation reads the version of a build in pgBinDir, and sets no LD_LIBRARY_PATH', () => {
   const binDir = fakeInstallation('debian', '15.9 (Debian 15.9-1.pgdg120+1)');
   mkdirSync(join(dirname(binDir), 'lib'));
   writeFileSync(join(dirname(binDir), 'lib', 'pgoutput.so'), '');
@@ -64,7 +64,7 @@ test('a container reuses the Postgres builds that an earlier image downloaded to
   assert.equal(findInstallation({ pgVersion: 16 }).fullVersion, '16.1');
 });
 
-test("a platform uses its configured Postgres build for that major, and npm's for others", async () => {
+test("a platform uses --pg-bin-dir for that build's major version, and npm builds for others", async () => {
   const chosen = findInstallation({ pgBinDir: fakeInstallation('sixteen', '16.1') });
   const installations = new Installations(chosen, undefined, directory, () => {});
   const all = installations.all();
