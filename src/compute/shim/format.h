@@ -134,7 +134,8 @@ struct map_use {
 	_Atomic uint32_t evicting;
 	uint32_t next_entry, next_block;
 	_Atomic uint32_t holds;          /* while nonzero, no written page is marked as evictable */
-	_Atomic uint64_t written_beyond; /* number of pages written outside the page map's ranges since the map last grew */
+	/* pages written to blocks that the page map does not cover, since the map was last extended */
+	_Atomic uint64_t written_beyond;
 	/* number of processes that block page map growth; the top bit is set during growth */
 	_Atomic uint32_t cutting;
 	uint8_t zeroes[4];

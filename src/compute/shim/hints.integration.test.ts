@@ -36,7 +36,7 @@ async function run(...statements: string[]): Promise<void> {
   for (const statement of statements) await client.query(statement);
 }
 
-/** Returns the fork's file as it is on disk after a checkpoint. */
+/** Runs a checkpoint, and returns the contents of the relation fork's file. */
 async function fileOf(relation: string, fork = FORK_MAIN): Promise<Buffer> {
   await run('CHECKPOINT');
   const { rows } = await client.query<{ path: string }>('SELECT pg_relation_filepath($1) AS path', [relation]);
@@ -49,7 +49,10 @@ function compare(fork: number, ...files: Buffer[]): string {
   return execFileSync(program, [String(fork), ...paths], { encoding: 'utf8' });
 }
 
-/** Returns the statements' effect on each page: `=` for none, `h` for hints only, `X` for a real change. */
+/**
+ * Runs the statements, and returns one character for each page of `relation`: `=` if it is unchanged, `h` if only hints
+ * changed, and `X` for any other change.
+ */
 async function effect(relation: string, ...statements: string[]): Promise<string> {
   const stored = await fileOf(relation);
   await run(...statements);

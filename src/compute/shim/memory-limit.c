@@ -46,7 +46,7 @@ static char limit_path[PATH_MAX];
  */
 static _Atomic size_t *pending_bytes;
 static size_t unchecked_bytes;
-/* The private memory of this process at its last check, and its growth since free memory was last returned. */
+/* This process's private memory at its last limit check, and its growth since the last call of malloc_trim. */
 static size_t last_own_bytes, untrimmed_bytes;
 /* The compute's memory limit, if this process's last allocation was refused because of it. */
 static size_t exceeded_bytes;

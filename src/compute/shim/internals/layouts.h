@@ -425,8 +425,8 @@ CALLBACK(void, XactCallback, (int event, void *argument))
 CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *argument))
 
 /*
- * A resource release phase that runs after the transaction's cache invalidations. The value 2 is
- * RESOURCE_RELEASE_AFTER_LOCKS before Postgres 17, and RESOURCE_RELEASE_LOCKS from 17 on.
+ * The ResourceReleasePhase in which callbacks run after the transaction has sent its cache invalidations. The value 2
+ * is RESOURCE_RELEASE_AFTER_LOCKS before Postgres 17, and RESOURCE_RELEASE_LOCKS from 17 on.
  */
 DERIVED(AFTER_INVALIDATIONS, 2, server_major() < 17 ? RESOURCE_RELEASE_AFTER_LOCKS : RESOURCE_RELEASE_LOCKS)
 CALLBACK(void, ResourceReleaseCallback, (int phase, bool is_commit, bool is_top_level, void *argument))
@@ -538,7 +538,10 @@ PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
 VARYING(IDLE_SESSION_TIMEOUT, BY_MAJOR(8, 8, 9, 9, 9))
 CALLBACK(void, shmem_startup_hook_type, (void))
 CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
-/* Sizes a shard's fence file, in which each backend has a slot for the buckets that its transaction uses (shard.c). */
+/*
+ * Determines the size of a shard's fence file, in which each backend records the shard key buckets that its transaction
+ * uses (shard.c).
+ */
 CONSTANT(MAX_BACKENDS, (1 << 18) - 1)
 CONSTANT(POSTMASTER_FD_WATCH, 0)
 

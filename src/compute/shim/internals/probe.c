@@ -30,8 +30,8 @@ static void require_symbol(const volatile void *address, const char *name)
 }
 
 /*
- * Checks that this Postgres has the symbols that the shim needs. With a `major` of 0, requires only those that every
- * major has.
+ * Checks that this Postgres exports the symbols that the shim needs. If `major` is 0, checks only the symbols that all
+ * Postgres major versions have.
  */
 static void require_symbols(int major)
 {
@@ -191,8 +191,8 @@ static void reject_layout(int signal)
 }
 
 /*
- * The first of the shim's hooks that Postgres calls. Postgres has read its settings by then, and has started no other
- * process.
+ * Runs the startup checks, as the first of the shim's hooks that Postgres calls. Postgres has read its settings by
+ * then, and has started no other process.
  */
 static void on_start(void)
 {

@@ -24,7 +24,7 @@ FUNCTION(void, FlushErrorState, (void))
 VARIABLE(ErrorContextCallback *, error_context_stack)
 VARIABLE(sigjmp_buf *, PG_exception_stack)
 VARIABLE(emit_log_hook_type, emit_log_hook)
-/* The variable of the setting exit_on_error. */
+/* Holds the value of the Postgres setting exit_on_error. */
 VARIABLE(bool, ExitOnAnyError)
 
 FUNCTION(void, ProcessInterrupts, (void))
@@ -164,7 +164,7 @@ FUNCTION(void *, makeFuncExpr, (Oid function, Oid type, List *arguments, Oid col
 FUNCTION(bool, contain_var_clause, (void *node))
 FUNCTION(bool, contain_volatile_functions, (void *node))
 FUNCTION(void, check_index_predicates, (void *root, void *scan))
-/* Postgres 15 has two more parameters, so the shim casts the function. */
+/* In Postgres 15, process_implied_equality has two more parameters, so the shim casts it there. */
 BEFORE(16, ASSUME(__builtin_types_compatible_p(__typeof__(&process_implied_equality),
 	RestrictInfo *(*)(PlannerInfo *, Oid, Oid, Expr *, Expr *, Relids, Relids, Index, bool, bool))))
 SINCE(16,

@@ -1,4 +1,7 @@
-/* Ends one expansion of layouts.h and symbols.h, so that another can follow. */
+/*
+ * Undefines the entry macros of layouts.h and symbols.h, so that those files can be included again with other
+ * definitions.
+ */
 #undef TYPE
 #undef CALLBACK
 #undef CONSTANT

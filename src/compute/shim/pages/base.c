@@ -243,8 +243,8 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
 			for (uint32_t page = first + done; page < first + done + run; page++, bytes += PAGE_SIZE_BYTES)
 				atomic_store_explicit(&checksums[page], checksum_at(page, bytes), memory_order_relaxed);
 			/*
-			 * Add the pages to the base's count before marking them as filled, so that a kill leaves the count too high
-			 * rather than too low.
+			 * Add the pages to the base's count before marking them as filled. If the process is killed in between, the
+			 * count is then too high rather than too low.
 			 */
 			atomic_fetch_add(&base->pages, run);
 			set_states(first + done, run, BASE_USED);
@@ -294,7 +294,7 @@ void base_evict(uint32_t most)
 	if (limit == 0 || atomic_load_explicit(&base->pages, memory_order_relaxed) <= limit)
 		return;
 	int saved = errno;
-	/* A file lock on the offset after the base's last page ensures that only one process evicts at a time. */
+	/* Only one process may evict at a time. It holds a file lock on the offset after the base's last page. */
 	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
 		for (uint32_t seen = 0, freed = 0, step;

@@ -240,8 +240,8 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
 		/*
-		 * If the page was modified since the compute started, keep that record even when this write only stores it
-		 * again after an eviction.
+		 * Record in the checksum slot whether the page was modified since the compute started. A page that is only
+		 * being stored again after an eviction keeps its earlier mark.
 		 */
 		uint32_t run = is_change || run_of(slot) == current_run() ? current_run() : 0;
 		if (start >= 0 && start + PAGE_SIZE_BYTES <= (off_t)done) {

@@ -25,7 +25,10 @@ int checksums_extend(int fd, off_t length);
 int checksums_truncate(int fd, off_t length);
 /* Releases a descriptor's checksum state. Call before closing the descriptor. */
 void checksums_forget(int fd);
-/* Call after a relation file has been renamed to `to`, or deleted if `to` is NULL. */
+/*
+ * Renames a relation file's checksum file to match `to`, or deletes it if `to` is NULL. Call after the relation file
+ * itself has been renamed or deleted.
+ */
 void checksums_move(const struct file_key *from, const struct file_key *to);
 
 /* Like preadv, but uses pread for a single part, which is faster. */
@@ -36,7 +39,10 @@ static inline ssize_t read_parts(int fd, const struct iovec *parts, int count, o
 	return real.preadv(fd, parts, count, offset);
 }
 
-/* Returns the number of bytes written. Sets errno if the write is incomplete. */
+/*
+ * Like pwrite, but continues after a partial write. Returns the number of bytes written, and sets errno if that is less
+ * than `length`.
+ */
 size_t write_fully(int fd, const uint8_t *bytes, size_t length, off_t offset);
 
 #endif

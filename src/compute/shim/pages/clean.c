@@ -60,8 +60,8 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
 		/*
-		 * An unlogged index can be added to the page map while it is being built. Like all unlogged relations, it is
-		 * never evicted and does not count towards the cache limit.
+		 * The page map may include an unlogged index that was added while it was being built. Mark its pages so that,
+		 * as for all unlogged relations, they are never evicted and do not count towards the cache limit.
 		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;

@@ -22,8 +22,8 @@
 #include "pages.h"
 
 /*
- * Eviction stops when the cache is this many pages below its limit, or a quarter of the limit below it if that is
- * fewer. This leaves room for several times the pages that one process can fetch at once.
+ * Eviction continues until the cache has this many free pages. For a small cache, it stops when a quarter of the limit
+ * is free. This leaves room for several times the pages that one process can fetch at once.
  */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
@@ -104,7 +104,10 @@ static bool make_hole(int fd, const struct map_entry *entry, uint32_t first, uin
 	return made;
 }
 
-/* Claims consecutive evictable, recently unused pages from `first` on for eviction, and returns their number. */
+/*
+ * Claims for eviction the consecutive pages from `first` on that are clean and not recently read. Returns how many it
+ * claimed.
+ */
 static uint32_t claim_unused(_Atomic uint8_t *states, uint32_t first, uint32_t end)
 {
 	uint32_t count = 0;
@@ -198,8 +201,8 @@ void evict_surplus(void)
 		}
 	}
 	/*
-	 * If the remaining pages cannot be evicted, raise the page count at which eviction starts, so that not every fetch
-	 * scans them again.
+	 * If the cache is still over its limit, the remaining pages cannot be evicted. Raise the page count at which
+	 * eviction starts, so that they are not scanned again at every fetch.
 	 */
 	uint64_t pages = atomic_load(&map_use->pages);
 	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);

@@ -38,8 +38,8 @@ static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(
 static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
 
 /*
- * `pair` masks a tuple's "committed" and "invalid" hint bits. Returns the bit that was added, if `stored` has neither
- * bit and `written` has exactly one. Otherwise returns 0.
+ * Returns the hint bit that the tuple flags `written` add to `stored`. `pair` is the mask of a "committed" bit and its
+ * "invalid" bit. Returns 0 unless `stored` has neither bit and `written` has exactly one.
  */
 static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
 {

@@ -41,8 +41,8 @@ static inline uint32_t map_within(const struct map_entry *entry, uint32_t end)
 }
 
 /*
- * Returns the state for a page that becomes absent again. The page may have been written meanwhile, so it must never be
- * read from the base.
+ * Returns the page map state for a page that becomes absent again. The compute may have modified the page while it was
+ * cached, so the state forbids reading it from the base.
  */
 static inline uint8_t map_absent_state(const struct map_entry *entry)
 {

@@ -436,8 +436,9 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 }
 
 /*
- * Sets `*missing` to the `pages_place` of block `first`. If that block must be fetched, returns how many consecutive
- * blocks, up to `limit`, must be fetched into the same destination (the base or the local file). Otherwise returns 0.
+ * Returns how many consecutive blocks from `first` on, up to `limit`, must be fetched into the same destination (the
+ * base or the local file). Returns 0 if block `first` needs no fetch. Sets `*missing` to the result of `pages_place`
+ * for that block.
  */
 static uint32_t missing_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place *missing)
 {
@@ -550,8 +551,8 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 }
 
 /*
- * One request for the whole aligned chunk of blocks is cheaper than one per uncached gap. The chunk's pages are not
- * claimed, so no other process waits for them.
+ * Fetches the whole aligned chunk of MAX_RUN blocks that contains `block`. One request for the chunk is cheaper than
+ * one for each uncached gap in it. The chunk's pages are not claimed, so no other process waits for them.
  */
 static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing,
                                     int64_t deadline_ms)
@@ -597,7 +598,10 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {
-			/* If the block is still missing afterwards, it is fetched below, where errors are reported. */
+			/*
+			 * Fetch the whole chunk. If the block is still missing afterwards, the ordinary fetch below tries again and
+			 * reports any error.
+			 */
 			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
 				return result;
 			missing = pages_place(entry, block);
@@ -623,7 +627,10 @@ static int give_up(const struct map_entry *entry, uint32_t block, const char *re
 	return -1;
 }
 
-/* Called when a page read reaches its deadline. Extends the deadline if the pageserver is making progress. */
+/*
+ * Called when a page read reaches its deadline. If the pageserver is downloading or rebuilding a layer, extends the
+ * deadline and returns true.
+ */
 static bool keeps_waiting(int64_t *deadline_ms)
 {
 	sigset_t signals;

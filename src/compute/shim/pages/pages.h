@@ -60,7 +60,10 @@ int64_t grow_map(void);
 /* Prevents blocks and files from being added to the page map until `grow_resume` is called. Calls can be nested. */
 void grow_hold(void);
 void grow_resume(void);
-/* Call before writing blocks [first, end). Counts those that the page map does not cover yet. */
+/*
+ * Counts the blocks of [first, end) that the page map does not cover yet. The agent uses the count to decide when to
+ * extend the map. Call before writing the blocks.
+ */
 void grow_count_write(int fd, uint32_t first, uint32_t end);
 /*
  * Attaches the file's page map entry to the descriptor, if the page map has gained that entry since the file was
@@ -153,7 +156,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end);
 /* Waits until every prefetch request has been stored or has failed. */
 void pages_await_prefetched(void);
 
-/* Call before closing the descriptor, so that responses still in flight are not written through it. */
+/* Prevents prefetched pages that are still in flight from being written to `fd`. Call before closing the descriptor. */
 void pages_forget_fd(int fd);
 
 /*
@@ -178,8 +181,8 @@ void pages_release_cut(struct claim *claim);
 /* Returns true if all blocks of [first, end) are in the local file or in the base. */
 bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
 /*
- * Returns true if all blocks of [first, end) are cached, and pins them. They cannot be evicted until storage is again
- * known to have their current version.
+ * Pins the blocks of [first, end), and returns true if all of them are cached. A pinned block is not evicted until the
+ * agent has confirmed again that storage has its current version.
  */
 bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end);
 /* Sets the page map states of blocks [first, end). The caller must have claimed the blocks. */
@@ -209,7 +212,10 @@ bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, c
  * compute's own files.
  */
 bool base_has_spare_room(uint32_t count);
-/* Evicts up to about `most` pages if the base exceeds its limit. Signals must be blocked. */
+/*
+ * Evicts pages from the base if it exceeds its size limit, and stops once `most` or more are freed. Signals must be
+ * blocked.
+ */
 void base_evict(uint32_t most);
 /*
  * Returns true if the file's pages from `offset` on may be in the base. Call `base_read` and `base_advise` only if it
@@ -287,8 +293,8 @@ enum wire_result wire_get_pages(struct page_request request, uint8_t *pages, int
 bool wire_is_repairing(int64_t deadline_ms);
 void wire_drop(void);
 /*
- * Returns the opcode flags that tell the pageserver which hint bits it may set in relation pages at this LSN, on the
- * current connection.
+ * Returns the flags for a page request at `lsn` on the current connection. They tell the pageserver which hint bits it
+ * may set in the pages that it returns.
  */
 uint32_t wire_hints(uint64_t lsn);
 /* Returns the socket of this process's connection to the pageserver, or -1 if it is not connected. */

@@ -17,8 +17,8 @@
 bool relcache_stays(const char *path)
 {
 	/*
-	 * Skip only the deletion at startup. A deletion caused by a catalog change must go ahead, and is recognizable
-	 * because the process is then connected to a database or replaying WAL, and holds a lock.
+	 * Skip only the deletion of pg_internal.init at startup. A deletion caused by a catalog change must go ahead. In
+	 * that case, the process is connected to a database or replaying WAL, and holds a lock.
 	 */
 	if (!config.active || &InRecovery == NULL || InRecovery || MyDatabaseId != 0 || InterruptHoldoffCount > 0)
 		return false;

@@ -23,7 +23,7 @@
 #define MAX_PAUSE_MS 500
 #define REFUSED_PATIENCE_MS 3000
 
-/* The SLRU directories, indexed by their numbers in the pageserver. */
+/* The SLRU directories. The array index is the number by which the pageserver identifies each. */
 static const char *const folders[] = {"pg_xact/", "pg_multixact/offsets/", "pg_multixact/members/", "pg_commit_ts/"};
 
 static uint8_t pages[SLRU_PAGES_PER_SEGMENT * PAGE_SIZE_BYTES];

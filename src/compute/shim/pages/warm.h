@@ -1,4 +1,4 @@
-/* Cache warming: the pages that the next server prefetches (warm.c). */
+/* Saves the list of pages in shared buffers, and prefetches those pages at the next start of Postgres (warm.c). */
 #ifndef STRATA_SHIM_WARM_H
 #define STRATA_SHIM_WARM_H
 

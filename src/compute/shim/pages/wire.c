@@ -35,7 +35,7 @@
 static struct {
 	int fd;
 	pid_t pid;
-	ino_t inode; /* identifies the socket, because a child may have reused the descriptor number */
+	ino_t inode; /* identifies the socket, because a forked child may have reused its descriptor number */
 	uint64_t generation;
 	int64_t refusal_logged_ms;
 } connection = {.fd = -1};
@@ -219,9 +219,9 @@ static bool has_feature(const char *features, const char *name)
 }
 
 /*
- * Returns the request flags that say which hint bits the pageserver may set in pages fetched at `lsn`. All hints are
- * allowed up to the compute's start LSN. After it, only hints for old transactions are, because a transaction whose
- * commit is in storage may still count as running in this compute, as during COMMIT PREPARED.
+ * Returns the request flags that say which hint bits the pageserver may set in pages fetched at `lsn`. Up to the
+ * compute's start LSN, all hints are allowed. After that LSN, only hints for old transactions are allowed. A recent
+ * transaction whose commit is in storage may still count as running in this compute, as during COMMIT PREPARED.
  */
 uint32_t wire_hints(uint64_t lsn)
 {

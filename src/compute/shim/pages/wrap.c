@@ -112,7 +112,10 @@ static int remember_duplicate(int from, int to)
 	return file == NULL ? to : remember(to, file->entry, file->key, file->flags, file->may_get_entry);
 }
 
-/* The path now belongs to a new file that this compute created. No page of the old file may ever be fetched into it. */
+/*
+ * Marks a page map entry's file as gone, because this compute has created a new file at the same path. No page of the
+ * old file may ever be fetched into the new one.
+ */
 static void leave_to_local(const struct map_entry *entry)
 {
 	struct claim claim;
@@ -305,7 +308,10 @@ static ssize_t read_pages(int fd, const struct iovec *parts, int count, off_t of
 	}
 }
 
-/* Only whole pages can be verified, so parts of pages are read through a buffer. */
+/*
+ * Reads a range that is not page-aligned. Checksums cover whole pages, so each page is read into a buffer and the
+ * requested part is copied from there.
+ */
 static ssize_t read_unaligned(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	uint8_t page[PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
