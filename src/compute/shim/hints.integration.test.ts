@@ -76,7 +76,7 @@ test("a read changes only a page's hint bits, after committed and after aborted 
   assert.equal(await effect('u', 'TABLE u'), 'h');
 });
 
-test('index scans that mark dead items add only hints to btree, hash and GiST indexes', async () => {
+test('marking index items as dead counts as a hint-only change in btree, hash and GiST', async () => {
   await run('SET enable_seqscan = off', 'SET enable_bitmapscan = off');
   for (const method of ['btree', 'hash', 'gist']) {
     await run(
@@ -91,7 +91,7 @@ test('index scans that mark dead items add only hints to btree, hash and GiST in
   await run('RESET ALL');
 });
 
-test('a page change that keeps the page LSN is not mistaken for a hint bit change', async () => {
+test('a data change that leaves the page LSN unchanged is not mistaken for a hint bit change', async () => {
   const lsnOf = async (relation: string): Promise<bigint> => (await fileOf(relation)).readBigUInt64LE(0);
   const assertReal = async (relation: string, statement: string): Promise<void> => {
     const lsn = await lsnOf(relation);
