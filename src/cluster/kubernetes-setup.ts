@@ -22,7 +22,10 @@ import { createClusterKeys, initCluster } from './setup.ts';
 const RETRY_STEP_MS = 250;
 const RETRY_MS_MAX = 10_000;
 
-/** Waits for the Kubernetes API, the metadata database and the bucket, and reports what is missing. */
+/**
+ * Loads the cluster's keys from the Kubernetes Secret, or initializes a new cluster. Retries while the Kubernetes API,
+ * the metadata database or the S3 bucket is unavailable, and reports why it is waiting.
+ */
 export async function provideKeys(
   options: ControlRunOptions,
   kubernetes: KubernetesOptions,
@@ -60,9 +63,9 @@ async function loadOrInitialize(
       data: readKeys(dataDir),
     });
   };
-  // Store this pod's keys in the Secret if it has none. Also do so if this pod has an initialized cluster but the
-  // Secret does not. That happens when the Secret was emptied and a new pod stored new keys, which the metadata
-  // database would reject.
+  // Store this pod's keys in the Secret if the Secret has none. Also store them if this pod's keys belong to an
+  // initialized cluster and the Secret's do not. That happens when the Secret was emptied and a new pod stored new
+  // keys, which the metadata database would reject.
   if (secret.data?.[NODE_FILE_NAME] === undefined || (isInitialized(dataDir) && !hasCluster(secret))) {
     await createClusterKeys(dataDir);
     await store();
@@ -78,7 +81,10 @@ function isInitialized(dataDir: string): boolean {
   return existsSync(join(dataDir, 'tls/cert.pem')) && readNodeFile(dataDir, 'control')?.objectStore !== undefined;
 }
 
-/** Compares only the object store's location, because the recorded URL also lists the server's capabilities. */
+/**
+ * Throws if `given` is not the object store that the cluster has recorded. Compares only the locations, because the
+ * recorded URL also lists the S3 server's capabilities.
+ */
 function assertSameStore(recorded: string, given: string): void {
   const [before, now] = [new URL(recorded), URL.parse(given)];
   const placeOf = (url: URL): string =>

@@ -1,4 +1,7 @@
-/** An agent's side of the remote agent: the services that control invokes, and the report in each heartbeat. */
+/**
+ * The RPC services that a compute agent offers to a cluster's control plane, and the report that the agent sends with
+ * each heartbeat.
+ */
 import { readdirSync } from 'node:fs';
 import type { AnyCompute, ComputeDirectories } from '../../agent/computes.ts';
 import type { LocalAgent } from '../../agent/main.ts';
@@ -29,8 +32,8 @@ export interface AgentReport {
 }
 
 /**
- * The result of starting or stopping a compute. The agent's heartbeat reports numbered up to `sequence` predate its
- * completion.
+ * The result of starting or stopping a compute. Heartbeat reports with a sequence number up to `sequence` were built
+ * before the start or stop finished.
  */
 export interface Changed<Result> {
   readonly result: Result;
@@ -111,8 +114,8 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is missing from `owners` started after the directories were listed, so treat it as live. Its
-    // timeline is unknown, so at worst its kept cache is deleted.
+    // An endpoint that is missing from `owners` started after the directories were listed, so treat it as existing. Its
+    // timeline ID is unknown and left empty, which at worst causes its kept cache to be deleted.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

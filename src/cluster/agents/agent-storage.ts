@@ -19,7 +19,10 @@ const NEW_GROUP_TIMEOUT_MS = 30_000;
  */
 const LINGER_MS = 60_000;
 
-/** The control plane calls `follow` through the RPC service `storage`. */
+/**
+ * Tracks which pageserver serves each of this agent's projects. The control plane announces a change by calling
+ * `follow` through the RPC service `storage`.
+ */
 export class AgentStorage {
   readonly pageserver: PageserverClient;
   readonly #link: ControlLink;

@@ -33,7 +33,7 @@ export interface ComputeTableOptions {
   readonly link: LinkServer;
   readonly metadata: Metadata;
   readonly sealer: WalSealer;
-  /** Fills in the remaining fields that an agent needs to start the compute. */
+  /** Returns `spec` with the additional fields that an agent on another host needs to start the compute. */
   readonly complete: (spec: ComputeSpec) => Promise<ComputeSpec>;
   readonly log: Logger;
 }
@@ -55,7 +55,10 @@ export interface AssignedCompute extends Pick<ComputeSpec, 'endpointId' | 'proje
   readonly isHidden: boolean;
 }
 
-/** Decides whether a compute may keep running, and if so records its endpoint as active. */
+/**
+ * Decides whether a running compute that an agent has reported may keep running. If so, records its endpoint as active
+ * and returns true.
+ */
 export type Adopter = (endpointId: string, timelineId: string) => boolean;
 
 interface Entry extends ReportedCompute {
@@ -88,8 +91,8 @@ export class ComputeTable {
   #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
   readonly #locks = new KeyedMutex();
   /**
-   * Each agent's latest response to a compute start or stop. Heartbeat reports whose sequence number is not above that
-   * response's `sequence` predate it, and are ignored.
+   * Each agent's latest response to a compute start or stop. A heartbeat report with a sequence number up to that
+   * response's `sequence` is older than the response, and is ignored.
    */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
@@ -241,8 +244,8 @@ export class ComputeTable {
       if (entry.spec?.hasNoClients !== true) {
         throw new StrataError('conflict', `endpoint "${endpointId}" has clients, and cannot move to ${to.name}`);
       }
-      // Omit the one-time setup steps when restarting the moved compute. Its first start has run them, and they must
-      // not be repeated.
+      // Omit the one-time setup steps, such as role changes, when restarting the compute on the new agent. Its first
+      // start has run them, and they must not be repeated.
       const { catalog: _c, adoption: _a, disableSubscriptions: _d, sequenceSteps: _s, ...spec } = entry.spec;
       this.#options.log.info({ endpointId, from: entry.node.name, to: to.name }, 'moving a compute');
       try {
@@ -256,7 +259,10 @@ export class ComputeTable {
     });
   }
 
-  /** Runs `call`, during which the agent stops the compute, and then records the compute as stopped. */
+  /**
+   * Runs `call`, an operation that makes the agent stop the compute. Afterwards, records the compute as stopped, even
+   * if `call` failed.
+   */
   stopBy<Result>(endpointId: string, call: () => Promise<Result>): Promise<Result> {
     return this.#locks.run(endpointId, () =>
       call().finally(() => this.#stop(endpointId, (host) => host.suspend(endpointId))),

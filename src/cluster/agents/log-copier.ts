@@ -7,7 +7,10 @@ import { withoutPassword } from '../../base/log-line.ts';
 /** Number of existing lines of the Postgres log to copy before following it. They cover Postgres' startup. */
 const EARLIER_LINES = 200;
 
-/** Returns an idempotent function that follows an endpoint's log until `until` aborts. */
+/**
+ * Returns a function that starts copying an endpoint's Postgres log to this process's log, until `until` aborts.
+ * Further calls for the same endpoint do nothing.
+ */
 export function logCopier(logsDir: string, until: AbortSignal): (endpointId: string) => void {
   const log = createLog({ name: 'postgres', level: 'info' });
   const followed = new Set<string>();

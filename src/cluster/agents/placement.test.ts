@@ -3,7 +3,9 @@ import { test } from 'node:test';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import { type Candidate, chooseAgent, combinedMemory, freeBytes, type PlacementWishes } from './placement.ts';
 
-/** Memory report of a host with one running compute. Each compute reserves 100 bytes. */
+/**
+ * Returns the memory report of a host with `free` bytes available and one running compute, which reserves 100 bytes.
+ */
 function memory(free: number): HostMemory {
   const computes = [{ endpointId: 'ep', usedBytes: 1, reservedBytes: 100 }];
   return { limitBytes: 100 + free, availableBytes: 10_000, wakeBytes: 100, computes };

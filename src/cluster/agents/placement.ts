@@ -11,7 +11,10 @@ export interface Candidate {
 }
 
 export interface PlacementWishes {
-  /** The agent that has the endpoint's cache or, for a diff or merge, the other computes involved. */
+  /**
+   * The name of the preferred agent: the one with the endpoint's kept cache or, for a diff or merge, the one that runs
+   * its other computes.
+   */
   readonly preferred?: string | undefined;
   /** For a read replica, the host that runs its primary. */
   readonly avoidedHost?: string | undefined;

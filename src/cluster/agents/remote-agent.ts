@@ -51,7 +51,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
       ...combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
       isElastic: table.pool !== undefined,
     }),
-    // The lookup by process ID is unsupported, because process IDs are not unique across hosts.
+    // A cluster cannot find a compute by process ID, because process IDs are not unique across hosts.
     computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,

@@ -41,7 +41,10 @@ export function mergerService(merger: ComputeMerger) {
 }
 
 export interface MergerPlaces {
-  /** Moves the endpoints' computes to the agent of the first endpoint, and returns that agent's merger. */
+  /**
+   * Moves the endpoints' computes to the agent of the first endpoint, and returns a client for that agent's diff and
+   * merge service.
+   */
   readonly together: (endpointIds: readonly string[]) => Promise<{ readonly merger: Remote<MergerService> }>;
   readonly copySchema: ComputeMerger['copySchema'];
 }

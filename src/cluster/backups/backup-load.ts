@@ -38,7 +38,7 @@ export class BackupLoad {
   readonly #path: string;
   readonly #keys: ReadonlyMap<string, Buffer>;
   readonly #progress: (text: string) => void;
-  /** The backup's timeline indexes, by object name. */
+  /** The index file of each timeline in the backup, keyed by its name in the object store. */
   readonly #indexes = new Map<string, RemoteIndex>();
 
   private constructor(path: string, progress: (text: string) => void) {

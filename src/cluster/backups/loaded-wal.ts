@@ -2,8 +2,9 @@
  * A backup has no WAL. At the first start after `strata cluster load`, the control plane starts each timeline's WAL at
  * the LSN where its pages end.
  *
- * The setting `loaded-backup` permits this once, and no compute starts until that permission has ended. At any later
- * time, empty safekeepers could mean that the wrong disks are mounted, and a rebuild would lose commits.
+ * This happens only while the metadata setting `loaded-backup` is `needs-wal`, and no compute starts until it is
+ * `done`. At any later time, empty safekeepers could mean that the wrong disks are mounted, and starting the WAL anew
+ * would lose commits.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { RebuiltLog } from '../../api/files/rebuilt-wal.ts';

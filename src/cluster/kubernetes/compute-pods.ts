@@ -204,8 +204,8 @@ export class ComputePods implements AgentPool {
       const computes = given.get(node) ?? [];
       const memo = this.#memoOf(node);
       if (row.project_id === null ? state !== 'down' : computes.length > 0) memo.usedAtMs = nowMs;
-      // Retire the pod if its project label disagrees with its row in `nodes`. That happens when the metadata database
-      // is restored to a time before the pod was assigned.
+      // Retire the pod if its project label disagrees with its row in the metadata table `nodes`. That happens when the
+      // metadata database is restored to a time before the pod was assigned to a project.
       if (pod && isClaimed(pod) && pod.metadata.labels![LABELS.project] !== row.project_id) memo.isRetired = true;
       const endpoints = computes.filter(({ isHidden }) => !isHidden);
       const memory = table.memoryOf(node);

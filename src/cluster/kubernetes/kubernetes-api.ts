@@ -72,7 +72,8 @@ export class KubernetesApi {
           'content-length': Buffer.byteLength(content),
         },
       });
-      sent.on('error', () => {}); // Ignore the event here. The `once` or the body read below rejects with the failure.
+      // Ignore the error event here. Waiting for the response or reading its body, below, rejects with the same error.
+      sent.on('error', () => {});
       const [response] = (await once(sent.end(content), 'response')) as [IncomingMessage];
       [status, answer] = [response.statusCode!, await text(response)];
     } catch (error) {

@@ -6,7 +6,10 @@
 export const LABELS = {
   cluster: 'strata/cluster',
   component: 'app.kubernetes.io/component',
-  /** The Services of the API and of the link use this label to select the leader. */
+  /**
+   * Marks the leading control plane's pod. The Kubernetes Services for API clients and for cluster nodes select that
+   * pod by this label.
+   */
   leader: 'strata/leader',
   /** The proxy Service selects the pods where this label is `true`. */
   serving: 'strata/serving',

@@ -44,7 +44,7 @@ export interface DeletionFacts {
   readonly lingerMs: number;
   /** True if wakes are waiting for a spare pod, which may need the resources that unused pods hold. */
   readonly isStarved: boolean;
-  /** Time since a pod that was in use was last deleted. */
+  /** Time since the last deletion of a pod that was still in use. */
   readonly sinceRestartMs: number;
 }
 

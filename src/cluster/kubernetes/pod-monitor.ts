@@ -94,7 +94,7 @@ export class PodMonitor {
     if (this.#isClosed) return undefined;
     const results = await Promise.allSettled(this.#reconcilers.flatMap((reconcile) => reconcile(listing)));
     const errors = results.flatMap((result) => (result.status === 'rejected' ? toStrataError(result.reason) : []));
-    // `not-found` and `conflict` only mean that a pod was deleted after the listing.
+    // Ignore `not-found` and `conflict`, which only mean that a pod was deleted after the pods were listed.
     return errors.find(({ code }) => code !== 'not-found' && code !== 'conflict');
   }
 

@@ -1,4 +1,7 @@
-/** Reconcilers (pod-monitor.ts) that point the Services at working pods, and forget the nodes of pods that are gone. */
+/**
+ * Reconcilers (pod-monitor.ts) that point the Kubernetes Services at working pods, and remove a Strata node from the
+ * cluster when its pod is gone.
+ */
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
@@ -13,8 +16,8 @@ export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
 }
 
 /**
- * Removes unresponsive proxies from their Service, but never all proxies. Kubernetes would keep sending clients to a
- * lost host for about a minute.
+ * Removes unresponsive proxies from their Kubernetes Service, which would otherwise keep sending clients to a lost host
+ * for about a minute. If no proxy is up, all of them stay in the Service.
  */
 export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
   return ({ pods }) => {
@@ -31,8 +34,8 @@ export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
 }
 
 /**
- * Removes the nodes of deleted pods from the cluster. `isNeeded` is true for a node whose work no other node has taken
- * over yet.
+ * Returns a reconciler that removes a Strata node from the cluster once its pod has been deleted. `isNeeded` returns
+ * true for a node that must stay, because no other node has taken over its work yet.
  */
 export function forgetDeletedPods(link: LinkServer, isNeeded: (node: ClusterNode) => boolean): Reconciler {
   return ({ pods, startedAtMs }) => {

@@ -33,8 +33,9 @@ export class SpareQueue {
   }
 
   /**
-   * Awaits `until` while counting as a waiter for a spare pod. `until` must reject at the deadline, and this then
-   * throws `unavailable`. `projectId` is undefined if the pod will not be assigned to a project.
+   * Registers the caller as waiting for a spare pod until `until()` settles. `until` must reject at the wait's
+   * deadline, which makes this method throw `unavailable`. `projectId` is undefined if the pod will not be assigned to
+   * a project.
    */
   async wait(projectId: string | undefined, purpose: string, until: () => Promise<void>): Promise<void> {
     const waiter = { projectId };

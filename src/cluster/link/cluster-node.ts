@@ -82,7 +82,10 @@ export class ClusterNode {
     this.#notify();
   }
 
-  /** Advances the heartbeat timer. Returns true if this tick marks the node as down. */
+  /**
+   * Counts one heartbeat interval for this node. Returns true if the node has now missed enough heartbeats to be
+   * declared down.
+   */
   tick(wasAnyHeard: boolean): boolean {
     this.#silentTicks = this.#wasHeard ? 0 : this.#silentTicks + 1;
     if (this.state === 'down') return false;

@@ -49,8 +49,8 @@ export function checkVersion(who: string, { oldest, newest }: VersionRange, vers
 }
 
 /**
- * Raises the cluster version. Throws `conflict` unless every node is connected and has the same newest version as the
- * control plane.
+ * Raises the cluster's protocol version to the newest that this release supports. Throws `conflict` unless every node
+ * is connected and has the same newest version as the control plane.
  */
 export function finalize(metadata: Metadata, nodes: readonly VersionedNode[]): void {
   const { newest } = LINK_VERSIONS;

@@ -45,12 +45,12 @@ export interface ControlLinkOptions extends Pick<
   readonly log: Logger;
 }
 
-/** What a role exposes to the control plane once it has started. */
+/** The RPC services and the status report that a node offers to the control plane once it has started. */
 export interface NodeServices {
   /** RPC services that the control plane calls through invocations.ts. */
   readonly services?: Readonly<Record<string, object>>;
   readonly methods?: Readonly<Record<string, RpcMethod>>;
-  /** Returns the role's report, which is sent with each heartbeat. */
+  /** Returns the node's current status, which is sent to the control plane with each heartbeat. */
   readonly report?: () => Promise<unknown>;
 }
 
@@ -138,8 +138,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    // Reset the suppression of repeated errors. A safekeeper can start before it has joined the cluster, and a
-    // rejection during its startup has not been printed yet.
+    // Forget the last error, so that it is printed if it recurs. A safekeeper can start before it has joined the
+    // cluster, and a rejection during its startup has not been printed yet.
     this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
@@ -233,8 +233,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      // Switch only if heartbeats are still unanswered. The address that answered the probe may be another address of
-      // the same control plane, which has recovered.
+      // Disconnect from the current leader only if its heartbeat replies are still missing. The probe may have reached
+      // that same control plane at another address, after it recovered.
       if (successor !== undefined && isSilent()) connection.close();
     }
   }
@@ -328,7 +328,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (text === this.#lastFailure) return;
     this.#lastFailure = text;
     log.warn(text);
-    // Do not print a rejection while the role is still starting: its startup then fails with the same error.
+    // Do not print the control plane's rejection while this node is still starting, because its startup then fails with
+    // the same error.
     if (!isRejected || this.#offer !== undefined) progress(`${text}; retrying`);
   }
 }

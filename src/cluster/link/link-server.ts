@@ -37,8 +37,8 @@ export interface LinkServerOptions extends ServiceAddress {
   readonly issuer: Issuer;
   readonly identity: Identity;
   /**
-   * Returns the configuration to send to a joining node. Throws `unavailable` while the cluster lacks nodes that the
-   * role needs.
+   * Returns the configuration to send to a joining node. Throws `unavailable` while other nodes that this type of node
+   * depends on are missing.
    */
   readonly ordersFor: (role: NodeRole) => Orders;
   readonly log: Logger;
@@ -46,7 +46,7 @@ export interface LinkServerOptions extends ServiceAddress {
 
 interface LinkEvents {
   report: [node: ClusterNode];
-  /** Emitted after the first heartbeat on a connection that reports the node as ready. */
+  /** Emitted once per connection, at the first heartbeat that reports the node as ready. */
   up: [node: ClusterNode];
   down: [node: ClusterNode];
   change: [];
@@ -97,7 +97,10 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     this.#timer = setInterval(() => this.#tick(), HEARTBEAT_MS);
   }
 
-  /** Closes the link and fails pending calls, without emitting `down` events. The nodes keep working. */
+  /**
+   * Closes the connections to all nodes and fails pending calls, without emitting `down` events. The nodes keep
+   * working.
+   */
   async close(): Promise<void> {
     clearInterval(this.#timer);
     this.removeAllListeners();

@@ -15,7 +15,7 @@ export interface Applicant extends Pick<EnrollRequest, 'role' | 'host' | 'port' 
 
 export interface EnrollmentFacts {
   readonly isConnected: (name: string) => boolean;
-  /** Higher than the ID of every current or removed safekeeper. */
+  /** The ID for a new safekeeper. It is higher than the ID of every current or removed safekeeper. */
   readonly unusedSafekeeperId: number;
   readonly nowMs: number;
 }
@@ -87,8 +87,8 @@ export function decideEnrollment(
 }
 
 /**
- * A pod stays the same node for its lifetime, whatever its disk and address. It therefore cannot leave its project by
- * enrolling again.
+ * Returns the `nodes` row for an enrolling pod. A pod keeps one row for its lifetime, even if its disk or address
+ * changes. It therefore cannot escape its project assignment by enrolling again.
  */
 function rowOfPod(rows: readonly NodeRow[], applicant: Applicant, known: NodeRow | undefined, nowMs: number): NodeRow {
   const { role, host, port, version, secretHash, pod } = applicant;

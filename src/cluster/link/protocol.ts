@@ -1,14 +1,17 @@
 /**
- * The link between control and a node (docs/internals/cluster.md): remote calls in both directions, over TLS.
+ * The link between the control plane and a node (docs/internals/cluster.md): remote calls in both directions, over TLS.
  *
- * With a join token, on a connection of its own:
+ * A node calls this method with a join token, on a separate connection:
+ *
  *   enroll     EnrollRequest → Enrollment      records the node; repeatable
- * With the node's own token:
+ *
+ * It calls these methods with its own token:
+ *
  *   join       JoinRequest → Welcome           must be the first call
  *   heartbeat  Heartbeat → HeartbeatReply      each second, and at once after a change
  *   leave      {}                              the node has stopped its work
  *
- * The roles add their own methods, and control calls a node's services through invocations.ts.
+ * Each type of node adds its own methods. The control plane calls a node's services through invocations.ts.
  */
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { NodeRole } from '../../api/cluster-options.ts';
@@ -97,7 +100,7 @@ export interface Heartbeat {
  * credentials are due for renewal.
  */
 export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
-  /** For an agent: the routes of its computes' projects, in case it has missed a change. */
+  /** For an agent: the current pageserver of each project that it has computes for, in case it has missed a change. */
   readonly routes?: readonly StorageRoute[];
   /** For a safekeeper: true once it has all WAL that its group had when it joined. */
   readonly isCaughtUp?: boolean;

@@ -27,7 +27,7 @@ export interface PageserverNode {
   readonly name: string;
   readonly address: ServiceAddress;
   readonly state: ClusterNode['state'];
-  /** Identifies the pageserver's current connection. Each connection has a distinct object. */
+  /** Identifies the pageserver's current connection to the control plane. Each connection has a distinct object. */
   readonly session: object | undefined;
   readonly service: Remote<TenantService>;
 }
@@ -118,8 +118,8 @@ export class Attachments {
   }
 
   /**
-   * Moves a project, and resolves when the agents use pageserver `to`. The project stays pinned there until that
-   * pageserver stops or fails.
+   * Moves a project to pageserver `to`, and resolves when the compute agents use that pageserver. Rebalancing does not
+   * move the project again until that pageserver stops or fails.
    */
   async move(tenantId: string, to: string): Promise<void> {
     const { table, nodes } = this.#options;
@@ -266,8 +266,8 @@ export class Attachments {
   }
 
   /**
-   * Asks a pageserver which projects it has attached. Routes calls to it for each project that is assigned to it with
-   * the same generation.
+   * Asks a pageserver which projects it has attached. If the attachment table assigns such a project to this pageserver
+   * with the same generation, routes the project's calls there.
    */
   async #list(node: PageserverNode, connection: Connection): Promise<void> {
     if (connection.isListing) return;
@@ -319,7 +319,10 @@ export class Attachments {
     }
   }
 
-  /** The pageserver that is connected and has the project's current generation. */
+  /**
+   * Returns the project's assigned pageserver, if it is connected and has attached the project with the current
+   * generation.
+   */
   #ownerOf(row: AttachmentRow, node = this.#node(row.node_id)): PageserverNode | undefined {
     return this.#connectionOf(node)?.held?.get(row.tenant_id) === row.generation ? node : undefined;
   }

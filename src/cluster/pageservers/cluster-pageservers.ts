@@ -177,9 +177,9 @@ export class ClusterPageservers {
   }
 
   /**
-   * Adds to `listed` the timelines on one pageserver, to which all `routes` lead. Returns the tenants that the listing
-   * covers. The request is routed by the project that was attached first. Its success proves that the pageserver has
-   * not restarted since, and so still has the projects attached later.
+   * Adds the timelines of one pageserver to `listed`, and returns the tenants that the listing covers. All `routes`
+   * must lead to that pageserver. The request uses the route of the project that was attached first. If it succeeds,
+   * the pageserver has not restarted since that attachment, so it still has the projects that were attached later.
    */
   async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));

@@ -8,8 +8,8 @@ export interface PlacedProject {
   /** The project's pageserver, or the target of a move in progress. */
   readonly node: string | undefined;
   /**
-   * `waiting`: the project may not be moved to another pageserver yet. `detached`: no pageserver has the project's
-   * current generation.
+   * In the state `waiting`, the project must not be moved to another pageserver yet. In the state `detached`, no
+   * pageserver has attached the project with its current generation.
    */
   readonly state: 'attached' | 'detached' | 'moving' | 'waiting';
   readonly isAwake: boolean;
@@ -20,7 +20,7 @@ export interface PlacedProject {
 
 export interface KnownPageserver {
   readonly name: string;
-  /** `unknown`: the pageserver may still be serving its projects, but cannot take new ones. */
+  /** In the state `unknown`, the pageserver may still be serving its projects, but cannot take new ones. */
   readonly state: 'up' | 'draining' | 'unknown' | 'down';
   /** True if the pageserver has been up for a while without a recent attachment failure. */
   readonly isStable: boolean;
@@ -31,7 +31,7 @@ export interface Move {
   readonly to: string;
 }
 
-/** Maximum number of concurrent attachments per pageserver that is up. */
+/** Maximum number of projects being attached at once, for each pageserver that is up. */
 const ATTACHING_MAX = 8;
 /** Maximum number of concurrent rebalancing moves in the cluster. A move takes bandwidth and CPU from clients. */
 const REBALANCING_MAX = 2;
@@ -90,7 +90,7 @@ function rebalance(
   return moves;
 }
 
-/** The number of projects of each pageserver. */
+/** Counts the projects assigned to each pageserver. */
 class Loads {
   readonly #counts = new Map<string | undefined, number>();
 

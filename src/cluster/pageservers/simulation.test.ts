@@ -1,4 +1,7 @@
-/** Placement, failover and leader changes under seeded faults (test/placement/). */
+/**
+ * Simulates the placement of projects on pageservers, their failover, and control plane leader changes, under seeded
+ * random faults (test/placement/).
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { measureScale } from '../../../test/placement/scale.ts';

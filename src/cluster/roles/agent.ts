@@ -38,7 +38,8 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   const disk = new DiskMonitor([directory.path, directory.computesDir], new DiskReserve(directory.path), log);
   disk.start();
   cleanup.add(() => disk.close());
-  // The gateway closes after the computes have stopped, because their last messages must still reach their clients.
+  // Register the gateway's cleanup early, so that it runs after the computes have stopped. Their last messages must
+  // still reach their clients.
   let closeGateway: (() => Promise<void>) | undefined;
   cleanup.add(() => closeGateway?.());
   const relay = await startStorageRelay({ identity: link.identity, log });
@@ -115,7 +116,8 @@ async function startLocalAgent(
   const environment = {
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
     ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
-    safekeepers: safekeeperGroups[0]!, // This safekeeper group is a placeholder: each compute uses its project's group.
+    // The first safekeeper group is only a placeholder here. Each compute uses the group of its project.
+    safekeepers: safekeeperGroups[0]!,
     allowedExtensions: options.allowedExtensions,
     backpressure: backpressureLimits(options.walLimitBytes),
     tokens: new TimelineCredentials({ fetch, identity, log }),

@@ -73,8 +73,8 @@ export function openClusterMetadata(
   const metadata = openMetadata({
     dataDirectory,
     place,
-    // Skip the check that allows metadata in Postgres only with one safekeeper. A cluster's control plane sends no WAL,
-    // so a slow metadata database cannot delay a commit.
+    // On a single machine, the metadata may be stored in Postgres only if there is one safekeeper. Skip that check
+    // here: a cluster's control plane sends no WAL, so a slow metadata database cannot delay a commit.
     postgresCheck: { assertOptions: () => {}, assertSettings: () => {} },
     checkVersion: assertSupported,
     platformSecret,

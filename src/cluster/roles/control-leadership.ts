@@ -61,7 +61,9 @@ export async function keepLeading(
     const decision = decideLeadership({ silentTicks, hadMajority, hasStandby });
     ({ hadMajority } = decision);
     if (decision.resigns) {
-      metadata.close(); // Release leadership now: the shutdown may block on unreachable storage.
+      // Closing the metadata database releases leadership. Do it now, because the shutdown may block on unreachable
+      // storage.
+      metadata.close();
       const problem = `this control plane reaches only ${decision.reachedCount} of ${members.length} safekeepers`;
       throw new StrataError(
         'unavailable',
@@ -81,8 +83,8 @@ export function decideLeadership(facts: {
   readonly hasStandby: boolean;
 }): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
   const { silentTicks, hadMajority, hasStandby } = facts;
-  // Use a threshold one heartbeat shorter than the one for declaring a node down. A partitioned leader then resigns
-  // before it declares the agents on the other side down.
+  // Count a safekeeper as unreachable one heartbeat before it would be declared down. A partitioned leader then resigns
+  // before it declares the agents on the other side of the partition down.
   const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
   const hasMajority = reachedCount > silentTicks.length / 2;
   return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };

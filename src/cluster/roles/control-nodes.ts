@@ -23,7 +23,7 @@ export interface NodeAdminOptions {
   readonly attachments: AttachmentTable;
   readonly pageservers: ClusterPageservers;
   readonly safekeepers: ClusterSafekeepers;
-  /** Findings and metrics for pods. Present only on Kubernetes. */
+  /** Provides the `strata doctor` findings and the metrics for pods. Present only on Kubernetes. */
   readonly pods?: { examine(): readonly Finding[]; metrics(): readonly Metric[] } | undefined;
 }
 
@@ -63,7 +63,9 @@ function listNodes({ link, table, attachments, safekeepers }: NodeAdminOptions):
   });
 }
 
-/** Returns true for a pageserver whose projects no other pageserver has taken over yet. */
+/**
+ * Returns true if the node is a pageserver that is still needed: it still has projects, or no other pageserver is up.
+ */
 export function isNeededPageserver(
   { name, row }: ClusterNode,
   { link, attachments }: Pick<NodeAdminOptions, 'link' | 'attachments'>,

@@ -42,7 +42,7 @@ export class ControlPods {
     link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
   }
 
-  /** Makes `table` start its computes in pods. */
+  /** Gives the compute table a pool of Kubernetes pods, in which it then starts its computes. */
   serve(table: ComputeTable): void {
     table.pool = this.#pool = new ComputePods({ ...this.#options, monitor: this.#monitor, table });
   }

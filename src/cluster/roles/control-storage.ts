@@ -96,7 +96,7 @@ export function connectStorage(
   const groups: SafekeeperGroups = {
     all: () => safekeepers.groups,
     of: (timelineId) => {
-      // A template's timeline has no tenant and no WAL, so it is simply assigned to group 1.
+      // A project template's timeline has no tenant and no WAL, so it is simply assigned to safekeeper group 1.
       const tenantId = attachments.findTenant(timelineId);
       return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
     },
@@ -197,8 +197,8 @@ function agentMethods(parts: ControlParts, table: ComputeTable): Record<string, 
     computeCertificate: allow(['agent'], async ({ names }: { names: readonly string[] }, context) => {
       const node = link.nodeOf(context);
       const given = table.givenTo(node);
-      // A compute behind a load-balanced endpoint also needs a certificate for that endpoint's host name, so accept any
-      // endpoint of the same project.
+      // Accept the host name of any endpoint in a project that this agent serves. A compute behind a load-balanced
+      // endpoint needs a certificate for that endpoint's name as well as its own.
       const isGiven = (id: string): boolean =>
         given.some(({ endpointId }) => endpointId === id) ||
         given.some(({ projectId }) => projectId === metadata.byId('endpoints', id)?.project_id);

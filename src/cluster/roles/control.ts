@@ -90,7 +90,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   // Stop managing pods immediately, because a stopping or deposed control plane has a stale view of them.
   unlessAborted(failed, context.signal).catch(() => pods?.close());
   // Tell systemd that the control plane is ready, although its startup is not complete. The rest of the startup waits
-  // for the storage roles, whose own start must not wait for it.
+  // for the storage nodes, so systemd must not hold back their start until then.
   await notifyReady();
 
   const serving = (async () => {
@@ -179,7 +179,7 @@ function serveGateways(link: LinkServer, gateways: Gateways): void {
   for (const node of [...link.nodes('agent'), ...link.nodes('proxy')]) if (node.state === 'up') add(node);
 }
 
-/** Waits until `missing` returns nothing, and prints its result whenever it changes. */
+/** Waits until `missing` returns an empty list. Meanwhile, prints "waiting for …" whenever that list changes. */
 async function waitFor(link: LinkServer, missing: () => string[], { progress, signal }: RoleContext): Promise<void> {
   let reported = '';
   await link.until(() => {

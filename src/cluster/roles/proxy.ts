@@ -28,8 +28,8 @@ export async function startProxyRole(options: NodeRunOptions, context: RoleConte
     log,
   });
   context.cleanup.add(() => proxy.close());
-  // Treat the control plane as connected only once it has sent a route update. After a restart, it wakes no endpoint
-  // until it has sent the routes.
+  // Treat the control plane as connected only once it has sent a route update. A restarted control plane cannot wake
+  // endpoints until it has sent the routes.
   const updateRoutes = allow(['control'], (update, call) => {
     proxy.linked(call.connection);
     return proxy.methods['updateRoutes']!.handle(update, call);

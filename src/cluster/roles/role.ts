@@ -26,7 +26,7 @@ export interface RoleContext {
 }
 
 export interface RunningRole {
-  /** Rejects when the role cannot continue. */
+  /** Rejects when this node has a fatal failure and must stop. */
   readonly failed?: Promise<never>;
   readonly resting?: IdleHooks;
   /** The role's readiness check. If absent, the role is always ready once it has started. */

@@ -1,4 +1,7 @@
-/** `strata run safekeeper`. After its first start it needs only its own disk to serve again. */
+/**
+ * `strata run safekeeper`. Only its first start needs the control plane. Later starts need only the safekeeper's own
+ * disk.
+ */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';

@@ -28,7 +28,8 @@ export function decideRepair(configuration: Configuration, known: readonly Known
     const newcomers = known.filter(({ id }) => newMembers.includes(id) && !members.includes(id));
     return newcomers.some(isLost) ? { kind: 'cancel' } : undefined;
   }
-  // Without a majority of safekeepers, no WAL can be copied to a replacement, and only the return of a member helps.
+  // Replace a safekeeper only if it is the only member that is down. Without a majority, no WAL can be copied to a
+  // replacement, so the group must wait for a member to return.
   const [absent, ...others] = known.filter(({ id, isUp }) => members.includes(id) && !isUp);
   if (absent === undefined || others.length > 0 || !isLost(absent)) return undefined;
   const next = withoutMember(configuration, known, absent.id);

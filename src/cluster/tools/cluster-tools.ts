@@ -20,7 +20,10 @@ export interface ClusterToolsOptions extends ClusterScrubOptions {
 
 const READ_TIMEOUT_MS = 5 * 60_000;
 
-/** The caller must close `databaseImports` before closing the API. */
+/**
+ * Builds the storage tools (scrub, WAL reading, uploads) and the database imports that a cluster's API serves. The
+ * caller must close `databaseImports` before closing the API.
+ */
 export function clusterTools(options: ClusterToolsOptions): { tools: StorageTools; databaseImports: DatabaseImports } {
   const { pageservers, attachments, groups, identity: token, dataDirectory, log } = options;
   const uploads = new Uploads(pageservers, attachments);

@@ -1,4 +1,4 @@
-/** The service `scrub` of a pageserver: checks the layers and pages of one project. */
+/** The pageserver's RPC service `scrub`, which checks the layers and pages of one project. */
 import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Attachment } from '../../api/cluster/attachments.ts';
@@ -9,7 +9,7 @@ import type { TokenHolder } from '../../base/trust/credentials.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 
 export interface ProjectScrub extends Omit<ScrubRequest, 'onProgress'>, Attachment {
-  /** The project's timelines. */
+  /** The IDs of the project's timelines. */
   readonly known: ReadonlySet<string>;
   /** Returns the safekeeper addresses of a timeline, and a token that can read only that timeline. */
   readonly walAccess: (timelineId: string) => Promise<{ addresses: SafekeeperAddress[]; token: string }>;

@@ -71,7 +71,10 @@ export class Uploads {
     await upload?.remove();
   }
 
-  /** Restricts `storage` to importing uploads, so that no other directory of a pageserver's host can be read. */
+  /**
+   * Changes `storage` so that it imports only data directories that were uploaded through the API. A caller therefore
+   * cannot read any other directory of a pageserver's host.
+   */
   redirectImports(storage: Storage): void {
     const importTimeline = storage.importTimeline.bind(storage);
     storage.inspectImport = async (name) => {
