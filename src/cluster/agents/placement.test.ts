@@ -43,7 +43,7 @@ test('a shard goes to the host with enough memory and the fewest shards of its b
   assert.equal(choose({ shardHosts: ['a', 'b', 'b'] }, ...agents), 'a');
 });
 
-test('cluster capacity counts whole computes, and an overcommitted host does not reduce it', () => {
+test('cluster free memory counts only room for whole computes, and skips overcommitted hosts', () => {
   const free = (...hosts: number[]): number => freeBytes(combinedMemory(hosts.map(memory)));
   assert.deepEqual([free(), free(90, 90), free(250, 190), free(-300, 100), free(-30, 50)], [0, 0, 300, 100, -30]);
 });

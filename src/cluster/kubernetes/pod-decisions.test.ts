@@ -26,7 +26,7 @@ test("a wake never chooses a busy pod, a terminating pod or another project's po
   assert.equal(choose([...pods, pod('spare')], { preferred: 'other' }), 'spare');
 });
 
-test("a wake prefers the endpoint's last pod, then its project's, if healthy and up to date", () => {
+test("a wake prefers the endpoint's last pod, unless that pod is unhealthy or outdated", () => {
   const pods = [pod('spare'), own('sibling'), own('last')];
   assert.equal(choose(pods, { preferred: 'last' }), 'last');
   assert.equal(choose(pods), 'sibling');
@@ -34,7 +34,7 @@ test("a wake prefers the endpoint's last pod, then its project's, if healthy and
   assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
 });
 
-test('a wake chooses the spare pod on the least busy host that it is not told to avoid', () => {
+test('a wake chooses a spare pod on the least busy host, other than `avoidedHost`', () => {
   const pods = [own('primary', { endpointCount: 1 }), pod('near'), pod('far', { host: 'b' })];
   assert.equal(choose(pods), 'far');
   assert.equal(choose(pods, { avoidedHost: 'b' }), 'near');
@@ -76,7 +76,7 @@ test('an unused pod is deleted after a delay, or at once if wakes wait for a spa
   assert.deepEqual(deleted(pods, { lingerMs: 0 }), ['recent', 'old', 'lost']);
 });
 
-test('an upgrade stops one busy compute pod at a time, and only while a new spare pod is up', () => {
+test('a Strata upgrade stops one busy compute pod at a time, and only if a new spare is up', () => {
   const old = { isOutdated: true, endpointCount: 1 };
   const pods = [own('merging', { ...old, hiddenCount: 2 }), own('first', old), own('second', old)];
   assert.deepEqual(deleted([...pods, pod('spare', { isOutdated: true })]), []);

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SpareQueue } from './spare-queue.ts';
 
-test('a project that just received a spare pod yields to the other waiting projects', async () => {
+test('a project that just got a spare pod gets no other until other waiting projects have one', async () => {
   const queue = new SpareQueue();
   const deadline = Promise.withResolvers<void>();
   const waits = ['busy', 'busy', 'quiet'].map((projectId) => queue.wait(projectId, 'wake it', () => deadline.promise));

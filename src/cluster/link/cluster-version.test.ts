@@ -30,7 +30,7 @@ test('each new metadata schema migration comes with a new cluster version', () =
   assert.equal(SCHEMAS[LINK_VERSIONS.newest], MIGRATIONS.length);
 });
 
-test('the previous release can use the metadata until the upgrade is finalized', () => {
+test('the previous release can still use the metadata schema after the newest migrations', () => {
   assert.deepEqual(obstacles(MIGRATIONS.slice(0, SCHEMAS[LINK_VERSIONS.newest - 1]), MIGRATIONS), []);
   const renamed = [...MIGRATIONS, 'ALTER TABLE nodes RENAME host TO address'];
   assert.deepEqual(obstacles(MIGRATIONS, renamed), ['nodes.host TEXT', 'nodes.address TEXT']);

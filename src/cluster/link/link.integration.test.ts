@@ -63,7 +63,7 @@ test('a join token that is expired, or for another cluster or role, enrolls no n
   assert.throws(() => decodeJoinToken(text.slice(0, -9), 'proxy'), /incomplete or invalid/);
 });
 
-test('a node cannot join with its token alone, and must also present its secret', async () => {
+test('a node cannot join with only its token, without the secret from its data directory', async () => {
   await using cluster = await startLinkServer();
   const link = await cluster.dial('agent');
   await link.welcome;
@@ -81,7 +81,7 @@ test('a node cannot join with its token alone, and must also present its secret'
   assert.equal((await (await cluster.dial('agent', { file })).welcome).name, member.name);
 });
 
-test("another role's or a single machine's data directory is rejected and left unchanged", (context) => {
+test('a node rejects the data directory of another node type or of a one-machine platform', (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-node-'));
   context.after(() => rmSync(directory, { recursive: true }));
   assert.equal(readNodeFile(directory, 'agent'), undefined);

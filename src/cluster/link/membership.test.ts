@@ -14,7 +14,7 @@ const enroll = (each: Applicant, isConnected = false, unusedSafekeeperId = 4) =>
 for (const host of [1, 2, 3]) rows.push(enroll(applicant('safekeeper', host)));
 rows.push(enroll(applicant('agent', 1)), enroll({ ...applicant('pageserver', 4), port: 1 }));
 
-test("a node's name is tied to its disk, and the nodes of each role are numbered separately", () => {
+test("an enrolling node is recognized by its disk, and a new one gets its type's next number", () => {
   const names = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3', 'agent-1', 'pageserver-1'];
   assert.deepEqual(
     rows.map(({ id }) => id),
@@ -25,7 +25,7 @@ test("a node's name is tied to its disk, and the nodes of each role are numbered
   assert.equal(enroll(applicant('agent', 2, 'agent 1')).id, 'agent-1');
 });
 
-test('a safekeeper with an empty disk gets a new id, and a disk is tied to one address', () => {
+test('a safekeeper that enrolls with an empty disk gets a new ID', () => {
   assert.equal(enroll(applicant('safekeeper', 2, 'empty')).id, 'safekeeper-4');
   assert.throws(() => enroll(applicant('safekeeper', 2, 'empty'), true), /safekeeper-2 is still connected/);
   assert.equal(enroll(applicant('safekeeper', 9), false, 7).id, 'safekeeper-7');

@@ -80,7 +80,7 @@ test('the pageserver placement simulation detects deliberately injected bugs', a
   }
 });
 
-test("a pageserver's projects fail over promptly even after attempts to move them failed", async (context) => {
+test("a dead pageserver's projects fail over promptly, even if earlier moves of them failed", async (context) => {
   const world = new World(temporaryState(context), { ...SMALL, seed: 1 });
   const host = world.pageservers[0]!;
   await world.run(5);

@@ -16,7 +16,7 @@ const down = (id: number) => ({ ...up(id), isUp: false });
 const overdue = (id: number) => ({ ...down(id), isOverdue: true });
 const replaced = (...members: number[]) => ({ kind: 'replace', members });
 
-test('a down safekeeper is replaced after a delay, or at once if a new disk has its address', () => {
+test('a down safekeeper is replaced after a delay, or at once if another one takes its address', () => {
   assert.equal(decideRepair(STABLE, [up(1), up(2), down(3), up(4)]), undefined);
   assert.deepEqual(decideRepair(STABLE, [up(1), up(2), overdue(3), up(4)]), replaced(1, 2, 4));
   assert.deepEqual(decideRepair(STABLE, [up(1), up(2), down(3), up(4, 3)]), replaced(1, 2, 4));
