@@ -26,19 +26,22 @@ export interface CliOptions {
   readonly version: string;
   /** Runs the platform until it is asked to stop. An error that has a `code` is printed without a stack trace. */
   readonly start: (options: StartOptions) => Promise<void>;
-  /** Enables the `run` and `cluster` commands. */
+  /** The implementation of `strata run` and `strata cluster`. Without it, those commands are not available. */
   readonly cluster?: ClusterTools;
-  /** Enables `backup` for clusters. */
+  /** Downloads a backup from a cluster. Without it, `strata backup` does not support clusters. */
   readonly pullBackup?: PullBackup;
-  /** Enables the `wal` command. */
+  /** The implementation of `strata wal`. Without it, that command is not available. */
   readonly wal?: WalTools;
-  /** Enables WAL lag reporting in `status`. */
+  /** Measures the WAL lag that `strata status` shows. Without it, the lag is not shown. */
   readonly walLags?: WalLagTool;
-  /** Enables the `export` command. */
+  /** The implementation of `strata export`. Without it, that command is not available. */
   readonly export?: ExportTool;
-  /** Enables the `scrub` command. */
+  /** The implementation of `strata scrub`. Without it, that command is not available. */
   readonly scrub?: ScrubTool;
-  /** Enables `extensions install` and `extensions download`. */
+  /**
+   * Loads the implementation of `strata extensions install` and `download`. Without it, those commands are not
+   * available.
+   */
   readonly packages?: LoadInstaller;
   /** The commands' I/O and environment. Defaults to the real terminal. */
   readonly context?: CliContext;
@@ -230,7 +233,8 @@ function reportAsJson(error: unknown, context: CliContext): number {
 function codeOf(error: unknown): string {
   if (error instanceof CommanderError) return 'INVALID_USAGE';
   if (error instanceof StrataError) return publicCode(error.code);
-  // Operating system and Postgres errors have a `code`. An error without one is a bug.
+  // Report an error that has a `code`, as those of the operating system and Postgres do, as FAILED. Any other is a bug,
+  // and is reported as INTERNAL.
   if (!(error instanceof CliError)) return error instanceof Error && 'code' in error ? 'FAILED' : 'INTERNAL';
   if (error.code) return error.code;
   if (error.exitCode === 2) return 'INVALID_USAGE';

@@ -26,7 +26,10 @@ export async function withBranchAt<T>(
   return withTemporaryBranch(context, scope, branch, point, use);
 }
 
-/** Calls `use` with a temporary branch at `point`, or at the head if `point` is undefined. */
+/**
+ * Creates a temporary child of `branch` at the given LSN or time, or at its head if `point` is undefined. Calls `use`
+ * with the IDs of that branch and its read-only endpoint.
+ */
 export async function withTemporaryBranch<T>(
   context: CliContext,
   { api, project }: ProjectScope,

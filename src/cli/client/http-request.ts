@@ -14,7 +14,7 @@ export interface HttpResponse {
   readonly status: number;
   readonly contentType: string | undefined;
   readonly text: string;
-  /** The body of a binary response, whose `text` is empty. */
+  /** The body of a binary response. `text` is then empty. */
   readonly bytes?: Buffer;
 }
 

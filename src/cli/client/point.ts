@@ -8,7 +8,10 @@ import { CliError } from '../../base/cli-error.ts';
 export const POINT_FORMS = `an LSN (0/16B3748) or a time (${TIME_FORMS})`;
 
 export interface RequestedPoint {
-  /** The kind of point. The value is also the name of the API parameter, sometimes after a prefix such as `parent_`. */
+  /**
+   * Whether the point in history is an LSN or a time. The value is also the name of the API parameter, sometimes after
+   * a prefix such as `parent_`.
+   */
   readonly kind: 'lsn' | 'timestamp';
   /** The LSN or timestamp in the API's format. */
   readonly value: string;
@@ -47,7 +50,10 @@ export function parseTime(text: string, { now }: Pick<CliContext, 'now'>, what: 
   }
 }
 
-/** Returns the output field that echoes a parsed time, or no field for an LSN. */
+/**
+ * Returns a name and value that show the user how a time argument was parsed. Returns an empty list if `point` is an
+ * LSN or undefined.
+ */
 export function timeFields(
   point: RequestedPoint | undefined,
   name = 'time',

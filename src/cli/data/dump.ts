@@ -77,8 +77,8 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
         const shards = await scope.api.request('GET /projects/:project/branches/:branch/shards', params);
         const isSharded = shards.database === databaseOf(uri);
         if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
-        // Shards have no common snapshot. Dump a new temporary branch, which has no writers and is therefore
-        // consistent.
+        // The shards have no common transaction snapshot. Dump a new temporary branch instead, which has no writers and
+        // is therefore consistent.
         await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>
           dump(branch, await connectionUri(scope, copyId, options), true),
         );

@@ -135,7 +135,10 @@ export interface TargetDatabase {
   readonly notes: readonly string[];
   /** Properties of the source database that could not be applied. */
   readonly refused: readonly RestoreError[];
-  /** Applies the source database's properties that were deferred. Call it after the dump has been restored. */
+  /**
+   * Gives the target database those properties of the source that could have blocked the import. Call it after the dump
+   * has been restored.
+   */
   finish(): Promise<void>;
 }
 

@@ -1,4 +1,4 @@
-/** `strata exec`: runs a program with a leased branch. */
+/** `strata exec`: runs a program against a temporary branch that is leased for that run. */
 import { type Command, Option } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
 import { Broker } from '../../library/broker/broker.ts';

@@ -1,5 +1,6 @@
 /**
- * `strata test-platform`: attaches to the private test platform like a test process, which keeps that platform running.
+ * `strata test-platform`: keeps the private platform for tests running until Ctrl-C, by attaching to it as a test
+ * process would.
  */
 import { Command } from 'commander';
 import { onceAskedToStop } from '../../base/process/foreground.ts';

@@ -121,7 +121,8 @@ function localPlatform(context: CliContext, options: CommonOptions): RunningPlat
         2,
       );
     }
-    // Require the platform's own user: the platform could not write to directories that another user creates.
+    // This command must run as the same Unix user as the platform, which could not write to directories that another
+    // user creates.
     const { uid } = statSync(join(platform.dataDirectory, PLATFORM_FILE_NAME));
     if (uid === process.geteuid?.()) return platform;
     throw new CliError(`the platform runs with user ID ${uid}: run this command as that user`, 2);
@@ -169,7 +170,7 @@ function isNotFound(error: unknown): boolean {
   return error instanceof CliError && error.code === 'NOT_FOUND';
 }
 
-/** Returns the IDs of the restarted endpoints. */
+/** Restarts the project's active endpoints whose branches use one of `pgVersions`, and returns their IDs. */
 async function restartEndpoints(
   api: PlatformClient,
   project: Project,

@@ -16,7 +16,10 @@ const ROUTES: Readonly<Record<CheckedStatement['route'], string>> = {
 const LISTED_MAX = 20;
 const QUERY_LENGTH_MAX = 200;
 
-/** With `listsAll`, the report also lists the statements that the shard router supports. */
+/**
+ * Formats the result of `strata shards check`. With `listsAll`, the report also lists the statements that the shard
+ * router supports.
+ */
 export function checkText(check: ShardCheck, listsAll: boolean): string {
   const { tables, problems, statements, calls, routable_calls: routable } = check;
   const classes = [...Map.groupBy(tables, (table) => table.class)].map(([name, { length }]) => `${length} ${name}`);
@@ -34,7 +37,7 @@ export function checkText(check: ShardCheck, listsAll: boolean): string {
     return some.length === 0 ? [] : [[description, String(some.length), String(sum)]];
   });
   sections.push(formatTable(['ROUTE', 'STATEMENTS', 'CALLS'], rows));
-  // Round down, so that 100% means that the shard router supports every statement call.
+  // Round the percentage down, so that it shows 100% only if the shard router supports every call.
   if (calls > 0)
     sections.push(`Routable: ${routable} of ${calls} calls (${Math.floor((1000 * routable) / calls) / 10}%)`);
   const others = statements.filter(({ route }) => listsAll || route === 'rejected' || route === 'shard_if_equal');
@@ -51,7 +54,9 @@ function statementText({ query, calls, route, rejection }: CheckedStatement): st
   return `${heading}\n  ${rejection.code}: ${oneLine(rejection.message)}\n  ${rejection.hint}`;
 }
 
-/** Also removes control characters from the text, because a terminal would interpret them. */
+/**
+ * Collapses whitespace to single spaces. Control characters are replaced too, because a terminal would interpret them.
+ */
 function oneLine(text: string): string {
   return text.replaceAll(/[\s\p{Cc}]+/gu, ' ').trim();
 }

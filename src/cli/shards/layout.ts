@@ -73,8 +73,8 @@ export async function openSharded(
 }
 
 /**
- * Adds the action of `shards split` or `shards undo`. Without an argument, the command takes the first shard with the
- * highest `rank`.
+ * Adds the action of `shards split` or `shards undo`. If the user names no shard, the command acts on the one for which
+ * `rank` returns the highest value, or on the first of them in a tie.
  */
 function withChange(
   context: CliContext,

@@ -45,7 +45,10 @@ const OPTIONS = {
   'no-password': { type: 'boolean', short: 'w' },
 } as const;
 
-/** Maps a command-line option to a `\pset` option and value. Without a value here, the option's argument is used. */
+/**
+ * Maps a command-line option to a `\pset` option and its value. If an entry has no value, the command-line option's
+ * argument is the value.
+ */
 const PRINT_OPTIONS: Readonly<Record<string, readonly [name: string, value?: string]>> = {
   'no-align': ['format', 'unaligned'],
   csv: ['format', 'csv'],
