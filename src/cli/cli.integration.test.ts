@@ -519,7 +519,7 @@ test('"branches changes" reports changes for one branch or between two, even whe
   await terminal.fails(1, ['FFFF/0', 'in the future'], 'branches', 'changes', 'dev', '--from', 'FFFF/0');
 });
 
-test('help omits "default: false", and psql explains how to pass its own options', async () => {
+test('--help does not print "default: false" for flags', async () => {
   const terminal = new Terminal();
   for (const command of [['import'], ['branches', 'changes'], ['start']]) {
     assert.doesNotMatch(await terminal.ok(...command, '--help'), /default:\s+false/);
