@@ -36,8 +36,8 @@ async function overwrite(path: string, at: number, bytes: Buffer): Promise<void>
 }
 
 /**
- * Greets the safekeeper like a proposer, and creates the log with `state` if it is absent. Returns the reply or the
- * error.
+ * Connects to the safekeeper as a proposer does. If the safekeeper lacks the timeline, asks it to create the timeline
+ * with the acceptor state `state`. Returns the safekeeper's reply to the greeting, or the error.
  */
 async function offer(
   served: Served,
@@ -212,7 +212,7 @@ test('a safekeeper withholds its vote only while acknowledged WAL is missing', a
       // Act as a leader that was elected by other safekeepers, which have the complete WAL.
       const history = [...vote.history, { term: 2, startLsn: acknowledged }];
       leader.send({ kind: 'elected', term: 2, startLsn: wal.ends[1]!, history });
-      assert.notEqual(await leader.next(), 'greeted'); // The safekeeper accepts the new leader.
+      assert.notEqual(await leader.next(), 'greeted'); // the safekeeper replies, so it has accepted the new leader
       const rest = wal.bytes.subarray(wal.ends[1]! - MID_SEGMENT_LSN);
       leader.send({ kind: 'append', term: 2, beginLsn: wal.ends[1]!, commitLsn: 0, bytes: rest });
       while ((await asked.status(timeline.tenantId, timeline.timelineId)).flushLsn !== wal.endLsn) await sleep(10);

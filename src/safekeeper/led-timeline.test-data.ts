@@ -85,7 +85,8 @@ export async function startLedTimeline(
   proposer.write(encodeJson(FRAME.greeting, greetingOf(timeline)));
   proposer.write(encodeProposerMessage({ kind: 'vote', term: 1, generation: 0, configuration: NO_CONFIGURATION }));
   proposer.write(encodeProposerMessage({ kind: 'elected', term: 1, startLsn: MID_SEGMENT_LSN, history }));
-  // Wait until the acceptor has persisted the term history. It would reject an earlier append.
+  // Wait until the safekeeper has persisted the term history from the `elected` message. It rejects any append that
+  // arrives before that.
   while (!replies.some(({ kind }) => kind === 'append-reply')) await sleep(5);
   return {
     root,

@@ -392,7 +392,7 @@ test('a timeline deleted during a disk failure stays deleted after the disk reco
   await assert.rejects(client.deleteTimeline(tenantId, timelineId));
   await rmdir(partial);
   await client.deleteTimeline(tenantId, timelineId);
-  await sleep(1_500); // The safekeeper retries a failed disk after one second.
+  await sleep(1_500); // wait for the safekeeper to retry the failed disk, which it does after one second
   assert.deepEqual(await readControlFile(directory), { kind: 'deleted', ...ids });
   client.close();
 });

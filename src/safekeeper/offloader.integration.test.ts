@@ -300,7 +300,7 @@ test('a safekeeper skips segments that a peer has offloaded, and takes over if i
   assert.deepEqual(timesOf(), before, 'what was there was not put again');
 });
 
-/** A store that blocks every put after the first until `letGo` resolves. */
+/** An object store that completes the first upload, and blocks all later uploads until `letGo` resolves. */
 class HeldStore extends FaultyStore {
   readonly isReached = Promise.withResolvers<void>();
   readonly letGo = Promise.withResolvers<void>();

@@ -55,8 +55,8 @@ const RETRY_MS = 10_000;
 interface Pending {
   commitLsn: Lsn;
   /**
-   * `movedAtMs` is when the commit LSN was last seen to advance. `dueAtMs` is when the upload of the WAL up to `dueLsn`
-   * became due.
+   * The time when the commit LSN was last seen to advance. The next two fields say that the WAL up to `dueLsn` has been
+   * due for upload since the time `dueAtMs`.
    */
   movedAtMs: number;
   dueLsn: Lsn;

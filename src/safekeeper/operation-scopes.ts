@@ -6,7 +6,7 @@ import { authorize, type Claims, type Scopes, type Target, TIMELINE_READERS } fr
 const CONTROL = ['control'] as const;
 const WRITERS = ['control', 'timeline-write'] as const;
 
-/** The scopes for streaming uses of a connection, as opposed to RPC calls. */
+/** The token scopes that permit each kind of streaming on a safekeeper connection. RPC calls are not covered here. */
 export const STREAM_SCOPES = {
   propose: WRITERS,
   read: [...TIMELINE_READERS, 'pageserver', 'safekeeper'],

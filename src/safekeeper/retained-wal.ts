@@ -26,7 +26,7 @@ export interface RemovalInput {
   /** The positions of the connected readers. */
   readonly readerLsns: readonly Lsn[];
   readonly keptSegments: number;
-  /** A reader that lags by more than this many bytes no longer prevents deletion. */
+  /** If a WAL reader lags by more than this many bytes, the safekeeper no longer retains local WAL for it. */
   readonly readerBytesMax: number;
 }
 

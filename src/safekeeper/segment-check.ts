@@ -72,8 +72,9 @@ export class SegmentCheck {
 }
 
 /**
- * Returns the WAL from the last record boundary before `lsn` up to `lsn`, which is the start of a segment or of the
- * log. Returns undefined if that boundary is not on this disk.
+ * Returns the first part of the WAL record that crosses `lsn`: the bytes from the last record boundary up to `lsn`.
+ * `lsn` is the start of a segment, or of this safekeeper's copy of the WAL. Returns undefined if that record boundary
+ * is not on this disk.
  */
 async function rest({ kept: retained }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
   const { localStartLsn, logStartLsn } = retained;

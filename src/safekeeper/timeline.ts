@@ -74,7 +74,7 @@ export class Timeline {
    * its replacement.
    */
   #isOver = false;
-  /** Describes the acknowledged WAL that was found missing when the timeline was opened. */
+  /** A message that says which acknowledged WAL was missing when the timeline was opened. Undefined if none was. */
   #loss: string | undefined;
   #reviveTimer: NodeJS.Timeout | undefined;
   #reviving: Promise<void> | undefined;
@@ -149,7 +149,10 @@ export class Timeline {
     return this.#isDeleted;
   }
 
-  /** Describes corruption on disk, until it has been repaired from other safekeepers. */
+  /**
+   * A message that describes the corruption of this timeline's files. Undefined if there is none, or once it has been
+   * repaired from other safekeepers.
+   */
   get damage(): string | undefined {
     if (this.#isDamaged) return this.#failure?.message;
     return this.#acceptor?.isVoter === true ? undefined : this.#loss;
@@ -171,7 +174,7 @@ export class Timeline {
     return { term, generation, configuration, isBlank };
   }
 
-  /** True if the leader that this log follows is connected. */
+  /** True if the proposer that currently leads this safekeeper's copy of the timeline is connected. */
   get hasLeader(): boolean {
     return this.#leader !== undefined && this.#links.has(this.#leader) && this.leaderTerm !== undefined;
   }
@@ -318,7 +321,8 @@ export class Timeline {
       const isLoss = (endLsn: Lsn): boolean => mark !== undefined && !hasReached(history, endLsn, mark);
       const flushLsn = await this.#store.recover(commitLsn, isLoss);
       if (mark !== undefined && isLoss(flushLsn)) this.#noteLoss(flushLsn, mark);
-      // Rewrite the control file. A rename just before a kill may not be durable yet, and later steps rely on it.
+      // Write the control file again, to make sure that it is durable. The previous process may have been killed after
+      // renaming the file but before the fsync, and later steps rely on its contents.
       await this.#writeControl();
       // Close the WAL segment file. A timeline that is opened only for a status request is never written, and would
       // otherwise keep the file open.

@@ -175,8 +175,8 @@ export class Timelines {
           'elected a leader without it',
       );
     }
-    // A new copy of a timeline's lost WAL starts at the commit LSN in `state`, because no earlier WAL is needed from
-    // this safekeeper.
+    // The new copy of the timeline's WAL starts empty, at the commit LSN in `state`. This safekeeper does not need to
+    // store any earlier WAL.
     const makeWal = async (directory: string): Promise<WalExtent> => {
       await new WalStore(directory, identity, state.commitLsn).create();
       return wholeExtent(state.commitLsn);
@@ -212,8 +212,8 @@ export class Timelines {
     this.#unsaved.delete(timeline);
     this.#offloading?.offloader.forget(timeline);
     await timeline.delete();
-    // If another safekeeper uploads a WAL object after this cleanup, it removes that object when it deletes the
-    // timeline itself.
+    // Delete the timeline's WAL from the object store. Another safekeeper may still upload an object afterwards. That
+    // safekeeper removes the object when it deletes the timeline itself.
     await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
     this.#log.info({ tenantId, timelineId }, 'timeline deleted');
   }
@@ -524,7 +524,7 @@ export class Timelines {
     this.#unsaved.clear();
     for (const timeline of timelines) {
       await timeline.save();
-      this.#maybeTrim(timeline); // Only WAL below the saved commit LSN can be deleted, so more may be deletable now.
+      this.#maybeTrim(timeline); // the newly saved commit LSN may allow more local WAL to be deleted
     }
     this.#saveTimer = undefined;
     if (this.#unsaved.size > 0) this.#saveTimer = setTimeout(() => void this.#saveAll(), SAVE_DELAY_MS);

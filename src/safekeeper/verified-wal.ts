@@ -17,7 +17,7 @@ import type { OffloadedWal } from './offloaded-wal.ts';
 /** A source of a log's WAL: a safekeeper or the object store. */
 export interface WalOrigin {
   readonly name: string;
-  /** The source has no WAL at or beyond this LSN. */
+  /** The end of the WAL that this safekeeper or object store can supply. */
   readonly endLsn: Lsn;
   /** True if the source's WAL always ends at a record boundary. */
   readonly endsWithRecord: boolean;

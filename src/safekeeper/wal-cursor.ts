@@ -75,8 +75,8 @@ export class WalCursor {
   }
 
   /**
-   * Waits until the timeline's WAL advances or `poke` is called. If `isEnough` is given, keeps waiting until it returns
-   * true at such an event. Also resolves on abort or timeout.
+   * Waits until the timeline's WAL advances or `poke` is called. If `isEnough` is given, it is called at each such
+   * event, and the wait ends only when it returns true. The wait also ends on abort or timeout.
    */
   async arrival(timeoutMs?: number, isEnough?: () => boolean): Promise<void> {
     if (this.#signal.aborted) return;
@@ -164,9 +164,9 @@ export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: T
 }
 
 /**
- * Returns the earliest record boundary on this disk. A replacement log can begin there, because no earlier WAL is
- * needed from a safekeeper's disk (retained-wal.ts). The boundary must be followed by a complete record or by the end
- * of the committed WAL, so that corruption cannot produce a false boundary.
+ * Returns the earliest WAL record boundary on this disk. Another safekeeper's lost copy of the WAL can be recreated
+ * from that LSN, because no earlier WAL is needed from a safekeeper's disk (retained-wal.ts). Corruption could produce
+ * a false boundary, so the boundary must be followed by a complete record or by the end of the committed WAL.
  */
 export async function resumePoint(
   timeline: Pick<Timeline, 'kept' | 'identity' | 'commitLsn' | 'directory'>,
@@ -192,7 +192,7 @@ export async function resumePoint(
   }
   if (tracker.endLsn === localStartLsn)
     throw new StrataError('unavailable', `no record of timeline ${identity.timelineId} ends on this disk yet`);
-  // Committed WAL must end at a record boundary.
+  // Committed WAL always ends at a record boundary, so report corruption if the last boundary is before the commit LSN.
   if (tracker.endLsn < commitLsn) throw new WalError(tracker.endLsn, 'no record begins or ends here');
   return commitLsn;
 }

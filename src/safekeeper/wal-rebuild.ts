@@ -1,6 +1,7 @@
 /**
- * Writes the WAL of a log that is rebuilt after a quorum has lost it. The WAL comes from the object store or from other
- * safekeepers, whose records are verified in transit (verified-wal.ts). It is durable when these functions resolve.
+ * Rebuilds this safekeeper's copy of a timeline's WAL, after a majority of safekeepers has lost that WAL. The WAL comes
+ * from the object store or from other safekeepers. Records from other safekeepers are verified as they arrive
+ * (verified-wal.ts). The WAL is durable when these functions resolve.
  */
 import type { TimelineIdentity, WalSource } from '../api/safekeeper.ts';
 import { StrataError } from '../base/errors.ts';
@@ -45,7 +46,8 @@ export async function fetchWal(
 }
 
 /**
- * The sources for copying a log. Safekeepers are tried in descending order of WAL length, and the object store last.
+ * The sources from which a timeline's WAL can be copied. The safekeeper with the longest WAL is tried first, and the
+ * object store last.
  */
 export interface CopySources {
   readonly safekeepers: readonly WalSource[];

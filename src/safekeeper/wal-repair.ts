@@ -111,7 +111,10 @@ interface IntactPrefix {
   readonly reason: string;
 }
 
-/** Returns the intact prefix of the local WAL in the range, or undefined if the whole range is intact. */
+/**
+ * Verifies the local WAL from `fromLsn` to `endLsn`. Returns undefined if all of it is intact. Otherwise, returns where
+ * the intact part ends, and why.
+ */
 async function intactPrefix(
   timeline: Timeline,
   fromLsn: Lsn,
@@ -139,7 +142,10 @@ async function intactPrefix(
   return { endLsn: whole.endLsn, lastRecordStart: whole.lastRecordStart ?? prevLsn, reason };
 }
 
-/** Rewrites the WAL from `fromLsn` to `untilLsn` or slightly beyond, from other copies. Returns the LSN reached. */
+/**
+ * Overwrites the local WAL from `fromLsn` to `untilLsn`, or slightly beyond, with verified WAL from other copies.
+ * Returns the LSN up to which it has written.
+ */
 async function repairRange(
   options: RepairOptions,
   fromLsn: Lsn,

@@ -62,9 +62,9 @@ const writtenBytes = counters(
 ).of();
 
 /**
- * The directory of the timeline whose WAL this process wrote last. While only one timeline writes, it writes on the
- * main thread. A round trip to the thread pool costs about half a flush of a fast disk, and blocking delays no other
- * timeline.
+ * The directory of the timeline whose WAL this process wrote last. It shows whether only one timeline is writing. Such
+ * a timeline writes synchronously on the main thread, because blocking then delays no other timeline. That saves a
+ * round trip to the thread pool, which takes about half as long as a flush of a fast disk.
  */
 let lastWriter: string | undefined;
 /**
@@ -103,7 +103,8 @@ export class WalStore {
    */
   async create(): Promise<void> {
     const startLsn = this.#logStartLsn;
-    // WAL that starts at a segment boundary includes its own page header, so nothing needs to be created.
+    // If the WAL starts at a segment boundary, its first bytes are a page header. No synthetic header is needed, so
+    // there is nothing to create.
     if (segmentOffset(startLsn) === 0) return;
     const handle = await openHandle(segmentPath(this.#directory, startLsn), 'w', 0o600);
     try {
@@ -120,9 +121,12 @@ export class WalStore {
   }
 
   /**
-   * Scans from `commitLsn` for the end of the last complete record, and returns that LSN. Makes the WAL before it
-   * durable, and truncates the rest. If `isLoss` returns true for that LSN, the affected segments are first saved as
-   * `.cut` copies, which remain until a recovery finds no loss. Throws if the WAL before `commitLsn` is missing.
+   * Finds the end of the WAL after a restart. Scans from `commitLsn` to the end of the last complete record, and
+   * returns that LSN. Makes the WAL before it durable, and truncates the rest. Throws if the WAL before `commitLsn` is
+   * missing.
+   *
+   * `isLoss` returns true if ending the WAL at the given LSN loses acknowledged WAL. The segments to be truncated are
+   * then first saved as `.cut` copies. The copies remain until a later recovery finds no loss.
    */
   async recover(commitLsn: Lsn, isLoss: (endLsn: Lsn) => boolean = () => false): Promise<Lsn> {
     const { pgVersion } = this.#identity;
@@ -214,8 +218,8 @@ export class WalStore {
   }
 
   /**
-   * Durably writes WAL copied from another source into a log that is being built. Filling starts at a segment boundary
-   * or at the log's start.
+   * Durably writes WAL that was copied from elsewhere, while this safekeeper's copy of the WAL is being rebuilt. The
+   * first call must start at a segment boundary or at `logStartLsn`.
    */
   async fill(lsn: Lsn, bytes: Buffer): Promise<void> {
     await this.write(lsn, [bytes]);
@@ -387,7 +391,10 @@ export class WalFileReader {
     this.#directory = directory;
   }
 
-  /** Reads at least one byte from `lsn`, and stops at `endLsn` or the end of the segment. */
+  /**
+   * Returns WAL that starts at `lsn`. The result has at least one byte, and does not extend past `endLsn` or the end of
+   * the segment.
+   */
   async read(lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
     const buffer = Buffer.allocUnsafe(Math.min(endLsn, segmentStart(lsn) + WAL_SEGMENT_SIZE) - lsn);
     return buffer.subarray(0, await this.#readInto(buffer, lsn));
