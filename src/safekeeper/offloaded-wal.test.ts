@@ -10,7 +10,7 @@ import { OffloadedWal } from './offloaded-wal.ts';
 
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-test('listing timelines with offloaded WAL takes few requests, however many objects they have', async (context) => {
+test('listing timelines in the object store needs few requests, even with many WAL objects', async (context) => {
   const directory = await mkdtemp(join(tmpdir(), 'strata-offloaded-'));
   context.after(() => rm(directory, { recursive: true }));
   const store = await FileSystemStore.open(directory);

@@ -82,7 +82,7 @@ test('the file recording local and offloaded WAL ranges round-trips, and detects
   }
 });
 
-test('offloadAgain re-uploads WAL that the object store has lost and the disk still has', async (context) => {
+test('a safekeeper uploads WAL again from its disk after the object store has lost it', async (context) => {
   const store = mkdtempSync(join(tmpdir(), 'strata-store-'));
   context.after(() => rmSync(store, { recursive: true, force: true }));
   const led = await startLedTimeline(context, { pgVersion: 17, objectStore: store, offload: QUICK });

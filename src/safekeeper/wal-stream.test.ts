@@ -5,7 +5,7 @@ import { startLedTimeline } from './led-timeline.test-data.ts';
 import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
 import { GATHER_MS, Hurry } from './wal-stream.ts';
 
-test('a reader gets new WAL in delayed batches, or at once up to an LSN that it requests', async (context) => {
+test('a safekeeper batches new WAL for a reader, unless the reader asks for it at once', async (context) => {
   const { timeline, endpoint, append } = await startLedTimeline(context, { pgVersion: 17 });
   const wal = makeWal(
     MID_SEGMENT_LSN,
@@ -42,7 +42,7 @@ test('a reader gets new WAL in delayed batches, or at once up to an LSN that it 
   await chunks.return();
 });
 
-test('Hurry.raise ignores an LSN that is not higher, and notifies on each increase', () => {
+test('the LSN up to which a reader wants WAL at once only rises, and each rise is reported', () => {
   const hurry = new Hurry();
   let raised = 0;
   hurry.onRaised = () => void raised++;
