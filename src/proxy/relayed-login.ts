@@ -1,9 +1,9 @@
 /**
- * The password exchange of a relayed client, where Postgres cannot conduct it.
+ * Authenticates a TLS client whose connection the proxy relays to Postgres.
  *
- * Postgres sees a relayed connection without TLS, so it offers no channel binding. The proxy therefore conducts the
- * SCRAM exchange with a TLS client, and logs in to Postgres with the keys that the exchange yields. Postgres still
- * decides whether the client may connect.
+ * The proxy terminates TLS, so Postgres sees an unencrypted connection and offers no channel binding. The proxy
+ * therefore runs the SCRAM exchange with the client itself, and logs in to Postgres with the keys that the exchange
+ * yields. Postgres still decides whether the client may connect.
  */
 import { randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';

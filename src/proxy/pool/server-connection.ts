@@ -42,7 +42,7 @@ const HEADER_BYTES = 5;
 /** The message types that end the response to one of the pool's own messages. */
 const ENDS = {
   query: [FROM_SERVER.ready],
-  /** An error ends the response, whether or not a ReadyForQuery follows. */
+  /** For a query whose response is complete at a ReadyForQuery or at the first error, whichever comes first. */
   queryOrError: [FROM_SERVER.ready, FROM_SERVER.error],
   restore: [FROM_SERVER.report, FROM_SERVER.error],
 } as const;
@@ -71,7 +71,7 @@ export interface Served {
    */
   statementsAsked(deallocatedName?: Buffer): void;
   sessionChanged(state: SessionState): void;
-  /** Called for any other report from the shim. */
+  /** Called for each message from the shim that has no callback of its own in this interface. */
   reported(kind: number, payload: Buffer): void;
   /**
    * Called when the connection is lost. `isUntouched` means that the error `cause` kept Postgres from executing any of
@@ -101,7 +101,10 @@ interface Batch {
   done: number;
   readonly acknowledgements: { readonly index: number; readonly acknowledgement: Acknowledgement }[];
   readonly isQuery: boolean;
-  /** The value of `sent` when the pool last sent a Flush in this batch. It prevents a redundant Flush. */
+  /**
+   * The number of messages that this batch had when the pool last sent a Flush. Another Flush is needed only if more
+   * have been sent since.
+   */
   flushed?: number;
   hasFailed?: boolean;
   readonly own?: {
@@ -124,7 +127,10 @@ export class ServerConnection implements Sender {
   #open: Batch | undefined;
   #status = IDLE;
   #copy: CopyIn | undefined;
-  /** The parameter types from the pool's own Describe, held until the response's second message arrives. */
+  /**
+   * The payload of the ParameterDescription that answers the pool's own Describe. It is held until the RowDescription
+   * or NoData that completes the response arrives.
+   */
   #parameterTypes = '';
   #isClosed = false;
   #hasEndedIdle = false;
@@ -243,8 +249,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if a Sync was sent after the pool's own messages that are still unanswered. If those messages fail, Postgres
-   * skips only up to that Sync, and would still execute the next message.
+   * True if the pool's own messages are still unanswered, and a Sync has been sent after them. If they fail, Postgres
+   * skips only the messages up to that Sync. Their failure would therefore not keep a message that is sent now from
+   * being executed.
    */
   get hasSyncBehindPool(): boolean {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
@@ -270,14 +277,14 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if the COPY or the batch of extended protocol messages in progress cannot end until the client sends another
-   * message.
+   * True if Postgres is waiting for the client: a COPY or an unfinished batch of extended protocol messages cannot end
+   * until the client sends another message.
    */
   get awaitsClient(): boolean {
     return this.#copy?.awaitsClient ?? (this.#open !== undefined && this.areSyncsAnswered);
   }
 
-  /** The number of batches whose responses are incomplete. */
+  /** The number of batches of messages that were sent to Postgres and whose responses have not fully arrived. */
   get expectedCount(): number {
     return this.#expected.length;
   }
@@ -321,8 +328,8 @@ export class ServerConnection implements Sender {
 
   /** Sends a Query or function call, which gets its own ReadyForQuery. */
   sendQuery(bytes: Buffer): void {
-    // Drop the open batch of extended protocol messages. `accepts` ensured that they all have their responses, and this
-    // query's ReadyForQuery ends that batch too.
+    // Stop tracking the extended protocol messages sent since the last Sync. `accepts` has ensured that they all have
+    // their responses. They need no Sync, because this query's ReadyForQuery also ends their batch.
     this.#open = undefined;
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true });
     this.syncCount++;
@@ -397,7 +404,8 @@ export class ServerConnection implements Sender {
     this.lastServedId = 0;
     if (this.isRetired) return this.end();
     this.restore(NEW_SESSION);
-    // Send an empty query, because Postgres acknowledges a restore of session state only along with a response.
+    // Send an empty query, because the backend confirms the session reset only together with its response to a later
+    // message.
     this.ask(encodeQuery(''));
     this.flush();
   }
@@ -513,7 +521,8 @@ export class ServerConnection implements Sender {
       case FROM_SERVER.ready:
         this.#status = message.chunk[message.from + HEADER_BYTES]!;
         this.#answered();
-        if (batch !== undefined) undoAll(batch); // undo the messages that Postgres skipped after an error
+        // revert the pool's records of the messages that Postgres skipped after an error
+        if (batch !== undefined) undoAll(batch);
         break;
       case FROM_SERVER.parseComplete:
       case FROM_SERVER.bindComplete:
@@ -599,8 +608,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Runs the callback of the message that Postgres has just acknowledged. Returns true if the pool, rather than the
-   * client, sent that message.
+   * Called when Postgres has reported that a message succeeded. Runs the callbacks that were registered for that
+   * message. Returns true if the pool, rather than the client, sent the message.
    */
   #acknowledge(batch: Batch, message: MessageSplitter): boolean {
     const acknowledgement = currentOf(batch);
@@ -625,7 +634,7 @@ export class ServerConnection implements Sender {
     return instead !== undefined;
   }
 
-  /** Gives the client messages as if Postgres had sent them. */
+  /** Delivers messages that the pool has generated to the client, as if Postgres had sent them. */
   #pass(bytes: Buffer): void {
     for (const message of cut(bytes)) this.served?.receive(message);
   }
@@ -673,7 +682,7 @@ function undoAll(batch: Batch): void {
   }
 }
 
-/** The handler for the outcome of the message that Postgres is responding to, if it has one. */
+/** Returns the callbacks that were registered for the message to which Postgres is now responding, if there are any. */
 function currentOf({ acknowledgements, done }: Batch): Acknowledgement | undefined {
   const first = acknowledgements[0];
   return first?.index === done ? first.acknowledgement : undefined;

@@ -28,7 +28,7 @@ export interface GroupOwner extends Pick<ServerSource, 'dropIdle' | 'sendWal' | 
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined;
   release(group: ServerGroup, server: ServerConnection): void;
   cancelClient(user: string, processId: number): boolean;
-  /** Closes those idle server connections of a connection group that may no longer be reused. */
+  /** Closes the group's idle server connections that must not be reused any more. */
   sweep(group: ServerGroup): void;
 }
 
@@ -43,11 +43,14 @@ export class ServerGroup implements ServerSource {
   readonly waiting = new Map<Borrower, number>();
   openingCount = 0;
   readonly keys: ScramKeys;
-  /** The role's login details when this group of server connections was created. */
+  /** The login details that the clients' Postgres role had when this group of server connections was created. */
   readonly login: RoleLogin;
   /** Identifies the default session settings with which this group's newest server connection started. */
   settingsId: string;
-  /** If true, the group accepts no new clients (catalog/catalog-watch.ts). */
+  /**
+   * If true, this group of server connections accepts no new clients. Set when the login details of its Postgres role
+   * have changed (catalog/catalog-watch.ts).
+   */
   isRetired = false;
   /** After Postgres has rejected a login, no connection is opened before this time. */
   opensAgainAtMs = 0;

@@ -56,8 +56,8 @@ export async function logIn(
 }
 
 /**
- * Runs the login from the first response to the startup message until ReadyForQuery. No data follows that, because no
- * query has been sent.
+ * Logs in to Postgres after the startup message has been sent, and reads its responses up to ReadyForQuery. Postgres
+ * sends nothing after that, because it has received no query yet.
  */
 async function readSessionStart(
   socket: Socket,

@@ -5,7 +5,7 @@ import type { PoolView } from './pool-commands.ts';
 import type { ServerConnection } from './server-connection.ts';
 import type { SharedStatements } from './statements.ts';
 
-/** The source of a client's server connections. */
+/** The interface through which a pooled client borrows and returns server connections. */
 export interface ServerSource extends PoolView {
   readonly statements: SharedStatements;
   /**
@@ -15,7 +15,10 @@ export interface ServerSource extends PoolView {
   release(server: ServerConnection): void;
   /** Removes the client from the queue of clients that wait for a server connection. */
   leave(client: Borrower): void;
-  /** Called when a client that holds no connection has disconnected. */
+  /**
+   * Called when a client has disconnected while it held no server connection. Resets the session of the idle connection
+   * that last served this client, if there is one.
+   */
   forget(client: Borrower): void;
   /**
    * Closes all idle connections after one connection was lost. They may lead to the same dead Postgres, and would fail
@@ -26,7 +29,7 @@ export interface ServerSource extends PoolView {
   sendWal(): void;
 }
 
-/** A client, as the source of its server connections sees it. */
+/** The interface through which the pool calls a client that borrows its server connections. */
 export interface Borrower {
   /** The process ID that the pool reported to the client. */
   readonly processId: number;

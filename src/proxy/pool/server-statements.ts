@@ -17,7 +17,7 @@ export interface Acknowledgement {
   readonly isOwn?: boolean;
   /** Messages that the pool sends to the client in place of Postgres' response. */
   readonly instead?: Buffer;
-  /** Returns the messages that the client gets instead of an error. */
+  /** Called if Postgres responds with an error. Returns the messages to send to the client in place of that error. */
   readonly mapError?: ((error: Buffer) => Buffer) | undefined;
   /**
    * Called if Postgres did not execute the message. `failed` is true if the message itself failed, and false if
@@ -34,8 +34,8 @@ export interface Sender {
   /** True if all Syncs have their responses. */
   readonly areSyncsAnswered: boolean;
   /**
-   * Identifies the session settings under which Postgres parsed the statement whose response is being processed.
-   * Undefined if that statement cannot be shared with other clients.
+   * Identifies the session settings that were in effect when Postgres parsed the statement to which it is now
+   * responding. Undefined if that statement cannot be shared with other clients.
    */
   readonly parsedUnder: string | undefined;
   send(bytes: Buffer, acknowledgement?: Acknowledgement): void;
@@ -47,7 +47,10 @@ export interface Parsed {
   owner: Prepared | undefined;
   /** The logical time when the Parse was sent (`nextMoment`). */
   sentAt: number;
-  /** The connection's count of Syncs when the Parse was sent, or IN_DOUBT. */
+  /**
+   * The number of Syncs that had been sent on the connection before the Parse. IN_DOUBT if the pool cannot rely on the
+   * backend having this statement.
+   */
   syncCount: number;
   description: Description | undefined;
 }

@@ -1,4 +1,7 @@
-/** A cheap scan of a statement's text, which decides where and when the pool sends it. */
+/**
+ * The properties of a SQL text that a cheap scan can find. The pool uses them to decide where and when to send the
+ * statement.
+ */
 
 export interface StatementTraits {
   /** True if the text can end an open transaction block. */

@@ -1,6 +1,6 @@
 /**
- * Prepared statements. Each client has its own names. Clients that send the same text and parameter types under the
- * same settings share one statement, which has the same name on every server connection.
+ * The pool's prepared statements. Each client has its own statement names. Clients that send the same text and
+ * parameter types under the same settings share one statement, which has the same name on every server connection.
  */
 import { randomBytes } from 'node:crypto';
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
@@ -36,7 +36,10 @@ const KEYWORD_WITHIN_BYTES = 1024;
 let count = 0;
 let moment = 0;
 
-/** A logical clock that orders the events of statements across all connections. */
+/**
+ * Returns the next value of a logical clock. The clock orders when prepared statements were parsed and described,
+ * across all server connections.
+ */
 export function nextMoment(): number {
   return ++moment;
 }
@@ -50,7 +53,10 @@ export class Statement {
   readonly cancelsClient: boolean;
   readonly traits: StatementTraits;
 
-  /** The settings under which the text is parsed, if the statement is shared. */
+  /**
+   * The session settings under which Postgres parses this statement. Undefined if the statement is not shared between
+   * clients.
+   */
   readonly settings: string | undefined;
 
   constructor(definition: Buffer, settings?: string) {
@@ -78,8 +84,8 @@ export class Prepared {
    */
   description: Description | undefined;
   /**
-   * The logical time (`nextMoment`) when Postgres described the statement. A Parse that was sent earlier may have seen
-   * an older schema.
+   * The logical time (`nextMoment`) when Postgres returned the statement's parameter types and result columns. A copy
+   * of the statement that was parsed before this time may be based on an older schema.
    */
   describedAt = Infinity;
   /** True while one of the pool's own Describe messages is in progress. */
@@ -92,8 +98,8 @@ export class Prepared {
   }
 
   /**
-   * Records a prepared statement's parameter types and result columns. If `isShareable` is false, this client must not
-   * reuse a copy of the statement that another client has prepared, until the statement is parsed again.
+   * Records the prepared statement's parameter types and result columns. If `isShareable` is false, this client must
+   * parse the statement again before it may reuse a copy that another client has prepared.
    */
   noteDescription(description: Description, isShareable: boolean): void {
     this.isDescribing = false;
@@ -103,7 +109,10 @@ export class Prepared {
     else if (isNew || this.describedAt === Infinity) this.describedAt = nextMoment();
   }
 
-  /** The Parse for a server connection. Parameters keep the types that Postgres inferred the first time. */
+  /**
+   * Encodes the Parse message that prepares this statement on a server connection. If Postgres has already inferred the
+   * parameter types, the message declares those types, so that they do not change.
+   */
   encodeParse(): Buffer {
     const { definition, name } = this.statement;
     const named = cstring(this.isNamed ? name : '');

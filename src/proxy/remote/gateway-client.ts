@@ -24,8 +24,8 @@ const SIGNALS_RETAINED_MS = 1000;
 interface Watched {
   signals: PoolSignals;
   /**
-   * A timer that runs between two polls of the gateway, and removes the endpoint's cached pool signals unless the pool
-   * reads them again.
+   * Runs while no poll of the gateway is in progress. Removes the endpoint's cached `PoolSignals`, unless the pool
+   * reads them again first.
    */
   expiry: NodeJS.Timeout | undefined;
   isCalling: boolean;

@@ -1,4 +1,7 @@
-/** The proxy of a cluster. It gets its routes and its certificate from the control plane (api/gateway/routes.ts). */
+/**
+ * Starts a proxy in a multi-host cluster. It gets its routes to computes and its TLS certificate from the control plane
+ * (api/gateway/routes.ts).
+ */
 import type { Peer, RouteUpdate } from '../../api/gateway/routes.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';

@@ -1,6 +1,6 @@
 /**
- * The messages that tell a shard which data the functions and triggers of a statement may use
- * (compute/shim/sessions/shard-guard.c). Without one, they may use all data that the shard has.
+ * Encodes the messages that tell a shard's shim which data a statement's functions and triggers may use
+ * (compute/shim/sessions/shard-guard.c). If no such message is sent, they may use all data on the shard.
  */
 import { BUCKET_COUNT, bucketOf } from '../../sharding/buckets.ts';
 import type { Verdict } from '../../sharding/route.ts';

@@ -27,8 +27,8 @@ export type Route = Exclude<Verdict, { route: 'ambiguous' | 'rejected' }>;
 export interface Command {
   readonly text: Buffer;
   /**
-   * Set only for a portal. `definition` is the part of the Parse message after the statement's name, and `bind` is the
-   * Bind message.
+   * Set only for a statement of the extended protocol. `definition` is the part of its Parse message after the
+   * statement's name, and `bind` is its Bind message.
    */
   readonly bound:
     | { readonly definition: Buffer; readonly bind: Buffer; readonly statement: Statement | undefined }
@@ -37,7 +37,7 @@ export interface Command {
   schema: RoutingSchema;
   /** The shard key in canonical form. Undefined if the key is NULL, which matches no row. */
   key: string | undefined;
-  /** The search path, if the routing verdict depended on it. */
+  /** The session's search path. Set only if it was needed to decide which shards run the statement. */
   searchPath: readonly string[] | undefined;
   types: readonly number[] | undefined;
   /** The client's connection to the shard that has this statement's portal. */
@@ -58,10 +58,10 @@ export interface Settings {
   readonly hasExactText: boolean;
 }
 
-/** The client's session, as far as routing needs it. */
+/** The parts of a client's session that the router needs to route a statement. */
 export interface Session {
   readonly schema: RoutingSchema;
-  /** Whether the session's settings may differ from those after its last transaction. */
+  /** True if the current transaction may have changed the session's settings. */
   readonly hasLocalSettings: boolean;
   /** Runs `work` on any one shard, in the client's transaction if it has one. */
   ask<Result>(work: (link: Link) => Promise<Result>): Promise<Result>;
@@ -204,7 +204,10 @@ export class Commands {
     return encoding === 'UTF8' || encoding === 'SQL_ASCII';
   }
 
-  /** True if Postgres parses the client's text as the router's parser does. */
+  /**
+   * True if the session's encoding and `standard_conforming_strings` make Postgres parse SQL text in the same way as
+   * the router's parser.
+   */
   get #isPlain(): boolean {
     return this.isUtf8 && this.#shards.parameters.get('standard_conforming_strings') === 'on';
   }
@@ -269,8 +272,8 @@ export class Commands {
   }
 
   /**
-   * Retries routing a rejected statement, this time ignoring the row security policies from which the session's role is
-   * exempt. Dumps and reports need this, because they read without a shard key.
+   * Plans a rejected statement again, this time ignoring the row security policies from which the session's role is
+   * exempt. This helps dumps and reporting queries, which read without a shard key.
    */
   async #withoutPolicies(command: Command, error: unknown): Promise<Route> {
     const mayHelp =

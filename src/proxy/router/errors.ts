@@ -23,8 +23,8 @@ export class ShardError extends Error {
 export class LinkLost extends SessionError {
   isUntouched = false;
   /**
-   * True if the client's session cannot continue on another server connection, because its state was lost with this
-   * one.
+   * True if the client's session state was lost along with this server connection. The session then cannot continue on
+   * another connection.
    */
   readonly isFinal: boolean;
 
@@ -35,8 +35,8 @@ export class LinkLost extends SessionError {
 }
 
 /**
- * Rethrows `error`. A lost connection that is not final is first marked as having executed nothing, so that the request
- * can be retried on another connection.
+ * Rethrows `error`. If it reports a lost shard connection and the client's session can continue, it is first marked as
+ * having executed nothing. The request is then retried on another connection.
  */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;

@@ -32,7 +32,7 @@ import { NO_BUCKETS, Transaction } from './transaction.ts';
 
 const CHECK_SCHEMA = ownStatement('SELECT');
 const BIND_COMPLETE = encodeMessage('2');
-/** Identifies Postgres' warning that a transaction is already in progress. */
+/** The SQLSTATE field of Postgres' warning that a transaction is already in progress. */
 const ALREADY_BEGUN = '\0C25001\0';
 const NOT_BEGUN = encodeMessage('N', 'SWARNING\0VWARNING\0C25P01\0Mthere is no transaction in progress\0\0');
 
@@ -181,8 +181,8 @@ export class Execution implements Session {
       return false;
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
-    // VACUUM, DISCARD and similar statements can run alone even though no Sync follows yet. As the first statement of a
-    // batch, they commit immediately.
+    // VACUUM, DISCARD and similar statements need no transaction block from the router, even though the client has not
+    // sent a Sync yet. Postgres commits them immediately if they are the first statement of a batch.
     return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
   }
 
@@ -264,7 +264,8 @@ export class Execution implements Session {
   }
 
   /**
-   * Starts the transaction on the shards that the statement needs. Returns the shard that gets the client's messages.
+   * Starts the transaction on the shards that the statement needs. Returns the connection to the shard to which the
+   * client's messages must be forwarded.
    */
   async #place(transaction: Transaction, step: Step, command: Command | undefined): Promise<Link> {
     const cursorLink = this.#portals.linkOf(step, command);
@@ -282,8 +283,8 @@ export class Execution implements Session {
       if (verdict.route === 'all' ? verdict.needsClean : verdict.route === 'reference' && verdict.deletes)
         await global.clean();
     }
-    // Plan the statement again if the schema has changed, because the shards verify only the schema version that the
-    // router stated when the transaction began.
+    // If the schema has changed since the statement was planned, plan it again. The shards would not detect an outdated
+    // plan, because they verify only the schema version that the router sent when the transaction began.
     if (schema.id !== this.schema.id) {
       await this.commands.decide(command);
       return this.#place(transaction, step, command);
@@ -386,7 +387,8 @@ export class Execution implements Session {
     await this.#forwardUntilExecute(step, link);
     const splitter =
       verdict.route === 'copy' ? new CopySplitter(verdict.format, schema.schema.keyType, places!) : undefined;
-    // Postgres ignores the Sync that follows the Execute of a COPY.
+    // In the extended protocol, Postgres ignores the Sync that follows the Execute of a COPY. Once the COPY has
+    // started, that Sync therefore no longer counts as the end of the batch.
     const onStarted = (): void => void (step.endsBatch &&= step.query !== undefined);
     await runCopyIn(
       { text, links: places?.map((place) => place.link) ?? [link], splitter, onStarted },
@@ -424,7 +426,7 @@ export class Execution implements Session {
     return this.#global === undefined ? transaction.lead : this.#shards.home;
   }
 
-  /** A COMMIT that fails ends the transaction too. */
+  /** Commits the transaction. The client's transaction block is over even if the COMMIT fails. */
   async #commit(transaction: Transaction, lead: Link | undefined, commit: () => Promise<unknown>): Promise<void> {
     transaction.isExplicit = false;
     this.command = undefined;

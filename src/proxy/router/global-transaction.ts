@@ -1,4 +1,4 @@
-/** Extends a router transaction to all shards, and commits it with two-phase commit (docs/internals/sharding.md). */
+/** Extends a client's transaction to all shards, and commits it with two-phase commit (docs/internals/sharding.md). */
 import { randomUUID } from 'node:crypto';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal } from '../../postgres/sql-text.ts';
@@ -34,7 +34,10 @@ export class GlobalTransaction {
   readonly #shards: Shards;
   readonly #transaction: Transaction;
   #lock: 'none' | 'shared' | 'exclusive' = 'none';
-  /** A rollback to a savepoint does not reset `#wasExclusive` and `#hasChangedSchema`. */
+  /**
+   * Whether the transaction has ever taken the all-shard lock in exclusive mode, and (next field) whether it has
+   * changed the schema. A rollback to a savepoint resets neither.
+   */
   #wasExclusive = false;
   #hasChangedSchema = false;
 
@@ -76,8 +79,9 @@ export class GlobalTransaction {
   }
 
   /**
-   * Deletes from each shard the leftover rows that belong to other shards' buckets. If the table name `exposed` is
-   * given, DDL may also enable or disable that table's shard key triggers, until `publish` is called.
+   * Deletes from each shard the leftover rows that belong to other shards' buckets. `exposed` optionally names a table.
+   * Until `publish` is called, DDL is then allowed to enable or disable the triggers that protect that table's shard
+   * key.
    */
   async clean(exposed?: string): Promise<void> {
     const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));
@@ -92,7 +96,10 @@ export class GlobalTransaction {
     await onEach(this.others, (link) => callWithJson(link, request));
   }
 
-  /** Gives all shards the home shard's values after each has computed a column of a reference table on its own. */
+  /**
+   * Makes the copies of reference tables equal again, by copying the home shard's values to the other shards. This is
+   * needed after DDL has made each shard compute a column of its own copy.
+   */
   async equalizeReferences(): Promise<void> {
     const tables = await this.#differingReferences();
     if (tables.length === 0) return;

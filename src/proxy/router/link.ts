@@ -41,7 +41,10 @@ export interface LinkOwner {
   schemaChanged(link: Link): Promise<boolean>;
 }
 
-/** The buckets and schema that the router assumes for a transaction (compute/shim/sessions/shard.c). */
+/**
+ * The buckets and the schema version that the router expects a shard to have for a transaction. The shard's shim checks
+ * them (compute/shim/sessions/shard.c).
+ */
 export interface Entry extends BucketRange {
   /** The ID of the schema version that the shard must have, or 0 to skip the check. */
   readonly schemaId: number;
@@ -151,8 +154,8 @@ export class Link implements Borrower, Served {
   }
 
   /**
-   * Asks the shard to admit the transaction. Resolves to the transaction's start time, or to undefined if the shard
-   * rejects it.
+   * Asks the shard's shim whether it serves the buckets and has the schema version in `entry`. If so, resolves to the
+   * transaction's start time. Otherwise, resolves to undefined.
    */
   async enter(entry: Entry, started: bigint): Promise<bigint | undefined> {
     const reply = await this.askShim(encodeEnter(entry, 0, started));
@@ -311,18 +314,18 @@ export class Link implements Borrower, Served {
         if (server === this.server && this.#error === undefined)
           this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
       };
-      // Forget the schema ID that the shard has accepted, because the shim checks the schema again only after the
-      // router sends another ENTER message.
+      // Forget which schema version the shard has accepted, so that the router asks it again to accept the transaction.
+      // The shim repeats its schema check only on such a request (`enter`).
       this.entry &&= { ...this.entry, schemaId: -1 };
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
     }
-    // Ignore all reports except the shim's replies to the router's requests. A reply that arrives while client messages
-    // are in flight means that they were rejected, and makes the router resend them.
+    // Ignore all messages from the shim except its replies to the router's requests. If a reply arrives while client
+    // messages are unanswered, the shim has rejected those messages, and the router sends them again.
     if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
-    // If the shim has rejected the transaction, it is discarding the client messages that were sent ahead of its reply.
-    // Stop expecting responses to them.
+    // If the shim has rejected the transaction, it discards the client messages that the router sent without waiting
+    // for its reply. Stop expecting responses to those messages.
     if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));
   }
 

@@ -1,4 +1,7 @@
-/** The router's own statements in a client's session. They leave the client's unnamed statement and portal alone. */
+/**
+ * Runs statements that the router itself issues in a client's session. They use a named statement and portal, so that
+ * the client's unnamed statement and portal are not replaced.
+ */
 import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import type { MessageSplitter } from '../pool/message-splitter.ts';
@@ -109,7 +112,10 @@ export class HeldRows implements Sink {
       this.#pieces.push(new Uint8Array(bytes));
   }
 
-  /** The DataRow messages, in pieces that each have their own memory. */
+  /**
+   * The collected DataRow messages, as copies that share no memory with the socket's buffers. Throws a Rejection if
+   * they exceed the memory limit.
+   */
   get pieces(): Uint8Array<ArrayBuffer>[] {
     if (this.#budget.bytes <= HELD_BYTES_MAX) return this.#pieces;
     throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);

@@ -86,7 +86,10 @@ function formatsOffset(bind: Buffer): number {
   return bind.indexOf(0, bind.indexOf(0, HEADER_BYTES) + 1) + 1;
 }
 
-/** Returns the offset of a parameter value's length field, or of whatever follows the last value. */
+/**
+ * Returns the offset in a Bind message of the length field of parameter `index`. If there is no such parameter, returns
+ * the offset just after the last parameter value.
+ */
 function valueOffset(bind: Buffer, formatsAt: number, index: number): number {
   const countAt = formatsAt + 2 + 2 * bind.readUInt16BE(formatsAt);
   let at = countAt + 2;

@@ -18,7 +18,10 @@ export class Portals {
     return portal === undefined ? undefined : this.#portals.get(portal);
   }
 
-  /** Returns the shard of the cursor that the client's current messages or their SQL statement name. */
+  /**
+   * If the client's current messages or their SQL statement name a cursor, returns the connection to the shard that has
+   * that cursor.
+   */
   linkOf(step: Step, command: Command | undefined): Link | undefined {
     const name = command === undefined ? step.portal : command.verdict.route === 'session' && command.verdict.cursor;
     return typeof name === 'string' ? this.#linkOfName(name) : undefined;

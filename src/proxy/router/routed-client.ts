@@ -164,7 +164,8 @@ export class RoutedClient implements LinkOwner {
   #runCommand(step: Step, command: Command | undefined): Promise<void> {
     if (step.bind !== undefined) doBound(command?.bound?.statement, step.bind, this.#session.home);
     if (command?.verdict.route !== 'several') return this.#execution.run(step, command);
-    // Forward a prepared statement with several commands unrouted, so that Postgres itself rejects it.
+    // Postgres does not allow several commands in one prepared statement. Forward such a statement without planning it,
+    // so that Postgres reports the error.
     if (step.query === undefined) return this.#execution.run(step, undefined);
     return this.#runSeveral(command, command.verdict.ranges);
   }
@@ -188,8 +189,8 @@ export class RoutedClient implements LinkOwner {
   }
 
   /**
-   * Rewrites the statements that Postgres cannot answer, such as `SHOW strata.route`, using the answer of the pool or
-   * the router.
+   * Rewrites queries for values that only the pool or the router knows, such as `SHOW strata.route`. Each is replaced
+   * by a query with which Postgres returns that value.
    */
   #translate(step: Step): void {
     for (const [index, message] of step.messages.entries()) {

@@ -26,7 +26,10 @@ export interface Judged {
 export class RoutingSchema {
   readonly id: number;
   readonly schema: ShardedSchema;
-  /** The parameter types that Postgres has inferred, by the definition in a Parse message. */
+  /**
+   * Caches the parameter types that Postgres has inferred for a statement. The key is the statement's text and declared
+   * types, as in its Parse message.
+   */
   readonly parameterTypes = new Cache<readonly number[]>();
   /**
    * Cached routing information for statements that clients parse again for each execution, keyed by their text and

@@ -19,9 +19,9 @@ const COPY_DONE = encodeMessage('c');
 const UNDEFINED_FUNCTION = '\0C42883\0';
 
 /**
- * Runs a scatter read on the shards in `places`, of which the first is the home shard. For a portal, no row description
- * is sent, because the client's own messages have already produced it. If `held` is given, the rows are buffered in it
- * instead of being sent to the client.
+ * Runs a scatter read on the shards in `places`, of which the first is the home shard. In the extended protocol, this
+ * sends no RowDescription, because the client requests that with its own Describe message. If `held` is given, the rows
+ * are buffered in it instead of being sent to the client.
  */
 export async function runScatter(
   command: Command,
@@ -57,8 +57,8 @@ export async function runScatter(
 }
 
 /**
- * Rejects the read if row security is active for the current role. Policies do not apply to the owner, so a dump can
- * read the table.
+ * Rejects a scatter read if the table's row security policies apply to the current role. Policies normally do not apply
+ * to the table's owner, so the owner can still dump the table.
  */
 async function rejectRowSecurity(home: Link, table: string): Promise<void> {
   const rows = new HeldRows();

@@ -21,8 +21,8 @@ export type WakeHome = () => Promise<ComputeHandle>;
 
 const POLL_MS = 3;
 /**
- * A client that waits for a bucket to move retries the old shard after this delay, because the move may have been
- * abandoned.
+ * While a bucket is moving between shards, a waiting client's statement is retried on the old shard after this delay,
+ * because the move may have been abandoned.
  */
 const RETRY_MS = 30;
 const UNSETTLED_MS = 1000;
@@ -91,7 +91,10 @@ export class ShardedDatabase {
     return known?.askedFor === this.schema.id ? known : undefined;
   }
 
-  /** Reads the schema of one shard. With `isNewer`, the router plans statements with it from now on. */
+  /**
+   * Reads the schema of one shard. If `isNewer` is true, the router also adopts that schema for planning statements
+   * from now on.
+   */
   async ask(compute: ComputeHandle, isNewer: boolean): Promise<ShardSchema> {
     const before = this.#shards.get(compute.endpointId);
     const { schema: text } = await compute.shardState(before?.schema.id ?? 0);

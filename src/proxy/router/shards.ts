@@ -11,7 +11,7 @@ import { Link, type LinkOwner } from './link.ts';
 import { moveWaits } from './router-metrics.ts';
 import { type Layout, type ShardedDatabase, shardOf } from './sharded-database.ts';
 
-/** A shard, and the buckets that a statement uses there. */
+/** A connection to a shard, and the range of buckets that a statement uses on that shard. */
 export interface Place extends BucketRange {
   readonly link: Link;
 }
@@ -23,7 +23,10 @@ export class Shards {
   readonly database: ShardedDatabase;
   readonly home: Link;
   readonly isReadOnly: boolean;
-  /** The session state on the shard that ended the client's last transaction. */
+  /**
+   * The session state that the client's last transaction left behind, as reported by the shard that ended that
+   * transaction.
+   */
   state: SessionState = NEW_SESSION;
   /** The session's current ParameterStatus values. */
   parameters: ReadonlyMap<string, string>;
@@ -113,8 +116,8 @@ export class Shards {
   }
 
   /**
-   * Retries `attempt` until it returns a result. `attempt` returns undefined if a shard has rejected its buckets, in
-   * which case it has executed nothing.
+   * Calls `attempt` with the current layout until it returns a result. `attempt` returns undefined if a shard does not
+   * serve the requested buckets. The shard has then executed nothing, so a retry is safe.
    */
   async whenAdmitted<Result>(attempt: (layout: Layout) => Promise<Result | undefined>): Promise<Result> {
     const { database } = this;

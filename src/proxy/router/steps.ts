@@ -63,7 +63,7 @@ export class ClientInput {
     this.wake();
   }
 
-  /** Resolves when the client has sent more or has left, or on `wake`. */
+  /** Resolves when the client sends more data or disconnects, or when `wake` is called. */
   arrival(): Promise<void> {
     if (this.#stream.isPaused()) this.#stream.resume();
     return new Promise((resolve) => (this.#wake = resolve));

@@ -34,7 +34,7 @@ export class Transaction {
   writesHome = false;
   /** The size of the rows that the router has buffered for the transaction's portals. */
   readonly held = { bytes: 0 };
-  /** Set while the transaction holds the global lock on all shards, under which the schema cannot change. */
+  /** The current schema. Set only while the transaction holds the lock that prevents schema changes on all shards. */
   schema: RoutingSchema | undefined;
   readonly #shards: Shards;
   /**
@@ -44,8 +44,8 @@ export class Transaction {
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
   /**
-   * The member shards that the transaction cannot release, because they hold state that it needs. The other members
-   * have only run statements that can be repeated on any shard.
+   * The shards that must stay in the transaction, because they hold state that it needs. The transaction can release
+   * its other shards, because they have run only statements that can be repeated on any shard.
    */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
@@ -67,7 +67,7 @@ export class Transaction {
     return this.failedAt ?? this.key?.link ?? (this.#members.has(home) ? home : undefined);
   }
 
-  /** Whether the session's settings may differ from those before the transaction. */
+  /** True if this transaction may have changed the session's settings. */
   get hasSettings(): boolean {
     return this.#repeated?.length !== 0;
   }
@@ -130,8 +130,8 @@ export class Transaction {
   }
 
   /**
-   * Marks the transaction as failed. If the transaction has not started on any shard, no server connection is acquired,
-   * because failing to get one may have been the cause.
+   * Marks the transaction as failed, and aborts it on one of its shards. If it has not started on any shard, this
+   * contacts none, because the failure may have been that no server connection was available.
    */
   async fail(): Promise<void> {
     this.hasFailed = true;
@@ -224,8 +224,8 @@ export class Transaction {
     this.#members.delete(link);
     this.#needed.delete(link);
     try {
-      // End the transaction on the shard. If no transaction block was opened, a Sync is enough, because the shard then
-      // admits the transaction only until the next ReadyForQuery.
+      // End the transaction on the shard. If the router opened no transaction block there, a Sync is enough: the shim
+      // then regards the transaction as over at the next ReadyForQuery.
       if (link.server?.isInTransaction === true) link.begin().sendQuery(query);
       else if (link.server !== undefined && this.#begin === undefined) link.begin().sendSync();
       else return;

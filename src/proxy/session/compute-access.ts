@@ -33,7 +33,10 @@ export interface ComputeHandle {
   sendWal(): Promise<void>;
   /** Delivers a cancel request. Resolves when Postgres has processed it, or is unreachable. */
   cancel(request: Buffer): Promise<void>;
-  /** The current catalog version (api/files/catalog-signals.ts). Undefined if it cannot be read without waiting. */
+  /**
+   * Returns the compute's current catalog version, which it publishes in a file (api/files/catalog-signals.ts). Returns
+   * undefined if the version cannot be read without waiting.
+   */
   catalogVersion(): bigint | undefined;
   /**
    * Returns the compute's latest signals to the connection pool. The pool polls them for as long as it has connections

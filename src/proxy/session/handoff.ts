@@ -27,8 +27,8 @@ const CERTIFICATE_BYTES_MAX = 128 * 1024;
 class HandoffSocket extends Socket {}
 
 /**
- * For each client that Postgres has passed back to the proxy after a socket handoff: the TLS certificate that Postgres
- * showed to it.
+ * Maps a client's stream to the TLS certificate that Postgres presented to that client. Only for clients that were
+ * handed off to Postgres and then passed back to the proxy.
  */
 const returnedClients = new WeakMap<Duplex, X509Certificate>();
 

@@ -1,4 +1,7 @@
-/** Reaches the computes of this machine: by their Unix sockets, with socket handoff, and through the control plane. */
+/**
+ * The proxy's access to computes on a single machine. It wakes them through the control plane, and connects or hands
+ * off clients through their Unix sockets.
+ */
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import { sendCancel } from '../../api/gateway/cancel.ts';

@@ -1,6 +1,6 @@
 /**
- * The session state that a client has accumulated. It either moves with the client to its next server connection, or
- * pins the client.
+ * The session state that a pooled client has accumulated. The pool either restores it on the client's next server
+ * connection, or, if it cannot be moved, pins the client to its current connection.
  */
 import { NEW_SESSION, type SessionState } from './session-state.ts';
 

@@ -4,16 +4,18 @@
  */
 import { encodeMessage } from '../../../postgres/wire.ts';
 
-/** The byte that precedes the startup packet, and marks the backend as one of the pool's. */
+/**
+ * The pool sends this byte before the startup packet. It tells the shim that the backend serves a pooled connection.
+ */
 export const POOL_MARKER = Buffer.from([0xff]);
 
 /** The kinds of the shim's messages (compute/shim/sessions/session.h). */
 export const REPORT = {
   /** The backend has restored the session state that the pool sent. */
   restored: 0x52, // message kind 'R'
-  settings: 0x53, // message kind 'S'
-  sequences: 0x51, // message kind 'Q'
-  pins: 0x50, // message kind 'P'
+  settings: 0x53, // 'S': the session's settings
+  sequences: 0x51, // 'Q': the session's sequence state
+  pins: 0x50, // 'P': the reasons why the client is pinned to this backend
   /** The backend is exiting, and has executed nothing since its last ReadyForQuery. */
   endsIdle: 0x49, // message kind 'I'
   /** The transaction has changed a setting that affects parsing. */
@@ -25,23 +27,29 @@ export const REPORT = {
    * statements.
    */
   listStatements: 0x4c, // message kind 'L'
-  /** DEALLOCATE names a statement that Postgres does not have, and waits to learn whether the client has it. */
+  /**
+   * A DEALLOCATE names a statement that the backend has not prepared. The backend waits for the pool to say whether the
+   * client has a prepared statement of that name.
+   */
   deallocate: 0x58, // message kind 'X'
   // The shim sends the following reports only for clients whose writes are forwarded from a replica to the primary
   // (compute/shim/sessions/forward.c).
-  refused: 0x72, // message kind 'r'
-  begun: 0x62, // message kind 'b'
-  position: 0x77, // message kind 'w'
+  refused: 0x72, // 'r': the replica has refused a statement that needs the primary
+  begun: 0x62, // 'b': the statements with which the open transaction can be restarted on the primary
+  position: 0x77, // 'w': the backend's WAL position, sent between transactions
   // The following kinds of private message between the shim and the pool are used only for sharded databases
   // (compute/shim/sessions/shard.c).
-  entered: 0x4e, // message kind 'N'
-  access: 0x41, // message kind 'A'
-  clock: 0x57, // message kind 'W'
-  privileged: 0x56, // message kind 'V'
-  schemaChanged: 0x43, // message kind 'C'
-  /** A private message whose only effect is that the shim stops discarding the messages that it receives. */
+  entered: 0x4e, // 'N': asks a shard to accept a transaction, or answers that request
+  access: 0x41, // 'A': restricts the data that a statement may use
+  clock: 0x57, // 'W': asks for a shard's current time, or answers that request
+  privileged: 0x56, // 'V': permits a router statement that clients must not run
+  schemaChanged: 0x43, // 'C': the shard's schema is not the one that the router planned with
+  /**
+   * Sent after the shim has rejected a transaction and begun to discard incoming messages. It makes the shim stop
+   * discarding them, and has no other effect.
+   */
   resume: 0x55, // message kind 'U'
-  settingsRestored: 0x47, // message kind 'G'
+  settingsRestored: 0x47, // 'G': like `restored`, but only for the session's settings
 } as const;
 
 export const KIND_OFFSET = 5;

@@ -12,12 +12,12 @@ export interface SessionState {
   /** The session's settings, as the shim has serialized them. Empty until the client changes a setting. */
   readonly settings: string;
   /**
-   * The session's settings, except for placeholder settings that no loaded extension defines. Clients with the same
-   * value share prepared statements.
+   * The session's settings, without custom settings that no loaded extension defines. Clients whose `settingsKey` is
+   * equal can share prepared statements.
    */
   readonly settingsKey: string;
   readonly sequences: string;
-  /** Why the session cannot move to another server connection. */
+  /** The reasons why the client is pinned to its server connection. Empty if the session can move to another one. */
   readonly pins: readonly string[];
 }
 
