@@ -22,7 +22,7 @@ const [outside] = Object.values(networkInterfaces())
   .filter(({ internal, family }) => !internal && family === 'IPv4');
 
 test(
-  'remote clients must use TLS, and a wake request has the client and server addresses',
+  'the proxy requires TLS from remote clients, and passes their address to the wake',
   { skip: outside === undefined },
   async (context) => {
     const host = outside!.address;

@@ -4,7 +4,7 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 
 const of = (text: string): StatementTraits => traitsOf(Buffer.from(text));
 
-test("numeric literals do not affect a statement's cache key, but digits in names do", () => {
+test("the pool's SQL scan cache ignores numeric literals, but not digits in names", () => {
   const first = of('SELECT abalance FROM accounts WHERE aid = 1');
   assert.equal(of('SELECT abalance FROM accounts WHERE aid = 23456'), first);
   const message = Buffer.from('Q....SELECT abalance FROM accounts WHERE aid = 789\0');

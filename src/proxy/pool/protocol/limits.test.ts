@@ -63,7 +63,7 @@ async function turns(count: number): Promise<void> {
   for (let turn = 0; turn < count; turn++) await nextTurn();
 }
 
-test('the pool forwards a long pipeline in steps, and no faster than Postgres reads', async () => {
+test("the pool forwards a client's long pipeline in parts, no faster than Postgres reads it", async () => {
   const { client, postgres } = connect();
   const pipeline = repeated(encodeQuery('SELECT 1'), 20_000);
   postgres.isFull = true;
@@ -97,7 +97,7 @@ test('a message that is too long to buffer is rejected as soon as its header arr
   assert.equal(header('d').find(), true);
 });
 
-test('messages put back for a retry are read before a large amount of buffered input', () => {
+test('a message put back for a retry is read first, even with a large message buffered', () => {
   const cutter = new MessageSplitter([FROM_CLIENT.copyData]);
   const [first, long] = [encodeParse('', 'SELECT 1'), encodeMessage('Q', cstring('x'.repeat(MIB)))];
   cutter.push(Buffer.concat([first, long]));
@@ -122,7 +122,7 @@ test("the total size of a client's prepared statements is limited", () => {
   assert.notEqual(find(0), oldest);
 });
 
-test("the pool's SQL scan handles an unclosed comment, and takes no long text for a command", () => {
+test('the pool\'s SQL scan is not misled by a quoted "/*" or by a very long statement', () => {
   assert.equal(traitsOf(Buffer.from('SELECT 1 AS "/*"; COMMIT')).endsTransaction, true);
   assert.equal(traitsOf(Buffer.from(`SHOW strata.pool${' '.repeat(MIB)}b`)).concernsPool, false);
 });
