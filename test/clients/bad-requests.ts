@@ -12,7 +12,9 @@ export interface BadRequest {
   readonly body: string | undefined;
 }
 
-/** Valid values, by the name of a path parameter, a query parameter or a field. */
+/**
+ * Valid values for building API requests. Each key is the name of a path parameter, a query parameter or a body field.
+ */
 export type KnownValues = Readonly<Record<string, unknown>>;
 
 interface Schema {

@@ -47,7 +47,7 @@ export class Api implements AsyncDisposable {
   /** The routes for which a request has succeeded. */
   readonly answeredRoutes = new Set<string>();
 
-  /** `counts` enables the API routes that report resource consumption. */
+  /** If `counts` is true, the server also has the API routes that report resource consumption. */
   constructor({ counts = false } = {}) {
     this.server = createApiServer({
       nodes: {

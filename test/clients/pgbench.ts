@@ -19,7 +19,9 @@ export interface LoadOptions {
 export interface LoadReport {
   /** Transactions whose commit was acknowledged. */
   readonly processed: number;
-  /** Transactions that hit a deadlock or a serialization failure. Their clients continue. */
+  /**
+   * The number of transactions that hit a deadlock or a serialization failure. A client continues after such a failure.
+   */
   readonly failed: number;
 }
 

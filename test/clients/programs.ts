@@ -37,7 +37,7 @@ export const noCondaPostgres =
   !existsSync(`${CONDA_BIN_DIR}/postgres`) &&
   `there is no ${CONDA_BIN_DIR}/postgres: micromamba create -p /opt/postgres-18 -c conda-forge postgresql=18`;
 
-/** Skip reason for pgvector in conda-forge's Postgres. */
+/** False if conda-forge's Postgres has pgvector. Otherwise, the message with which tests that need it are skipped. */
 export const noCondaPgvector =
   !existsSync('/opt/postgres-18/share/extension/vector.control') &&
   'there is no pgvector: micromamba install -p /opt/postgres-18 -c conda-forge pgvector';

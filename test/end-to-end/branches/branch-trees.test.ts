@@ -11,8 +11,8 @@ import { RandomTree } from './tree-steps.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 /**
- * Number of full rounds of the random branch test. Its short round omits some steps, including those that restart the
- * pageserver.
+ * The number of full rounds in the random branch test. The test also has a short round, which omits some steps, such as
+ * those that restart the pageserver.
  */
 const FULL_ROUNDS = rounds(0, 3);
 

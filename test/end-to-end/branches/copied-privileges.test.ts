@@ -35,8 +35,8 @@ const STATEMENTS = [
 ];
 
 /**
- * Queries the role memberships, privileges and settings to compare. It omits `pg_maintain`, which later versions grant
- * to the owner group.
+ * Queries the role memberships, privileges and settings that the test compares between branches. It omits
+ * `pg_maintain`, because newer Postgres versions grant that role to the project owners' group role.
  */
 const STATE = `
   SELECT concat_ws(' ', roleid::regrole, member::regrole, grantor::regrole, admin_option, inherit_option, set_option)

@@ -88,14 +88,15 @@ test('a deleted project is recovered intact, and is purged after the recovery pe
 
   const before = spaceOf(timelineIds);
   assert(before > 1_000_000, `${before} bytes`);
-  // The period in which a deleted project can be recovered is now one second.
+  // The platform was restarted with a recovery period of one second, so this deletion soon becomes permanent.
   assert.equal((await platform.api('DELETE', path)).status, 200);
   await waitUntil(async () => (await platform.api('GET', `${path}/storage`)).status === 404, 'its time is over');
   const isFree = (): boolean => {
     try {
       return spaceOf(timelineIds) < 10_000;
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return false; // A directory was deleted during the scan.
+      // a directory was deleted while its size was being measured, so try again
+      if ((error as NodeJS.ErrnoException).code === 'ENOENT') return false;
       throw error;
     }
   };

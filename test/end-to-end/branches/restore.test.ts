@@ -60,7 +60,7 @@ describe('restoring a branch in place', () => {
     assert.equal(await platform.psql("SELECT to_regclass('later') IS NULL"), 't');
     await platform.psql('INSERT INTO orders VALUES (0)');
 
-    // The state from before the restore is still readable by time.
+    // A point-in-time read must still return the rows that the branch had just before the restore.
     const dump = await platform.cli(['dump', 'main', '--at', late, '--', '--data-only', '--table', 'orders']);
     assert.equal(dump.stdout.split('\n').filter((line) => /^\d+$/.test(line)).length, 10);
 

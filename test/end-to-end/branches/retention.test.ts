@@ -118,7 +118,8 @@ describe('history retention', () => {
     const before = of(await collect(), 'main').history_size;
 
     disk.setClockAhead(8 * DAY_SECONDS);
-    // No history expires yet, because a running pageserver ignores a jump of the clock.
+    // The clock is now eight days ahead, but no history may expire yet. The pageserver accepts a clock jump only after
+    // a restart.
     assert.equal(of(await collect(), 'main').oldest_timestamp, undefined);
     const beforeKill = platform.killService('pageserver');
     await waitUntil(
@@ -139,8 +140,8 @@ describe('history retention', () => {
         error.message.includes(main.oldest_lsn) &&
         /of branch main at \S+ is no longer kept: oldest .*state of 20\d\d-/.test(error.message),
     );
-    // The compute's start LSN lies in history that was garbage collected, yet it still reads uncached pages at that
-    // LSN.
+    // The retention period no longer covers the LSN at which the running compute started. The compute must still be
+    // able to fetch uncached pages at that LSN.
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected);
     assert.match(await platform.psql('SELECT count(*) FROM pg_proc, pg_attribute LIMIT 1'), /^\d+$/);
     assert.equal(

@@ -1,4 +1,7 @@
-/** Compares a database with the model, by every kind of scan, and checks its pages with amcheck and pg_visibility. */
+/**
+ * Checks a database's rows against the rows that the test expects (tree-model.ts), using every kind of scan. Also
+ * checks its pages with amcheck and pg_visibility.
+ */
 import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 import { INDEX_CONDITIONS, PAD, type Table } from './tree-model.ts';

@@ -34,7 +34,7 @@ export interface Contents {
 }
 
 const IDS = 2400;
-/** Every 500th row has a value in the TOAST table. */
+/** SQL expression for a row's padding text. In every 500th row, it is long enough to be stored in the TOAST table. */
 export const PAD = `repeat((10000 + id) || repeat('.', 95), CASE WHEN id % 500 = 0 THEN 90 ELSE 5 END)`;
 const INDEXES = [
   'btree (v)',

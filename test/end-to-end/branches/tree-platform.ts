@@ -1,4 +1,7 @@
-/** The branches of a random tree on a real platform, and the operations and faults that the test applies to them. */
+/**
+ * The platform for the test that builds a random tree of branches, with the operations and faults that the test applies
+ * to those branches.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

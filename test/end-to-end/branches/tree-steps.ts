@@ -1,4 +1,7 @@
-/** The steps of the random test. A round runs a fixed set of steps, in random order and on random branches. */
+/**
+ * The steps of the test that builds a random tree of branches. A round runs a fixed set of steps, in random order and
+ * on random branches.
+ */
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -111,7 +114,10 @@ export class RandomTree {
     }
   }
 
-  /** How often each step of the random branch test runs in a short round and in a full round. */
+  /**
+   * The steps of the random branch test, by name. Each entry has the number of times that the step runs in a short
+   * round, the number in a full round, and the step's function.
+   */
   readonly #steps: Readonly<Record<string, readonly [short: number, full: number, step: Step]>> = {
     write: [3, 5, (branch) => this.#write(branch, (table) => [changeRows(this.#random, table)])],
     transaction: [1, 2, (branch) => this.#transaction(branch)],
@@ -142,7 +148,8 @@ export class RandomTree {
     return this.#world.session(branch.primary, async (client) => {
       const startedAt = await valueOf(client, 'SELECT pg_postmaster_start_time()::text');
       const unlogged = branch.contents.tables.find(({ kind }) => kind === 'unlogged')!;
-      // After a restart, the unlogged table may be empty, because the platform can delete a kept cache at any time.
+      // After a restart, accept an empty unlogged table. Its rows exist only in the compute's kept cache, which the
+      // platform can delete at any time.
       const isLost = async (): Promise<boolean> =>
         !(await valueOf<boolean>(client, `SELECT EXISTS (TABLE ${unlogged.name})`));
       if (branch.isCold || (startedAt !== branch.startedAt && (await isLost()))) unlogged.rows = new Map();
@@ -151,7 +158,7 @@ export class RandomTree {
     });
   }
 
-  /** Commits, so that all earlier WAL is flushed. Returns the LSN after the commit. */
+  /** Commits a small update, which forces all earlier WAL to be flushed. Returns the LSN after the commit. */
   async #flush(client: Client): Promise<string> {
     await client.query('UPDATE ticks SET n = n + 1');
     return valueOf(client, 'SELECT pg_current_wal_lsn()');
@@ -185,8 +192,8 @@ export class RandomTree {
       }
       await this.#advanceSequence(branch, client);
       await this.#mark(branch, client);
-      // Skip the check half of the time. Reading would set hint bits, and later branches should also inherit pages
-      // without them.
+      // Check the rows only half of the time. The check reads the table, which sets hint bits, and the test must also
+      // create branches from pages without hint bits.
       if (this.#random(2) === 0) await checkRows(client, table);
     });
   }
@@ -211,7 +218,10 @@ export class RandomTree {
     ])();
   }
 
-  /** The restart empties shared buffers, so the check sees what the compute wrote to its files. */
+  /**
+   * Vacuums the tables, restarts the compute with its kept cache, and checks the branch. The restart empties shared
+   * buffers, so the check reads the pages that the compute wrote to its files.
+   */
   async #vacuumAndRestart(branch: Branch): Promise<void> {
     await this.#session(branch, async (client) => {
       const names = branch.contents.tables.map(({ name }) => name);
@@ -332,7 +342,10 @@ export class RandomTree {
     await this.#check(branch);
   }
 
-  /** Kills a compute while it fills a base. The next compute continues to fill the same base. */
+  /**
+   * Kills a compute while it is fetching pages into a new base (shared page cache). The next compute must be able to
+   * use the same, partly filled base.
+   */
   async #killDuringFill(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
     this.#world.deleteBases();
@@ -383,8 +396,8 @@ export class RandomTree {
   }
 
   /**
-   * Evicts modified pages with the steps of compute/pgdata/page-cleaning.ts. After a restart, those pages must come
-   * from storage.
+   * Modifies pages, and then evicts them from the compute's cache as compute/pgdata/page-cleaning.ts does. After a
+   * restart, the compute must fetch those pages from storage.
    */
   async #evictWritten(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
@@ -410,7 +423,8 @@ export class RandomTree {
 
   /**
    * Starts a compute with an empty cache, runs the pageserver's garbage collection, and only then reads the branch's
-   * pages. Other branches may be left with bases (shared page caches) at LSNs that are no longer retained.
+   * pages. As a side effect, the shared page caches (bases) of other branches may now be at LSNs that the pageserver no
+   * longer retains.
    */
   async #collectGarbage(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
@@ -433,7 +447,10 @@ export class RandomTree {
     });
   }
 
-  /** Checks the rows of all tables, and the pages of `inspected`. */
+  /**
+   * Checks that every table of the branch has the rows that the test expects. Also checks the pages of the tables in
+   * `inspected` for corruption.
+   */
   async #check(branch: Branch, inspected: readonly Table[] = []): Promise<void> {
     const { tables, copy } = branch.contents;
     await this.#session(branch, async (client) => {

@@ -63,7 +63,10 @@ export const CONTENTS: readonly string[] = [
   fixSequence(),
 ];
 
-/** Catalog rewrites that a superuser runs after `CONTENTS`. They include mapped, shared and large object catalogs. */
+/**
+ * Statements that rewrite the files of system catalogs. A superuser runs them after `CONTENTS`. They cover catalogs in
+ * the relation map, shared catalogs and large object catalogs.
+ */
 export const CATALOG_REWRITES: readonly string[] = [
   'VACUUM FULL pg_class, pg_attribute, pg_depend, pg_largeobject, pg_largeobject_metadata, pg_database, pg_authid',
   'REINDEX TABLE pg_proc',

@@ -44,7 +44,7 @@ const MULTIXACT_TUPLES = `BEGIN; CREATE EXTENSION pageinspect;
     heap_page_items(get_raw_page('locked', block)) WHERE t_infomask & 4096 <> 0;
   ROLLBACK`;
 
-/** Path of a flag file. While it exists, starting computes share no pages. */
+/** Path of a flag file. While it exists, computes start without a base (shared page cache). */
 const NO_BASES = join(tmpdir(), `strata-no-bases-${randomUUID()}`);
 
 type Created = ProjectCreated | BranchCreated;
@@ -65,7 +65,7 @@ async function post<T>(path: string, request: object): Promise<T> {
 function sessionsOf({ endpoints, connection_uris: uris }: Created) {
   const owner: Connect = () => platform.connect(uris![0]!.connection_uri);
   const admin: Connect = async () => {
-    await (await owner()).end(); // Wakes the compute.
+    await (await owner()).end(); // this connection wakes the compute, which `connectAdmin` needs
     return platform.connectAdmin(endpoints[0]!.id);
   };
   return { owner, admin };

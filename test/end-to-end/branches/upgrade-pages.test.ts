@@ -60,7 +60,10 @@ interface ScrubReport {
   readonly branches: readonly { readonly branch: string; readonly compared: number; readonly refused: number }[];
 }
 
-/** Stops the platform and starts it without the named directories, so that no cache has a page. */
+/**
+ * Restarts the platform, and deletes the given subdirectories of its data directory while it is stopped. This removes
+ * the pages that they cache.
+ */
 async function restartWithout(platform: TestPlatform, ...directories: readonly string[]): Promise<void> {
   await platform.stop();
   for (const name of directories) rmSync(join(platform.dataDir, name), { recursive: true });
@@ -79,7 +82,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
     const expected: Image[] = [];
 
     const admin: Connect = async () => {
-      await platform.psql('SELECT'); // Wakes the compute.
+      await platform.psql('SELECT'); // this query wakes the compute, which `connectAdmin` needs
       return platform.connectAdmin(endpointId);
     };
 
@@ -182,8 +185,8 @@ function describePages(from: PgVersion, to: PgVersion): void {
     test('pages written before and after a major upgrade are correct after compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
-      // Keep writing until a compaction has included the first WAL records of the new major version. Its page images
-      // are then built on top of pages from the old version.
+      // Keep writing until a compaction has included the first WAL records of the new major version. The compaction
+      // must then replay those records on pages that the old version wrote.
       for (let round = 2; !isMerged(); round++) {
         assert(round < 4 * RUNS_TO_MERGE, 'the first layers of the new major were not merged');
         expectFirstAndLast(await write(round));

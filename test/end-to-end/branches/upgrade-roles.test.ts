@@ -1,6 +1,6 @@
 /**
- * Postgres 16 changed which roles can manage other roles. Tests that after an upgrade from 15, project owners still
- * can, or get a warning.
+ * Tests that project owners can still manage roles after an upgrade from Postgres 15, or that the upgrade warns them.
+ * Postgres 16 changed which roles can manage other roles.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';

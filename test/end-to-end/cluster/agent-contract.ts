@@ -150,7 +150,8 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
   const newSpec = async (): Promise<ComputeSpec> => {
     const timelineId = randomBytes(16).toString('hex');
     const tenantId = await cluster.sql(cluster.metadataUrl, 'SELECT tenant_id FROM projects');
-    // The first listed timeline is the template, because the pageserver loads it first.
+    // The first listed timeline is the template from which projects are branched, because the pageserver loads it
+    // first.
     const ancestorTimelineId = (await asControl.listTimelines())[0]!.timelineId;
     relay.point(timelineId, [secondAddress('pageserver', address), ...addressesOf(group)]);
     const ancestorLsn = (await asControl.timelineStatus(ancestorTimelineId)).lastRecordLsn;

@@ -68,8 +68,7 @@ void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
     truncateSync(filesOf(join(damaged, 'object-store/layers'))[0]!.path, 10);
     await run(['load', directory], /holds no backup/);
     await run(['load', damaged], /is damaged \(layers\S+ is corrupt/);
-    // Leave an unfinished load behind: with a missing bucket, the load fails only after it has filled the metadata
-    // database.
+    // Make `load` fail halfway. With a nonexistent S3 bucket, it fails only after it has filled the metadata database.
     await run(['load', backup], /check the name of the bucket/, empty.objectStoreUrl('missing'));
     await run(['init'], /holds an unfinished load/);
     await run(['load', backup], /next step/);

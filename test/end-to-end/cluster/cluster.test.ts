@@ -233,7 +233,8 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
   });
 
   /**
-   * Fails an agent while its primary has an open transaction, which must never commit once another primary has started.
+   * Calls `lose` to make a compute agent fail while its primary has an open transaction. Checks that this transaction
+   * can never commit once a new primary has started.
    */
   async function loseAgent(lose: (name: string) => unknown, restore: (name: string) => unknown): Promise<void> {
     const { old, stale } = await despiteFailovers(async () => {
@@ -332,7 +333,7 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
       await cluster.kill('safekeeper-3');
       await startWithEmptyDisk('safekeeper-3');
       await membersAre('1,2,4');
-      await cluster.kill('safekeeper-1'); // Every quorum now needs the newly added safekeeper.
+      await cluster.kill('safekeeper-1'); // with safekeeper 1 down, a commit needs the newly added safekeeper
       await committing();
       await shows(dev, 'TABLE asleep', '7');
       await cluster.start('safekeeper-1');

@@ -16,7 +16,7 @@ export interface Fault {
 export interface FaultWorld {
   readonly cluster: TestCluster;
   readonly pick: <T>(items: readonly T[]) => T;
-  /** The hosts that the endpoint under test depends on now, one of each role. */
+  /** The hosts that the endpoint under test currently depends on: one for each kind of cluster process. */
   readonly active: readonly string[];
   readonly endpointId: string;
   readonly moveProject: () => Promise<unknown>;

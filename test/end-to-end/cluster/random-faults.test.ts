@@ -65,7 +65,10 @@ class Run {
     return this.#cluster.connect(Object.assign(new URL(uri), { hostname }).href, 15_000);
   }
 
-  /** Connects a throttled writer, because full-speed writers would starve the eleven hosts that share this machine. */
+  /**
+   * Connects a client that waits a random time before each query. Writers at full speed would starve the cluster's
+   * eleven simulated hosts, which all run on this machine.
+   */
   async connectWriter(): Promise<Client> {
     const client = await this.connect(this.#main, PROXIES[randomInt(2)]);
     const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;
@@ -93,13 +96,14 @@ class Run {
     return `${when}: ${outcome}; ${Math.round(performance.now() - startMs)} ms in all`;
   }
 
-  /** Restarts exited roles, as systemd would, until the cluster is healthy. */
+  /** Restarts the cluster's processes that have exited, as systemd would, until the cluster is healthy. */
   async repair(when: string): Promise<void> {
     const cluster = this.#cluster;
     await eventually(`the cluster is whole after ${when}`, async () => {
       for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
       if (![...cluster.processes.values()].every(({ output }) => /^ready$|standing by/m.test(output))) return false;
-      // A deposed control plane leader has to exit and return as the standby.
+      // Keep waiting while both control planes have reported that they lead. The deposed one must first exit, and
+      // restart as the standby.
       if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
@@ -195,7 +199,8 @@ test(
       await prepare(() => run.connect());
       await cluster.sql(main, `CREATE EXTENSION amcheck; CREATE TABLE probes (); ${AMCHECK}`);
       cluster.addStandby();
-      // Restart the control plane, because it was first started with a long heartbeat timeout.
+      // Replace the first control plane process, because it was started with a heartbeat timeout that is too long for
+      // this test.
       await cluster.kill('control');
       await cluster.launch('control-2');
       writers = startWriters(() => run.connectWriter(), run.history, generator(SEED));

@@ -33,8 +33,8 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
   after(() => cluster.destroy());
 
   /**
-   * Fails the leading control plane. The active endpoint must keep its Postgres and its commits, and a suspended
-   * endpoint must wake.
+   * Makes the leading control plane fail by calling `lose`, and checks the failover. An active endpoint must keep its
+   * running Postgres and lose no commit. A suspended endpoint must still wake.
    */
   async function failOver(context: TestContext, lose: (name: string) => unknown, restore?: (name: string) => unknown) {
     const name = `b${++branchCount}`;
@@ -48,7 +48,8 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     try {
       const startMs = performance.now();
       await lose(old);
-      // The proxy keeps the connecting client waiting during the control plane's failover.
+      // Connect to the suspended endpoint. The proxy must keep this client waiting until the standby control plane has
+      // taken over.
       assert.equal(await cluster.sql(asleep, 'SELECT 1'), '1');
       context.diagnostic(`${Math.round(performance.now() - startMs)} ms to the next wake`);
       await cluster.processes.get(standby)!.printed(/^ready$/m);

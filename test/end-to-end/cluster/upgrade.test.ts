@@ -1,4 +1,7 @@
-/** A rolling upgrade. The next release is a copy of this one, with a higher cluster version and one more migration. */
+/**
+ * Tests a rolling upgrade of a cluster to the next Strata release. That release is simulated by a copy of this one,
+ * with a higher link protocol version and one more metadata migration.
+ */
 import assert from 'node:assert/strict';
 import { chmodSync, cpSync, globSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -15,7 +18,7 @@ import { waitUntil } from '../../harness/platform.ts';
 const ROOT = join(import.meta.dirname, '../../..');
 const { newest } = LINK_VERSIONS;
 
-/** Builds the fake next release, and returns the environment that runs it. */
+/** Builds a simulated next Strata release in `directory`, and returns the environment variables that select it. */
 function buildNextRelease(directory: string): NodeJS.ProcessEnv {
   const main = process.env['STRATA_MAIN'] ?? 'src/main.ts';
   chmodSync(directory, 0o755);

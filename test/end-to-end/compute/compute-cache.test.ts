@@ -1,5 +1,6 @@
 /**
- * Tests a compute whose cache holds only part of its database. Pages are evicted and fetched again, and no row changes.
+ * Tests a compute whose cache holds only part of its database. Evicting pages and fetching them again must not change
+ * any row.
  */
 import assert from 'node:assert/strict';
 import { suite, test } from 'node:test';
@@ -17,8 +18,8 @@ suite("a compute's page cache", () => {
       CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
       CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
-    // Make the shim extend the page map in the middle of an index build. At that moment, the shim cannot yet tell that
-    // the index is unlogged.
+    // Make the shim enlarge the page map while an index on an unlogged table is being built. This tests the moment at
+    // which the shim cannot yet tell that the index's file is unlogged.
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);
     await superuser

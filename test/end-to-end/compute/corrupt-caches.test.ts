@@ -1,4 +1,7 @@
-/** Corruption in a base or in a kept cache never returns wrong rows, and never reaches storage. */
+/**
+ * Tests that corruption in a compute's cache never causes wrong query results, and is never written to storage. Covers
+ * both bases (shared page caches) and the kept cache of a suspended compute.
+ */
 import assert from 'node:assert/strict';
 import { closeSync, openSync, readFileSync, rmSync, truncateSync, writeFileSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
@@ -70,8 +73,8 @@ suite('a corrupt compute cache', () => {
   }
 
   test('a corrupt page cache that branches and replicas share is replaced', async () => {
-    // Write 9 MB of WAL, so that a new base (shared page cache) includes the table. A new base can be at an LSN up to 8
-    // MB in the past.
+    // Write 9 MB of WAL, so that the next base (shared page cache) is at an LSN after the table was created. The LSN of
+    // a new base can be up to 8 MB behind the end of the WAL.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
     await dropCaches();

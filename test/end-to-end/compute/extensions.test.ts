@@ -33,7 +33,7 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
       FROM generate_series(0, 9999) AS n;
     CREATE INDEX ON places USING gist (at); CREATE INDEX ON places USING bloom (id, kind)`);
   await assert.rejects(debian.psql('CREATE EXTENSION postgis_raster'), { hint: /--allow-extensions/ });
-  // A new branch's compute reads everything from the pageserver.
+  // Query the indexes on a new branch, so that their pages come from the pageserver and not from the primary's cache.
   const copy = await branch(debian, 'copy');
   const count = (condition: string) =>
     debian.psql(`SET enable_seqscan = off; SELECT count(*) FROM places WHERE ${condition}`, copy);

@@ -17,7 +17,10 @@ const text = (kilobytes: number, zero = '0 * pg_backend_pid()'): string =>
   `repeat(repeat('x', 1000), ${kilobytes} + ${zero})`;
 const collect = (megabytes: number): string =>
   `SELECT cardinality(array_agg(${text(100, '0 * i')})) AS count FROM generate_series(1, ${megabytes * 10}) i`;
-/** Returns SQL that occupies this much memory until the session ends. Each inserted row fills one temporary buffer. */
+/**
+ * Returns SQL that occupies `megabytes` of memory until the session ends. It fills a temporary table, with one row per
+ * temporary buffer.
+ */
 const keep = (megabytes: number): string =>
   `SET temp_buffers = '${megabytes}MB'; CREATE TEMPORARY TABLE kept (body text) WITH (fillfactor = 10);
    INSERT INTO kept SELECT repeat('x', 900) FROM generate_series(1, ${megabytes * 128})`;

@@ -112,8 +112,8 @@ test("no user code runs as superuser when Strata elevates a project owner's stat
       CREATE DOMAIN watched AS int CHECK (watch(VALUE));
       CREATE TABLE t (id int PRIMARY KEY);
       CREATE PUBLICATION part FOR TABLES IN SCHEMA public;`);
-    // This condition could run user code without being executed, because Postgres runs a domain's checks while it
-    // parses an array literal of that domain.
+    // Merely parsing this condition runs user code, because Postgres runs a domain's checks when it parses an array
+    // literal of that domain.
     const condition = `('{1}'::watched[] IS NOT NULL)`;
     for (const statement of [
       `CREATE PUBLICATION mixed FOR TABLES IN SCHEMA public, TABLE t WHERE ${condition}`,

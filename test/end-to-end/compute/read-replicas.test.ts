@@ -113,7 +113,8 @@ test('with fall_back_to_primary, clients reach the primary while no replica can 
       'it has clients again',
     );
   }
-  // The cancel request now arrives at the read replica, while the session to cancel is on the primary.
+  // Cancel a query of the session that is still on the primary. The cancel request is a new connection, so it arrives
+  // at the read replica, and must work nevertheless.
   await assertCancelsOverTls(direct);
   const { rows } = await pooled.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
   await platform.psql(`SELECT pg_terminate_backend(${rows[0]!.pid}, 10000)`);

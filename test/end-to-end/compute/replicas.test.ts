@@ -293,8 +293,9 @@ describe('read-only endpoints', () => {
     await crashInTransaction();
     assert.equal(await platform.psql('SELECT count(*) FROM altered, nested', uri), '0');
 
-    // Crash in a transaction that is newer than a prepared one. Replaying a shutdown checkpoint alone would not release
-    // such a transaction's locks.
+    // Prepare a transaction, and then crash the primary during a newer one. The replica must release the newer
+    // transaction's locks. Replaying a shutdown checkpoint alone would not release them, because of the older prepared
+    // transaction.
     await platform.psql(
       `BEGIN; SAVEPOINT a; ALTER TABLE held ADD m int; INSERT INTO held VALUES (1, 2); PREPARE TRANSACTION 'held'`,
     );

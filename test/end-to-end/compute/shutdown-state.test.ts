@@ -84,7 +84,7 @@ describe('compute state that is not in the WAL', () => {
     await using vanilla = new VanillaPostgres(17);
     await vanilla.initdb();
     await vanilla.start();
-    // Fill more heap pages than one free space map page covers.
+    // Fill so many heap pages that the free space map needs more than one leaf page.
     const fill = "INSERT INTO churn SELECT i, repeat('x', 1900) FROM generate_series(1, 20000) AS i";
     const create = 'CREATE TABLE churn (id int, pad text) WITH (autovacuum_enabled = off)';
     // Leave the last row, so that vacuum cannot truncate the table.

@@ -22,7 +22,10 @@ function install(bytes: Buffer): void {
   renameSync(`${program}.new`, program);
 }
 
-/** Returns the Postgres binary with one symbol name changed to upper case. It still runs without the shim. */
+/**
+ * Returns a copy of the Postgres binary in which the symbol `name` is renamed to upper case. Postgres itself still
+ * works, but the shim cannot find that symbol.
+ */
 function withRenamed(name: string): Buffer {
   return Buffer.from(original.toString('latin1').replaceAll(`${name}\0`, `${name.toUpperCase()}\0`), 'latin1');
 }

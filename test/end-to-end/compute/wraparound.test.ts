@@ -86,7 +86,7 @@ async function nextXid(client: Client): Promise<number> {
 
 /** Consumes transaction IDs, through subtransactions of one transaction, until `xid` is the next ID. */
 async function useXidsUpTo(client: Client, xid: number): Promise<void> {
-  const count = xid - (await nextXid(client)) - 1; // Subtract one for the top-level transaction's own ID.
+  const count = xid - (await nextXid(client)) - 1; // the top-level transaction uses one more ID, hence the - 1
   await client.query(`DO $$ BEGIN FOR i IN 1 .. ${count} LOOP
     BEGIN INSERT INTO used VALUES (i); EXCEPTION WHEN unique_violation THEN END;
     END LOOP; END $$`);
@@ -116,7 +116,8 @@ describe('branches that have used many transaction IDs', () => {
     async () => {
       await using server = new VanillaPostgres(19);
       await server.initdb();
-      // Start the multixact offsets one page before the members segment that contains offset 2^32.
+      // Start the next multixact offset shortly below 2^32: one page before the `pg_multixact/members` segment that
+      // contains that offset.
       setCounters(server, { nextMultiOffset: TWO_32 - (TWO_32 % (32 * MEMBERS_PER_PAGE)) - MEMBERS_PER_PAGE });
       const args = ['import', '--pgdata', server.dataDir, '--name', 'members'];
       const imported = await platform.cliJson<{ connection_uri: string }>(args);

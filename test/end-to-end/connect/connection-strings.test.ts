@@ -58,7 +58,10 @@ describe('a pasted connection string', () => {
   const certificate = (): string => join(platform.dataDir, 'tls/cert.pem');
   /** Returns the name of the branch that `uri` reaches. */
   const nameAt = (uri: string): Promise<string> => platform.psql('SELECT name FROM branch', uri);
-  /** Builds a string for the platform's shared address, where `options` selects the endpoint. */
+  /**
+   * Builds a connection string for the address that all endpoints share. The `options` parameter in `query` selects the
+   * endpoint.
+   */
   const atPlatform = (query: string): string => {
     const url = new URL(uris.get('main')!);
     return `postgresql://${url.username}:${url.password}@127.0.0.1:${platform.pgPort}/stratadb${query}`;
