@@ -11,7 +11,7 @@ import { readCacheUse, readPageMap, relationBytes } from '../../../src/compute/p
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('branch creation and deletion', () => {
+describe('branches can be created at any point in history, and are isolated', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -87,7 +87,7 @@ describe('branch creation and deletion', () => {
     for (const name of ['first-reader', 'second-reader']) await platform.cli(['branches', 'delete', name, '--now']);
   });
 
-  test('psql --at reads a past state, rejects writes, and always deletes its branch', async () => {
+  test('psql --at reads a past state read-only, and deletes its temporary branch afterwards', async () => {
     await platform.psql('CREATE TABLE moments AS SELECT 1 AS n');
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await platform.psql('UPDATE moments SET n = 2');

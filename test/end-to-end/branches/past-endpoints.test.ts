@@ -9,7 +9,7 @@ import { assertCancelsOverTls } from '../../clients/tls-cancel.ts';
 import { testsAll } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('a point-in-time endpoint', () => {
+describe("a connection string with an LSN or a time reads the branch's past state", () => {
   let platform: TestPlatform;
   let lsn: string;
   let time: string;
@@ -116,7 +116,7 @@ describe('a point-in-time endpoint', () => {
     assert.equal(await platform.psql(count, await then(later)), '1');
   });
 
-  test('a point-in-time endpoint is hidden, and is deleted when idle', { timeout: 150_000 }, async () => {
+  test('a point-in-time endpoint is not listed, and is deleted when idle', { timeout: 150_000 }, async () => {
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 2, 'with what the restore has kept');
     assert.equal((await platform.cliJson<unknown[]>(['endpoints', 'list'])).length, 1);
     const { stdout: operations } = await platform.cli(['operations', '--limit', '100']);

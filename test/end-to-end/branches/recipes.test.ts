@@ -29,7 +29,7 @@ async function run(script: string, variables: Readonly<Record<string, string>>):
   return (await promisify(execFile)('/bin/sh', ['-e', '-c', script], { cwd: directory, env })).stdout;
 }
 
-test('a dropped table is restored with its indexes, sequence and foreign keys, and later changes stay', async () => {
+test("the guide's recipe restores a dropped table completely, and keeps later changes", async () => {
   await platform.psql(`
     CREATE TABLE customers (id int PRIMARY KEY);
     CREATE TABLE orders (

@@ -19,7 +19,7 @@ interface Restored {
   readonly backup: Branch;
 }
 
-describe('restoring a branch in place', () => {
+describe('an in-place restore rewinds a branch, and keeps the old state in a backup branch', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -40,7 +40,7 @@ describe('restoring a branch in place', () => {
   const orders = (uri?: string) => platform.psql('SELECT count(*), sum(id) FROM orders', uri);
   const branches = () => platform.cliJson<Branch[]>(['branches', 'list']);
 
-  test('an in-place restore keeps the connection string, and restoring its backup undoes it', async () => {
+  test('a restore keeps the connection string, and can be undone from the backup branch', async () => {
     const uri = platform.connectionString;
     const pooled = (await platform.cli(['connection-string', '--pooled'])).stdout.trim();
     await platform.psql('CREATE TABLE orders AS SELECT id FROM generate_series(1, 1000) AS id');
@@ -70,7 +70,7 @@ describe('restoring a branch in place', () => {
     assert.equal(await orders(), '1000|500500');
   });
 
-  test('a restore keeps current passwords, and brings back a dropped role', async () => {
+  test('a branch restore brings back a dropped role, but does not undo a password reset', async () => {
     await platform.psql("CREATE ROLE reader LOGIN PASSWORD 'of then'");
     const time = await moment();
     await platform.psql('DROP ROLE reader');
@@ -106,7 +106,7 @@ describe('restoring a branch in place', () => {
     assert.equal(await platform.psql('SELECT max(n) FROM rounds', main), '3');
   });
 
-  test('during a restore, every acknowledged write ends up in the branch or its backup', async () => {
+  test('each write acknowledged during a restore is in the restored branch or its backup branch', async () => {
     const main = (await platform.cli(['connection-string'])).stdout.trim();
     await platform.psql('CREATE TABLE written (n int)', main);
     let [count, isOver] = [0, false];

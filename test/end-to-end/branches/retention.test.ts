@@ -26,7 +26,7 @@ interface Stored {
   readonly oldest_timestamp?: string;
 }
 
-describe('history retention', () => {
+describe('history is deleted after the retention period, unless it is still in use', () => {
   let scratch: string;
   let platform: TestPlatform | undefined;
   let disk: FaultyDisk | undefined;

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
 
-describe('schema dumps and diffs', () => {
+describe("a branch's current and past schemas can be dumped and compared", () => {
   let platform: TestPlatform;
   let project: string;
   let main: string;
@@ -135,7 +135,7 @@ describe('schema dumps and diffs', () => {
     );
   });
 
-  test('a schema diff compares with the branch point, another branch or an unrelated branch', async () => {
+  test('a schema diff can compare a branch with its branch point or with any other branch', async () => {
     const uri = (name: string): Promise<string> =>
       platform
         .cliJson<{ connection_uri: string }[]>(['connection-string', name])

@@ -20,7 +20,7 @@ interface Noted {
 const CLIENTS = 6;
 const BURST_MS = 1500;
 
-describe('branching at a point in time', () => {
+describe('a branch created at a past time has exactly the commits made by then', () => {
   let platform: TestPlatform;
   let base: string;
   const noted: Noted[] = [];
@@ -100,7 +100,7 @@ describe('branching at a point in time', () => {
     assert.equal((await rowsAt(startMs - 1)).size, 0);
   });
 
-  test('a time before the branch point resolves to an ancestor branch', async () => {
+  test('a branch created at a time before its parent existed is taken from an older ancestor', async () => {
     await platform.cli(['branches', 'create', '--name', 'child']);
     const { stdout: child } = await platform.cli(['connection-string', 'child']);
     await platform.psql('INSERT INTO events VALUES (1)', child.trim());

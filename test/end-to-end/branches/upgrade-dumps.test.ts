@@ -95,7 +95,7 @@ async function stateOf(connect: Connect, major: number): Promise<string[]> {
 }
 
 for (const [from, targets] of TARGETS) {
-  describe(`upgrades from Postgres ${from}`, { skip: unlessAll }, () => {
+  describe(`major upgrades from Postgres ${from} preserve a branch's contents`, { skip: unlessAll }, () => {
     let project: ProjectCreated;
     let oldStock: VanillaPostgres;
 
@@ -158,7 +158,7 @@ for (const [from, targets] of TARGETS) {
   });
 }
 
-test('an upgrade names the indexes that amcheck of the new version rejects', { skip: unlessAll }, async () => {
+test("a major upgrade warns about the indexes that the new version's amcheck rejects", { skip: unlessAll }, async () => {
   const project = await post<ProjectCreated>('/projects', { project: { pg_version: 15 } });
   const { owner, admin } = sessionsOf(project);
   await runAll(owner, [

@@ -71,7 +71,7 @@ async function restartWithout(platform: TestPlatform, ...directories: readonly s
 }
 
 function describePages(from: PgVersion, to: PgVersion): void {
-  describe(`a page that has WAL records from both Postgres ${from} and ${to}`, { skip: unlessAll }, () => {
+  describe(`the pageserver replays WAL of Postgres ${from} and ${to} on one page`, { skip: unlessAll }, () => {
     let platform: TestPlatform;
     let token: string;
     let endpointId: string;
@@ -177,12 +177,12 @@ function describePages(from: PgVersion, to: PgVersion): void {
     });
     after(() => platform?.destroy());
 
-    test('pages written before and after a major upgrade are correct with cold caches', async () => {
+    test('pages with WAL of both versions are correct when the compute has no cache', async () => {
       await restartWithout(platform, 'computes');
       await assertRight();
     });
 
-    test('pages written before and after a major upgrade are correct after compaction', async () => {
+    test('pages with WAL of both versions are correct after a compaction', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
       // Keep writing until a compaction has included the first WAL records of the new major version. The compaction
@@ -196,7 +196,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
       await assertRight();
     });
 
-    test('pages written before and after a major upgrade are correct from the object store', async () => {
+    test('pages with WAL of both versions are correct after a reload from the object store', async () => {
       await withPageserver((pageserver) => pageserver.flush(timelineId, { isStored: true }));
       await restartWithout(platform, 'computes', 'pageserver');
       await assertRight();

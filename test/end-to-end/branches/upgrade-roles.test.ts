@@ -66,7 +66,7 @@ for (const [name, version, skip] of [
   });
 }
 
-test('the upgrade preview names roles that become unmanageable or stop managing others', async () => {
+test('an upgrade preview names the roles that will lose the right to manage other roles', async () => {
   const { stderr } = await platform.cli(['branches', 'upgrade', 'main', '--to', '17', '--preview']);
   assert.match(stderr, /its members \(deployer in stratadb_owner, deputy in second\)[^]*not project owners \(lead\)/);
 });

@@ -113,7 +113,7 @@ async function whileWriting<T>({ uri, sql }: TestProject, work: () => Promise<T>
 }
 
 function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: string | false): void {
-  describe(`an upgrade from ${from} to ${to} by ${method}`, { skip }, () => {
+  describe(`an upgrade from Postgres ${from} to ${to} by ${method} loses no data`, { skip }, () => {
     const flag = method === 'dump' && to <= 18 ? ' --upgrade-method dump' : '';
     let project: TestProject;
     let contents: string;
@@ -129,7 +129,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       timeBefore = new Date().toISOString();
     });
 
-    test('an upgrade into a new branch does not pause the parent', async () => {
+    test("a major upgrade into a new branch does not interrupt the parent's sessions", async () => {
       const { cli, sql } = project;
       const { result, sessionCount } = await whileWriting(project, () =>
         cli(`branches create try --pg-version ${to}${flag}`),
@@ -232,7 +232,7 @@ describeUpgrade(15, 17, 'pg_upgrade', false);
 describeUpgrade(17, 18, 'pg_upgrade', unlessAll);
 describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
 
-test('an upgrade names incompatible objects and fails without interrupting the compute', async () => {
+test('a major upgrade lists incompatible objects and fails, while the compute keeps running', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);
   const upgrade = (to: number) => call('POST', `${main}/upgrade`, { pg_version: to });
   const started = await sql(STARTED);
@@ -269,7 +269,7 @@ test('an upgrade names incompatible objects and fails without interrupting the c
 });
 
 for (const method of ['pg_upgrade', 'dump']) {
-  test(`after ${method}, slots and subscriptions match the upgrade's warnings`, { skip: unlessAll }, async () => {
+  test(`an upgrade by ${method} warns about its effect on slots and subscriptions`, { skip: unlessAll }, async () => {
     const publisher = await createProject(17, { enable_logical_replication: true });
     const { sql, cli } = await createProject(17, { enable_logical_replication: true });
     await publisher.sql('CREATE TABLE feed AS SELECT 1 AS id; CREATE PUBLICATION feed FOR TABLE feed');
@@ -292,7 +292,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     await sql('DROP SUBSCRIPTION feed');
   });
 
-  test(`other features use the branch's new Postgres version after ${method}`, { skip: unlessAll }, async () => {
+  test(`branching, diffs, dumps and resets work after an upgrade by ${method}`, { skip: unlessAll }, async () => {
     const { sql, cli, call, main, branch, versions } = await createProject(17);
     await sql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)');
     const lsn = await sql('SELECT pg_current_wal_insert_lsn()');

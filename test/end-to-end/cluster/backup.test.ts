@@ -23,7 +23,7 @@ const FILL = `CREATE TABLE filling AS
   SELECT string_agg(sha512(int4send(i)), '') FROM generate_series(1, 160000) AS i GROUP BY i / 25`;
 const NOTES = `SELECT string_agg(note, ',' ORDER BY note) FROM notes`;
 
-void describe('backups of a cluster', { skip: noMinio || isShort }, () => {
+void describe('a cluster can be backed up, and loaded from a backup', { skip: noMinio || isShort }, () => {
   let directory: string;
   let cluster: TestCluster;
   let main: string;

@@ -32,7 +32,7 @@ interface CreatedProject {
   readonly connection_uris: readonly { readonly connection_uri: string }[];
 }
 
-void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaPostgres }, () => {
+void describe('clients reach computes through any proxy of a cluster', { skip: isShort || noMinio || noCondaPostgres }, () => {
   let cluster: TestCluster;
   let created: CreatedProject;
   let url: URL;
@@ -111,7 +111,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
 
   test('direct, pooled, HTTP and WebSocket clients connect through either proxy', assertAllWaysWork);
 
-  test('a cancel request works through the other proxy', assertCancelsThroughOtherProxy);
+  test('a cancel request works when sent to a proxy that does not have the session', assertCancelsThroughOtherProxy);
 
   test('point-in-time connections work when Postgres, not the proxy, terminates TLS', async () => {
     await psql(proxies[0]!, 'CREATE TABLE items AS SELECT 1 AS id');
@@ -152,7 +152,7 @@ void describe('the clients of a cluster', { skip: isShort || noMinio || noCondaP
     await waitUntil(async () => (await status('safekeeper-3')) === 200, 'the safekeeper is ready');
   });
 
-  test('new clients, cancels and forwarded writes work while the control plane is down', async () => {
+  test('clients can connect, cancel and write through a replica while the control plane is down', async () => {
     const settings = { pg_settings: { 'strata.forward_writes': 'on' } };
     const body = { endpoint: { branch_id: created.branch.id, type: 'read_only', settings } };
     const path = `/projects/${created.project.id}/endpoints`;

@@ -22,7 +22,7 @@ const PATIENCE_MS = 240_000;
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 
-void describe('a multi-host cluster', { skip: noMinio }, () => {
+void describe('a cluster on several hosts serves branches and survives failures', { skip: noMinio }, () => {
   let cluster: TestCluster;
   let main: string;
   let mainId: string;
@@ -116,7 +116,7 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
     await assert.rejects(cluster.cli(['safekeepers', 'add']), /three member safekeepers: to add a spare/);
   });
 
-  test('the SQL function that compares branches works in a cluster', { skip: isShort }, async () => {
+  test("branch_diff_rows returns a branch's changed rows in a cluster", { skip: isShort }, async () => {
     const dev = await cluster.connectionString('dev');
     assert.equal(
       await cluster.sql(dev, `SELECT after::text FROM neon_local_pg.branch_diff_rows('dev', 'public.items')`),
@@ -341,7 +341,7 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
     assert.equal(await stateOf('safekeeper-3'), undefined);
   });
 
-  test("a replaced safekeeper that restarts at its successor's address adds no quorum vote", { skip: isShort }, () =>
+  test('a replaced safekeeper does not count toward a quorum if it comes back', { skip: isShort }, () =>
     underLoad(async () => {
       await startWithLostDisk('safekeeper-3');
       await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
@@ -357,7 +357,7 @@ void describe('a multi-host cluster', { skip: noMinio }, () => {
     }),
   );
 
-  test('two safekeepers that start with empty disks are not automatically replaced', { skip: isShort }, () =>
+  test('safekeepers are not replaced automatically if two lose their disks', { skip: isShort }, () =>
     underLoad(async () => {
       const hosts = ['safekeeper-1', 'safekeeper-2'];
       const { version } = await safekeepers();

@@ -19,7 +19,7 @@ const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in 
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 const ROWS = 20_000;
 
-void describe('a cluster with several pageservers', { skip: noMinio }, () => {
+void describe('projects move between pageservers without losing data', { skip: noMinio }, () => {
   let cluster: TestCluster;
   let main: string;
   let projectId: string;
@@ -154,7 +154,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     ],
   ];
   for (const [what, skip, lose, restore] of losses) {
-    test(`a project moves when its pageserver ${what}, which drops its files on return`, { skip }, (context) =>
+    test(`if a pageserver ${what}, its project moves, and it deletes its copy`, { skip }, (context) =>
       underLoad(async (readsOn) => {
         await allUp();
         const name = await ownerOf();
@@ -193,7 +193,7 @@ void describe('a cluster with several pageservers', { skip: noMinio }, () => {
     assert.equal(await counts(), '2,2');
   });
 
-  test('a new project uses a new safekeeper group, and works without the first group', { skip: isShort }, async () => {
+  test('a project on a new safekeeper group works while the old group is down', { skip: isShort }, async () => {
     await assert.rejects(cluster.cli(['safekeepers', 'add', '--count', '3']), /needs three spares on different hosts/);
     for (const id of [4, 5, 6, 7]) await cluster.start(`safekeeper-${id}`);
     await allUp();

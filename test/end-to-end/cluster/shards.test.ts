@@ -7,7 +7,7 @@ import { unlessAll } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { Ledger, LEDGER_DECLARATION, LEDGER_SCHEMA, TENANTS } from '../shards/accounts.ts';
 
-void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
+void describe('a sharded branch works across the hosts and proxies of a cluster', { skip: unlessAll || noMinio }, () => {
   let cluster: TestCluster;
   let path: string;
   let urls: string[];
@@ -34,7 +34,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
   });
   after(() => cluster.destroy());
 
-  test('both proxies follow shard splits and their undos, and shards run on different hosts', async () => {
+  test('clients of both proxies see no errors while shards are split and splits are undone', async () => {
     ledger.start();
     for (const action of ['s1/split', 's2/split', 's3/undo', 's1/split']) {
       await ledger.progress(20);
@@ -49,7 +49,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2', 'agent-3']));
   });
 
-  test('a proxy that was idle during a shard split and its undo does not use its old layout', async () => {
+  test('a proxy that was idle during a shard split or its undo still reads the right shards', async () => {
     const idle = await cluster.connect(urls[1]!);
     for (const [index, action] of ['s2/split', 's5/undo'].entries()) {
       await change(action);
@@ -66,7 +66,7 @@ void describe('the shards of a cluster', { skip: unlessAll || noMinio }, () => {
     await idle.end();
   });
 
-  test('DDL through one proxy at once changes how the other routes statements to shards', async () => {
+  test('after DDL through one proxy, the other proxy routes statements by the new schema', async () => {
     await cluster.sql(urls[0]!, 'CREATE TABLE notes (tenant_id bigint NOT NULL, owner bigint NOT NULL)');
     const other = await cluster.connect(urls[1]!);
     const insert = async (tenant: number): Promise<unknown> =>

@@ -12,7 +12,7 @@ const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 
-void describe('a standby control plane', { skip: noMinio || isShort }, () => {
+void describe('a standby control plane takes over when the leader fails', { skip: noMinio || isShort }, () => {
   let cluster: TestCluster;
   let main: string;
   let standby = 'control-2';
@@ -69,7 +69,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     return output;
   }
 
-  test('a standby control plane does not take over when only metadata connections drop', async () => {
+  test('a standby does not take over when connections to the metadata database merely drop', async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -109,7 +109,7 @@ void describe('a standby control plane', { skip: noMinio || isShort }, () => {
     );
   });
 
-  test('a standby control plane replaces an isolated leader', { skip: noNamespaces }, async (context) => {
+  test('a standby takes over from a leader that cannot reach the safekeepers', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });

@@ -30,7 +30,7 @@ interface Scrubbed {
   readonly branches: readonly { readonly compared: number }[];
 }
 
-void describe('administration and data tools used against a multi-host cluster', { skip: noMinio || isShort }, () => {
+void describe('the administration and data tools work on a cluster', { skip: noMinio || isShort }, () => {
   let cluster: TestCluster;
   let shop: ProjectCreated;
   let main: string;
@@ -67,7 +67,7 @@ void describe('administration and data tools used against a multi-host cluster',
     await cluster.destroy();
   });
 
-  test('scrub compares the pages of every project', async () => {
+  test('scrub checks pages of every project in the cluster, and finds no corruption', async () => {
     const { findings, branches } = await json<Scrubbed>('scrub');
     assert.deepEqual(findings, []);
     assert.deepEqual(
@@ -115,7 +115,7 @@ void describe('administration and data tools used against a multi-host cluster',
     await assert.rejects(inShop('wal', 'dump', 'main', '--start', '0/10'), /there is no WAL at 0\/10/);
   });
 
-  test('only an unrestricted API key can read storage', async () => {
+  test('a read-only or project-scoped API key cannot download WAL or a basebackup', async () => {
     for (const limit of [{ scope: 'read' }, { project_id: shop.project.id }]) {
       const { key } = await cluster.api<{ key: string }>('POST', '/api_keys', {
         key_name: Object.keys(limit)[0],

@@ -9,7 +9,7 @@ import { startWithSmallCache } from './small-cache.ts';
 
 const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
-suite("a compute's page cache", () => {
+suite('a compute works with a page cache smaller than its database', () => {
   test('a full compute cache evicts new tables and indexes, but not unlogged ones', async () => {
     const rows =
       'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe('the neon_local_pg.compute_nodes view', () => {
+describe('the compute_nodes view lists the computes of the current project', () => {
   let platform: TestPlatform;
   let project: string;
 

@@ -18,7 +18,7 @@ interface Sized {
 
 const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 2000000)';
 
-describe('CPU and memory limits of computes', () => {
+describe("a compute's CPU and memory are limited to its size, which can change", () => {
   let platform: TestPlatform;
 
   before(async () => (platform = await TestPlatform.start()));

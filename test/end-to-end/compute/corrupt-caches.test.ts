@@ -18,7 +18,7 @@ const NOTES = `SELECT count(*), sum(n), sum(version), (SELECT count(*) FROM gene
 const SCRATCH = `SET enable_seqscan = off; SELECT count(*) FROM scratch WHERE n > 0
   UNION ALL SELECT count(*) FROM scratch WHERE place <@ box '(0,0),(9999,9999)'`;
 
-suite('a corrupt compute cache', () => {
+suite("corruption in a compute's cache causes no wrong rows, and does not reach storage", () => {
   let platform: TestPlatform;
   let project: string;
   let cacheDir: string;
@@ -100,7 +100,7 @@ suite('a corrupt compute cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('a cache with corrupt pages is reused, and those pages are fetched again', async () => {
+  test('a compute reuses a kept cache with corrupt pages, and fetches those pages again', async () => {
     await fillScratch();
     // Rewrite the table, so that the test corrupts files that have no entry in the page map.
     await platform.psql('VACUUM FULL note');
@@ -121,7 +121,7 @@ suite('a corrupt compute cache', () => {
     await assertStorageIsIntact();
   });
 
-  test('a kept cache with a changed, added or missing file is rebuilt, keeping unlogged rows', async () => {
+  test('a kept cache with altered files is rebuilt, and its unlogged tables keep their rows', async () => {
     await fillScratch();
     const table = await pathOf('note');
     const corruptions: ((instance: string) => void)[] = [

@@ -24,7 +24,7 @@ const refusal = async (...words: string[]): Promise<string> => {
   return stderr;
 };
 
-test('an endpoint setting applies at once, persists, and restarts Postgres only if needed', async () => {
+test('a changed endpoint setting takes effect at once, with a restart only if it needs one', async () => {
   const client = await platform.connect();
   await client.query('SELECT 1');
   const [postmaster] = platform.postmasters();

@@ -65,7 +65,7 @@ test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, a
   assert.equal(await conda.psql(nearest, copy), '417');
 });
 
-describe('pg_cron jobs', { skip: noDebianCron }, () => {
+describe('pg_cron runs jobs without superuser rights, and not on child branches', { skip: noDebianCron }, () => {
   let platform: TestPlatform;
   let project: string;
   let endpoint: string;
@@ -134,7 +134,7 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
     await platform.psql(`SELECT cron.unschedule(jobid) FROM cron.job WHERE jobname IN ('raised', 'away')`);
   });
 
-  test('an owner can let another role schedule jobs, and that role sees only its own', async () => {
+  test('a role that the project owner allows to use pg_cron sees only its own jobs', async () => {
     await platform.psql(`CREATE ROLE worker LOGIN PASSWORD 'secret-3'; GRANT USAGE ON SCHEMA cron TO worker`);
     const worker = new URL(platform.connectionString);
     [worker.username, worker.password] = ['worker', 'secret-3'];
@@ -143,7 +143,7 @@ describe('pg_cron jobs', { skip: noDebianCron }, () => {
     await platform.psql(`SELECT cron.unschedule('worker')`, worker.href);
   });
 
-  test('pg_cron jobs do not run on a child branch, and are merged into its parent', async () => {
+  test('a child branch runs no pg_cron jobs, but a merge copies its new jobs to the parent', async () => {
     const dev = await branch(platform, 'dev');
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');

@@ -17,7 +17,7 @@ interface Branch {
   readonly uri: string;
 }
 
-suite('a host with little memory and disk space', () => {
+suite('a host that is short of memory or disk suspends computes and evicts caches', () => {
   let platform: TestPlatform;
   let project: string;
   let a: Branch, b: Branch, c: Branch;
@@ -118,7 +118,7 @@ suite('a host with little memory and disk space', () => {
     assert.match((await platform.cli(['storage'])).stdout, /^compute caches .* of 256 MB \(.* shared, .* private\)$/m);
   });
 
-  test("running computes' private and shared pages are evicted if they exceed the budget", async () => {
+  test("running computes' cached pages are evicted when they exceed the host's disk budget", async () => {
     const session = await platform.connect(a.uri);
     // Store one row per page, which produces 290 MB of pages with little WAL.
     await session.query(`CREATE TABLE big (n int, filler text) WITH (fillfactor = 10);

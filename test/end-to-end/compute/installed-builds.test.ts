@@ -16,7 +16,7 @@ const INSTALLED = [
 ] as const;
 
 for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
-  describe(`${name} Postgres, selected by path`, { skip }, () => {
+  describe(`Strata runs on ${name} Postgres, selected with --pg-bin-dir`, { skip }, () => {
     let platform: TestPlatform;
 
     before(async () => {

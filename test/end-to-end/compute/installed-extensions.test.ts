@@ -51,7 +51,7 @@ async function assertListMatchesPostgres(): Promise<void> {
   );
 }
 
-describe('pgvector', { skip: noBuild('vector') }, () => {
+describe('installed pgvector works on all branches', { skip: noBuild('vector') }, () => {
   const hint = new RegExp(
     `vector is not installed on this host.*strata extensions install vector --pg-version ${MAJOR}$`,
   );
@@ -84,7 +84,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     }
   }
 
-  test("a missing extension's error names the install command, which works for open sessions", async () => {
+  test("a missing extension's error names the install command, which needs no reconnect", async () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });
@@ -111,7 +111,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(600);
   });
 
-  test('an extension with no build for a major version is reported, and blocks an upgrade', async () => {
+  test('a major upgrade is rejected if an extension has no build for the new version', async () => {
     const missing = /there is no build of vector for Postgres 19 \(only for 15, /;
     assert.match(await strata('extensions', '--pg-version', '19'), missing);
     assert.match(packagesEnvironment(19)['STRATA_PACKAGES']!, missing);
@@ -156,7 +156,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
     await assertSearches(1400);
   });
 
-  test('a branch whose extension is missing says so, and works after an offline installation', async () => {
+  test('errors name an extension whose files are missing, and an offline install fixes them', async () => {
     rmSync(join(directory, 'builds'), { recursive: true });
     await assert.rejects(platform.psql('SELECT v FROM hnsw'), { hint });
     await assert.rejects(
@@ -179,7 +179,7 @@ describe('pgvector', { skip: noBuild('vector') }, () => {
 
 const isSlow = process.env['STRATA_TEST_ALL'] !== '1' && 'PostGIS is large: set STRATA_TEST_ALL=1';
 
-describe('PostGIS', { skip: noBuild('postgis') || isSlow }, () => {
+describe('installed PostGIS works on branches', { skip: noBuild('postgis') || isSlow }, () => {
   const search = 'SET enable_seqscan = off; SELECT count(*) FROM places WHERE at && ST_MakeEnvelope(0, 0, 9, 9, 4326)';
 
   test('one command installs PostGIS without changing the Postgres build or its ICU', async () => {

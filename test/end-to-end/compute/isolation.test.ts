@@ -85,7 +85,7 @@ const FORBIDDEN: readonly string[] = [
 const REFUSALS =
   /permission denied|must be owner|must be superuser|must be able to SET ROLE|cannot be changed|not allowed/;
 
-describe('project isolation', () => {
+describe('project owners and network clients cannot reach the host or other projects', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -102,7 +102,7 @@ describe('project isolation', () => {
     await client.end();
   });
 
-  test("an owner cannot create objects in the platform's own database", async () => {
+  test('a project owner cannot create objects in the `postgres` database, which Strata uses', async () => {
     const url = platform.connectionString.replace(/stratadb$/, 'postgres');
     const statements = [
       'CREATE SCHEMA strata_admin',
@@ -128,7 +128,7 @@ describe('project isolation', () => {
     }
   });
 
-  test('an owner who locks the catalogs does not block other projects or the platform', async () => {
+  test('a project owner who locks system catalogs blocks neither Strata nor other projects', async () => {
     await platform.cli(['projects', 'create', '--name', 'locked']);
     const { projects } = (await platform.api('GET', '/projects')).body as { projects: { id: string; name: string }[] };
     const locked = projects.find(({ name }) => name === 'locked');

@@ -66,7 +66,7 @@ async function answers(client: Client): Promise<string[]> {
   return given;
 }
 
-describe('locale behaviour of text in new projects', () => {
+describe('text in a new project follows the C.UTF-8 locale', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -135,7 +135,7 @@ interface Imported {
 
 const LOCALE_SOURCES = '/usr/share/i18n/locales/de_DE';
 
-describe('locale and encoding of text imported from a Postgres server', { skip: noDebianPostgres }, () => {
+describe('an import from Postgres preserves the locale and encoding of text', { skip: noDebianPostgres }, () => {
   let platform: TestPlatform;
   let server: VanillaPostgres;
   /** Directory with an extra locale, which both the source server and the platform use. */

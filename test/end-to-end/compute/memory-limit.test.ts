@@ -25,7 +25,7 @@ const keep = (megabytes: number): string =>
   `SET temp_buffers = '${megabytes}MB'; CREATE TEMPORARY TABLE kept (body text) WITH (fillfactor = 10);
    INSERT INTO kept SELECT repeat('x', 900) FROM generate_series(1, ${megabytes * 128})`;
 
-describe('the memory limit of a compute', () => {
+describe("a query that exceeds the compute's memory limit fails, and the compute survives", () => {
   let platform: TestPlatform;
   let refusal: string | undefined;
   let keeper: Client;

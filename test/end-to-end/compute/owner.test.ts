@@ -101,7 +101,7 @@ test("an event trigger never runs as a superuser, in extension scripts or Strata
   await admin.end();
 });
 
-test("no user code runs as superuser when Strata elevates a project owner's statement", async () => {
+test("an owner's statement that Strata runs as superuser never executes user code", async () => {
   await platform.psql('CREATE DATABASE traps');
   await withClient(async (client) => {
     const ran: (string | undefined)[] = [];

@@ -7,8 +7,8 @@ import { startWithSmallCache } from './small-cache.ts';
 
 const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await startWithSmallCache();
 
-suite('the page cache of a read replica', () => {
-  test("a replica's cache stays within its limit, and its rows match its replay LSN", async () => {
+suite('a read replica works with a page cache smaller than its database', () => {
+  test('a replica with a full cache evicts pages, and still returns the rows of its replay LSN', async () => {
     // Most replayed pages stay in shared buffers unless the test evicts them with `pg_buffercache_evict`, which needs
     // Postgres 17.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;

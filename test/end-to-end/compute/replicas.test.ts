@@ -24,7 +24,7 @@ const DIGEST = ['pgbench_accounts', 'pgbench_branches', 'pgbench_tellers', 'pgbe
   .map((table) => `SELECT count(*), md5(string_agg(t::text, ' ' ORDER BY t::text)) FROM ${table} AS t`)
   .join(' UNION ALL ');
 
-describe('read-only endpoints', () => {
+describe('a read replica follows its primary through suspends, crashes and restores', () => {
   let platform: TestPlatform;
   let project: string;
   let branchId: string;
@@ -367,7 +367,7 @@ describe('read-only endpoints', () => {
   });
 });
 
-test("a replica can be a branch's first compute, also after a start from a backup", async (context) => {
+test('a read replica starts on a branch that never had a primary, also from a backup', async (context) => {
   const backups = mkdtempSync(join(tmpdir(), 'strata-replica-'));
   const original = await TestPlatform.start({ args: QUORUM });
   let copy: TestPlatform | undefined;

@@ -18,7 +18,7 @@ interface Answer {
 /** Names with quotes, SQL and URL metacharacters, and one at Postgres' maximum length. */
 const ODD_NAMES = ['Ann "the" Boss', "o'hara; DROP TABLE x", 'ünï/çødé?#%20 & co', '"'.repeat(63)];
 
-describe('roles and databases', () => {
+describe('the API creates, changes and deletes Postgres roles and databases', () => {
   let platform: TestPlatform;
   let project: string;
   let branch: string;
@@ -84,7 +84,7 @@ describe('roles and databases', () => {
     assert.equal(await databases(), 'stratadb|stratadb_owner');
   });
 
-  test('an API role has owner privileges, and the first role can alter it with SQL', async () => {
+  test('a role created by the API has owner privileges, and the project owner can alter it', async () => {
     await call(201, 'POST', 'roles', { role: { name: 'bob' } });
     await call(201, 'POST', 'roles', { role: { name: 'team', no_login: true } });
     await platform.psql('CREATE TABLE theirs (n int)');

@@ -7,7 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { after, before, suite, test } from 'node:test';
 import { kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-suite('shared memory cleanup', () => {
+suite('a compute leaves no shared memory behind, however it ends', () => {
   let platform: TestPlatform;
 
   before(async () => {

@@ -9,7 +9,7 @@ import { after, before, describe, test } from 'node:test';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
-describe('compute state that is not in the WAL', () => {
+describe('sequences, free space maps and statistics survive compute restarts', () => {
   let platform: TestPlatform;
   let endpointId: string;
 

@@ -20,7 +20,7 @@ const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
 const ROWS = [10, 10, 10, 10, 10, 10, 10, 10, 10, 3000];
 const CATCH_UP_MS = 120_000;
 
-describe('a logical replication subscription on a branch', () => {
+describe('a branch subscribes to another Postgres, and applies each change once', () => {
   let platform: TestPlatform;
   let publisher: VanillaPostgres;
   let source: Client;
@@ -190,7 +190,7 @@ describe('a logical replication subscription on a branch', () => {
     }
   });
 
-  test('branching and exporting disable subscriptions, and do not undo later user changes', async () => {
+  test('a new branch or an export has its subscriptions disabled, until the user enables them', async () => {
     const created = await platform.cli(['branches', 'create', '--name', 'copy']);
     assert.match(created.stdout, /^subscriptions +disabled here, because main still uses them: news$/m);
     const copy = (await platform.cli(['connection-string', 'copy'])).stdout.trim();
@@ -225,7 +225,7 @@ describe('a logical replication subscription on a branch', () => {
     assert.deepEqual((await client.query(progress)).rows, [{ subenabled: false, is_kept: true }]);
   });
 
-  test('an import disables subscriptions once, and later starts leave them alone', async () => {
+  test('an import disables subscriptions, but later compute starts do not disable them again', async () => {
     const target = join(directoryForExports(), 'data');
     await platform.cli(['export', 'main', '--pgdata', target]);
     const elsewhere = new VanillaPostgres(version, target);

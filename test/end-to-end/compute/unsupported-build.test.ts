@@ -30,7 +30,7 @@ function withRenamed(name: string): Buffer {
   return Buffer.from(original.toString('latin1').replaceAll(`${name}\0`, `${name.toUpperCase()}\0`), 'latin1');
 }
 
-test('the first start with a build that lacks a symbol fails with the reason and the next step', async (t) => {
+test('Strata refuses to start, and says why, if the Postgres build lacks a required symbol', async (t) => {
   install(withRenamed('fmgr_nbuiltins'));
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
   t.after(() => rmSync(dataDir, { recursive: true, force: true }));
@@ -38,7 +38,7 @@ test('the first start with a build that lacks a symbol fails with the reason and
   await assert.rejects(start, /this Postgres is not supported: it does not export fmgr_nbuiltins: use an unmodified/);
 });
 
-test('a client is told why a Postgres build is unsupported, and a supported one has its data', async (t) => {
+test('an unsupported Postgres build fails a connection with the reason, and loses no data', async (t) => {
   install(original);
   const platform = await TestPlatform.start({ args });
   t.after(() => platform.destroy());

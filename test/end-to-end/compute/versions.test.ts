@@ -5,7 +5,7 @@ import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 import { testsVersion } from '../../harness/vanilla.ts';
 import { checkVersion, placeOf, restartCold } from './version-workload.ts';
 
-describe('projects on non-default major versions', () => {
+describe('one platform runs projects of different Postgres major versions', () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -84,7 +84,7 @@ describe('projects on non-default major versions', () => {
     assert.match(stdout, /CREATE PUBLICATION q FOR ALL TABLES EXCEPT \(.*hidden\), ALL SEQUENCES/);
   });
 
-  test('startup does not wait for a template cluster that only new projects need', async () => {
+  test('Strata starts without waiting for the initdb of a new default Postgres version', async () => {
     await platform.stop();
     await platform.start(['--pg-version', '16']);
     assert.doesNotMatch(platform.output, /initialising/);

@@ -92,7 +92,7 @@ async function useXidsUpTo(client: Client, xid: number): Promise<void> {
     END LOOP; END $$`);
 }
 
-describe('branches that have used many transaction IDs', () => {
+describe('a branch starts correctly after many transactions, and across wraparound', () => {
   let platform: TestPlatform;
   const restartFromNothing = async (connectionString: string): Promise<Client> => {
     for (const { pid, dataDir } of platform.postmasters()) {

@@ -18,7 +18,7 @@ interface Way {
 
 const TLS = { ssl: { rejectUnauthorized: false } };
 
-describe('client access control', () => {
+describe('the proxy admits or rejects clients alike on every connection path', () => {
   let platform: TestPlatform;
   let ways: readonly Way[];
   let project: string;

@@ -26,7 +26,7 @@ const [outside] = Object.values(networkInterfaces())
   .flatMap((addresses) => addresses ?? [])
   .filter(({ internal, family }) => !internal && family === 'IPv4');
 
-describe('the platform’s own CA', () => {
+describe("clients can verify Strata's servers with the CA certificate that Strata generates", () => {
   let platform: TestPlatform;
   let root: string;
   /** Returns the connection string for remote clients that reach this machine at `host`. */
@@ -68,7 +68,7 @@ describe('the platform’s own CA', () => {
     }
   });
 
-  test("connection strings built from an endpoint's API host pass verification", { skip: noPsql }, async () => {
+  test('TLS verification succeeds for the host name that the API gives an endpoint', { skip: noPsql }, async () => {
     const [endpoint] = await platform.cliJson<{ host: string }[]>(['endpoints', 'list']);
     const { username, password } = new URL(platform.connectionString);
     const built = `postgresql://${username}:${password}@${endpoint!.host}/stratadb?channel_binding=require`;

@@ -20,7 +20,7 @@ const run = promisify(execFile);
 const DRIVERS = ['parts', 'pg', 'postgres', 'drizzle', 'knex', 'typeorm', 'sequelize', 'kysely', 'prisma'];
 const BRANCHES = ['main', 'dev'];
 
-describe('a pasted connection string', () => {
+describe("a branch's connection string works unchanged in drivers, shells and .env files", () => {
   let platform: TestPlatform;
   let directory: string;
   /** Connection strings by branch name. */
