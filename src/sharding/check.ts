@@ -10,7 +10,7 @@ import { OWN_QUERY, readCatalog } from './schema/catalog.ts';
 import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './schema/declaration.ts';
 import { type SchemaProblem, schemaProblems } from './schema/problems.ts';
 
-/** The fields are those of `strata shards check --output json`. */
+/** The result of a shard check, as `strata shards check --output json` prints it. */
 export interface ShardCheck {
   readonly tables: readonly { readonly name: string; readonly class: TableClass['kind']; readonly key?: string }[];
   readonly problems: readonly SchemaProblem[];
@@ -90,7 +90,10 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
   }
 }
 
-/** Replaces the placeholders of pg_stat_statements that are not valid SQL. All positions stay the same. */
+/**
+ * Replaces the placeholders in a pg_stat_statements query that are not valid SQL. Each replacement has the same length
+ * as the original, so that error positions stay correct.
+ */
 function parsable(query: string): string {
   return (
     query

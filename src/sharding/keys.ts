@@ -6,7 +6,10 @@ import { Rejection } from './rejection.ts';
 
 export type KeyType = 'integer' | 'text' | 'uuid';
 
-/** Maps pg_catalog type names to key types. A cast within one key type preserves the value, or fails. */
+/**
+ * Maps the names of built-in types to shard key types. A cast between two types with the same key type, such as int4
+ * and int8, either preserves the value or fails.
+ */
 export const KEY_TYPES: ReadonlyMap<string, KeyType> = new Map([
   ['int2', 'integer'],
   ['int4', 'integer'],

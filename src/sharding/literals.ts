@@ -27,7 +27,7 @@ const BACKSLASH = 0x5c;
 const PERIOD = 0x2e;
 const ZERO = 0x30;
 
-/** Byte classes for the scanner. The first three can continue an identifier. */
+/** Classes of bytes in SQL text. A LETTER, DIGIT or DOLLAR can continue an identifier. */
 const LETTER = 0;
 const DIGIT = 1;
 const DOLLAR = 2;
@@ -96,7 +96,10 @@ export function findLiterals(bytes: Buffer, from: number, to: number): Literals 
   return isUtf8(bytes.subarray(from, to)) ? { shape: shape.toString('utf8', 0, length), values } : undefined;
 }
 
-/** Returns the statement with its i-th literal replaced by the constant `markers[i]`. String markers have no quotes. */
+/**
+ * Turns a statement's shape back into SQL that can be parsed. Each literal's placeholder becomes a unique constant, its
+ * marker. `markers[i]` is the marker of the i-th literal, without quotes if it is a string.
+ */
 export function withMarkers(shape: string): { readonly sql: string; readonly markers: readonly string[] } {
   const markers: string[] = [];
   let sql = '';
@@ -144,7 +147,10 @@ function stringEnd(bytes: Buffer, start: number, to: number): number {
   return -1;
 }
 
-/** Returns the end offset of a token that is not a literal, or -1 if it is unsafe. */
+/**
+ * Returns the end offset of a token that is not a literal. Returns -1 if the token, such as the start of a comment,
+ * could make this simple scanner read the text differently from Postgres.
+ */
 function tokenEnd(bytes: Buffer, from: number, at: number, to: number): number {
   const next = at + 1 < to ? bytes[at + 1]! : 0;
   switch (String.fromCharCode(bytes[at]!)) {
@@ -184,8 +190,8 @@ function numberEnd(bytes: Buffer, at: number, to: number): number {
 }
 
 /**
- * Returns `at`, the end offset of a number in SQL text, or -1 if a word or a period directly follows the number.
- * Versions of Postgres differ in how they read such text.
+ * Checks the text after a number that ends at offset `at`. Returns -1 if a word or a period directly follows, because
+ * Postgres versions differ in how they read such text. Otherwise, returns `at`.
  */
 function wordEnd(bytes: Buffer, at: number, to: number): number {
   return at < to && (KINDS[bytes[at]!]! <= DOLLAR || bytes[at] === PERIOD) ? -1 : at;

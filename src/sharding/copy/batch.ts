@@ -2,7 +2,9 @@
 import { Rejection } from '../rejection.ts';
 
 export const ALL_SHARDS = -1;
-/** The shard that gets rows without a key, for which Postgres then raises its own error. */
+/**
+ * The shard that gets the COPY rows whose shard key is missing or NULL. Postgres on that shard then reports the error.
+ */
 export const FIRST_SHARD = 0;
 export const ROW_BYTES_MAX = 256 * 1024 * 1024;
 

@@ -23,7 +23,7 @@ export class KeyField {
     this.#default = format.defaultMarker === null ? undefined : Buffer.from(format.defaultMarker);
   }
 
-  /** Returns the shard of one line. `lineEnd` excludes the line terminator. */
+  /** Returns the index of the shard that must get one line of COPY data. `lineEnd` excludes the line terminator. */
   shardOf(data: Buffer, start: number, lineEnd: number): number {
     const { kind, keyIndex, forceNull, forceNotNull } = this.#format;
     const isCsv = kind === 'csv';

@@ -21,7 +21,10 @@ const WORD_OFFSETS = Uint8Array.from(
 const block = new Uint8Array(64);
 const view = new DataView(block.buffer);
 
-/** Returns the bucket of a short key, or -1 if the caller must use the general functions. */
+/**
+ * Returns the bucket of a shard key. Returns -1 if the key is too long or not in its usual form; the caller must then
+ * use `bucketOf(canonicalKey(...))`.
+ */
 export function shortKeyBucket(type: KeyType, isBinary: boolean, data: Buffer, start: number, end: number): number {
   if (end - start > KEY_BYTES_MAX) return -1;
   let length: number;

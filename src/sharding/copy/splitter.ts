@@ -19,7 +19,7 @@ const RETAINED_BYTES_MAX = 1024 * 1024;
 export class CopySplitter {
   readonly #reader: RowReader;
   readonly #batch: Batch;
-  /** Buffered input, starting with the incomplete row. */
+  /** The COPY data that is not routed yet. It starts with a row that has only partly arrived. */
   #pending: Buffer = EMPTY;
   #pendingBytes = 0;
 
@@ -38,7 +38,10 @@ export class CopySplitter {
     return this.#split(chunk, false);
   }
 
-  /** Returns each shard's remaining bytes at CopyDone. Throws `Rejection`. */
+  /**
+   * Call when the client sends CopyDone. Returns the bytes that remain to be sent to each shard. Throws `Rejection` if
+   * those last bytes cannot be routed.
+   */
   end(): Buffer[] {
     return this.#split(EMPTY, true);
   }

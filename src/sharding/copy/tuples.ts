@@ -40,7 +40,8 @@ export class TupleReader implements RowReader {
       start = end;
     }
     if (!isLast) return start;
-    // Forward truncated data, so that Postgres decides whether it is an error.
+    // The binary COPY data ends in the middle of the header or a row. Forward the rest anyway, so that Postgres decides
+    // whether that is an error.
     batch.add(this.#part === 'header' ? ALL_SHARDS : FIRST_SHARD, data.length);
     return data.length;
   }

@@ -22,10 +22,10 @@ const OBJECTS = `
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
 /**
- * Sets the cost of the built-in regex, LIKE and jsonb predicates, which can raise an error. They must not be evaluated
- * on leftover rows that belong to another shard, so they must run after the shard key comparison. Postgres evaluates a
- * scan's conditions in order of increasing cost, and a slightly higher cost achieves that. Conditions with more than
- * one function call already cost more than the comparison.
+ * Sets the planner cost of the built-in regex, LIKE and jsonb predicates. They can raise an error, so they must not be
+ * evaluated on leftover rows that belong to another shard. Postgres evaluates a scan's conditions in order of
+ * increasing cost, so a slightly higher cost makes them run after the shard key comparison. A condition with several
+ * function calls already costs more than that comparison.
  */
 const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
@@ -114,8 +114,9 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
 }
 
 /**
- * Upgrades a database that an earlier release sharded to this release's functions and guards. Each shard upgrades
- * independently, so the new functions must keep working for that release's routers and agents.
+ * Upgrades the SQL functions and shard key triggers of a database that an earlier Strata release has sharded. Each
+ * shard is upgraded independently, so the new functions must keep working for the routers and agents of the earlier
+ * release.
  */
 export async function upgrade(client: Client): Promise<void> {
   if ((await revisionOf(client)) === 1) await client.query(UPGRADE);

@@ -55,8 +55,8 @@ const HIGHEST_ID = `
   WHERE class = 'sharded' AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')`;
 
 /**
- * Returns the lowest shard number whose range of sequence values, and all later ranges, are unused. May scan the
- * sharded tables.
+ * Returns the lowest shard number that a new shard can take without reusing IDs: the sequence ranges of that number and
+ * of all higher numbers are unused. May scan the sharded tables.
  */
 export async function firstFreeNumber(client: Client): Promise<number> {
   await client.query('SET search_path = pg_catalog, pg_temp');

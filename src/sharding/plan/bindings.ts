@@ -17,8 +17,8 @@ export class Slot {
   readonly type: KeyType | undefined;
   readonly #source: KeySource | undefined;
   /**
-   * The columns or expressions that fix this one to a single value. Undefined until it is known to equal a constant or
-   * parameter.
+   * The other columns or expressions from which it follows that this one has a single value. Empty for a constant or a
+   * parameter. Undefined while this one is not known to have a single value.
    */
   #reasons: readonly Slot[] | undefined;
   readonly #waiting: Rule[] = [];

@@ -1,4 +1,6 @@
-/** Finds the equalities in a SQL condition, and those of their operands that could determine a shard key. */
+/**
+ * Finds the equalities in a SQL condition, and determines which of their operands could be a shard key or its value.
+ */
 import type { Node } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
 import { names } from '../parse.ts';

@@ -24,7 +24,7 @@ export interface AllShardsPlan {
    * first.
    */
   readonly needsClean: boolean;
-  /** Set if the statement is an error outside a transaction block. */
+  /** Set if Postgres rejects the statement outside a transaction block. */
   readonly needsBlock?: true;
   readonly declared?: Declared;
   /**

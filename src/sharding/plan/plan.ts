@@ -40,9 +40,9 @@ export type Plan = {
      * server.
      */
     | { readonly route: 'home'; readonly writes: boolean }
-    /** The statement writes a reference table, whose copies must all change. */
+    /** The statement writes a reference table, so the table's copy on every shard must be changed. */
     | ReferencePlan
-    /** COPY FROM, whose rows go to the shards of their keys. */
+    /** The statement is a COPY FROM into a sharded table. Each row goes to the shard of its key. */
     | { readonly route: 'copy'; readonly format: CopyFormat }
     | AllShardsPlan
     | SessionPlan
@@ -89,7 +89,8 @@ function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
-    // A statement that calls `set_config` must be safe to repeat, because every shard of the transaction runs it.
+    // Every shard of the transaction runs a statement that calls `set_config`. The statement must therefore use no user
+    // tables, and call no other function that could have side effects.
     const isRepeatable = !usage.usesUserTables && !usage.callsVolatile && confirmed === undefined;
     if (isRepeatable) return { route: 'session', action: 'set' };
     const message = 'set_config in a statement with tables or other volatile functions is not supported';

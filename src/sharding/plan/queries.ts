@@ -113,7 +113,7 @@ export class Queries {
     });
   }
 
-  /** Finds the subqueries and function calls in any part of a parse tree. */
+  /** Walks any part of a parse tree, analyzes the subqueries in it, and records the functions that it calls. */
   expressions(tree: unknown, scope: Scope): void {
     if (typeof tree !== 'object' || tree === null) return;
     this.#usage.visit();

@@ -31,8 +31,8 @@ export interface From {
   /** The columns of the FROM clause, for resolving unqualified names and `*`. */
   readonly columns: readonly Column[];
   /**
-   * The slots of this FROM clause's own columns. A condition at this query level filters their rows, so it can restrict
-   * them to one shard key value.
+   * The `Slot` objects, which track shard key values, for the columns of this FROM clause. A condition at this query
+   * level filters these columns' rows, so it can restrict the columns to one value.
    */
   readonly slots: readonly Slot[];
 }

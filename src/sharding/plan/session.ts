@@ -9,7 +9,7 @@ export interface SessionPlan {
     | 'commit'
     | 'rollback'
     | 'rollback-to'
-    | 'set' // Every shard of the transaction must repeat the statement.
+    | 'set' // changes session state, so every shard of the transaction must repeat it
     | 'local' // Any single shard can run the statement.
     | 'discard';
   /** The cursor that FETCH, MOVE or CLOSE names. */

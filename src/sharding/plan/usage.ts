@@ -8,7 +8,10 @@ import type { InList } from './conditions.ts';
 
 /** Functions of Postgres and its contrib modules that run SQL from their arguments. */
 const RUNS_SQL = /^(?:\w+_to_xml\w*|ts_stat|ts_rewrite|dblink\w*|crosstab\d?|connectby|xpath_table)$/;
-/** Sequence functions that could read or change the wrong sequence, because each shard has its own. */
+/**
+ * Sequence functions that are unsafe on a sharded database. Each shard has its own copy of a sequence, so they could
+ * read or change the wrong copy.
+ */
 const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
 /**
  * Matches the names of functions whose result depends on which server runs them. Volatile functions are also treated as
@@ -25,7 +28,7 @@ const EXPANSIONS_MAX = 2000;
 const NODES_MAX = 2_000_000;
 
 export interface Use {
-  /** Description for messages, such as `table public.orders`. */
+  /** Names the table or function in error messages, for example `table public.orders`. */
   readonly what: string;
   readonly location: number | undefined;
 }
@@ -96,7 +99,10 @@ export class Usage {
     return tableClass;
   }
 
-  /** Records a write to a table. With `onlyInserts`, cascades to other tables are not considered. */
+  /**
+   * Records that the statement writes a table. If `onlyInserts` is true, the tables that foreign key actions could
+   * change are ignored, because an insert triggers no such action.
+   */
   write(table: Relation, location: number | undefined, onlyInserts: boolean): TableClass {
     const what = `table ${qualifiedName(table)}`;
     if (table.query !== null) {

@@ -25,7 +25,10 @@ export interface Combination {
 
 export type TextRow = readonly (string | null)[];
 
-/** Types that Postgres cannot read back from their text form, or not on another server. */
+/**
+ * Matches the types that cannot be sent between shards as text. Postgres either cannot parse their text form, or needs
+ * the same server's catalog to do so.
+ */
 const NOT_PORTABLE = /^(?:record|reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type))(?:\[\])?$/;
 
 const EXACT_SUMS = ['bigint', 'numeric', 'money', 'interval'];
@@ -40,8 +43,8 @@ export function combinationSql(
   const unfit = typeNames.find((type) => NOT_PORTABLE.test(type));
   if (unfit !== undefined) throw notScatterable(`sorting, limiting or grouping rows with type ${unfit}`);
 
-  // A first row of typed NULLs gives the VALUES list its column types. A NULL of type `name` is given the default
-  // collation, because that type's built-in collation could otherwise override the collation of the original column.
+  // The first row of the VALUES list has typed NULLs, which set the column types. A NULL of type `name` gets COLLATE
+  // "default". Otherwise, the built-in collation of `name` could override the collation of the original column.
   const typed = typeNames.map((type) => `NULL::${type}${/^name(?:\[\])?$/.test(type) ? ' COLLATE "default"' : ''}`);
   const values = [typed, ...rows.map((row) => row.map(literal))].map((row) => `(${row.join(',')})`).join(',');
   const received = `WITH original AS (${original}) SELECT * FROM (VALUES ${values} OFFSET 1) v`;

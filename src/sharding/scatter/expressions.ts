@@ -1,6 +1,7 @@
 /**
- * Accepts only expressions and subqueries that have the same value on every shard, including those in views and
- * policies. A subquery must not depend on the order of a reference table's rows, which differs between shards.
+ * Checks the expressions of a scatter read. Only expressions and subqueries that have the same value on every shard are
+ * accepted, also inside views and policies. A subquery must not depend on the order of a reference table's rows, which
+ * differs between shards.
  */
 import type { FuncCall, Node, RangeVar, SelectStmt, TypeCast } from 'libpg-query';
 import { names, parseStatements } from '../parse.ts';

@@ -8,13 +8,16 @@ import type { A_Expr, Node, SelectStmt } from 'libpg-query';
 import { contains, names, parseStatements } from '../parse.ts';
 
 /**
- * Operators that never raise an error. They are not wrapped in a CASE that checks the row's bucket first, because CASE
- * would prevent index use.
+ * Operators that never raise an error, even on another shard's leftover rows. Other operators are wrapped in a CASE
+ * that checks the row's bucket first. These are not, because CASE would prevent index use.
  */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
-/** OFFSET 0 keeps Postgres from moving the expressions of a subquery into the scan of the table that it refers to. */
+/**
+ * An OFFSET 0 clause. It is added to a subquery as an optimization barrier, so that Postgres cannot move the subquery's
+ * expressions into the scan of the outer table that they refer to.
+ */
 const OFFSET_ZERO: SelectStmt = { limitOffset: { A_Const: { ival: {} } }, limitOption: 'LIMIT_OPTION_COUNT' };
 
 /** Wraps an expression so that it is evaluated only for rows that satisfy `isOwned`, the bucket condition. */

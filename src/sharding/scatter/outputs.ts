@@ -41,7 +41,10 @@ export function sortKeysOf(select: SelectStmt, outputs: readonly Output[]): Sort
   });
 }
 
-/** The index of the output that a position or a bare name refers to. Postgres rejects ambiguous names. */
+/**
+ * Returns the index of the output column that an ORDER BY or GROUP BY item refers to by position or unqualified name.
+ * An ambiguous name needs no check here, because Postgres rejects it.
+ */
 export function findOutput(node: Node, outputs: readonly Output[]): number | undefined {
   if ('A_Const' in node) {
     const index = (node.A_Const.ival?.ival ?? 0) - 1;

@@ -122,7 +122,10 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
     const names = columns.map(({ type }) => typeNames.get(type)!);
     return run(shards[0]!.client, combineQuery(plan, names, rows), parameters);
   };
-  /** Compares one read with the oracle, and returns whether Postgres accepts the statement. */
+  /**
+   * Asserts that a scatter read gives the same result or error in every shard layout as on an unsharded Postgres.
+   * Returns false if the unsharded Postgres rejects the statement.
+   */
   const compare = async (read: Read): Promise<boolean> => {
     const [text, ...values] = typeof read === 'string' ? [read] : read;
     const plan = planOf(text);

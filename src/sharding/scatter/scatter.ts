@@ -21,8 +21,8 @@ import { analyzeSource } from './source.ts';
 import { expressionSql, notScatterable, selectSql } from './sql.ts';
 
 /**
- * Marks where a shard's query gets its condition on buckets. The marker is random, so that no user's statement contains
- * it.
+ * A placeholder in the per-shard query, which is later replaced by the condition that selects the shard's own buckets.
+ * It is random, so that no user's statement contains it.
  */
 const IS_OWNED = `owned_${randomBytes(16).toString('hex')}`;
 
@@ -30,12 +30,15 @@ const IS_OWNED = `owned_${randomBytes(16).toString('hex')}`;
 export interface ScatterPlan {
   readonly isCombined: boolean;
   readonly isCopy: boolean;
-  /** Whether the first CopyData of each shard is a header line. */
+  /** True if each shard's COPY output starts with a header line, in its first CopyData message. */
   readonly hasHeader: boolean;
   /** The text of the shard query, split at each place where a condition on `bucket` must be inserted. */
   readonly pieces: readonly string[];
   readonly bucket: string;
-  /** The read must be rejected if row security is active for this table (source.ts). */
+  /**
+   * The name of a table with a row security policy that could fail on another shard's leftover rows (source.ts). The
+   * scatter read must be rejected if row security is active for that table.
+   */
   readonly unsafePolicyTable?: string;
   readonly combination?: Combination;
 }

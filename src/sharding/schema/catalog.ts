@@ -58,7 +58,7 @@ export interface Column {
 /** A unique index, or the index of an exclusion constraint. */
 export interface UniqueIndex {
   readonly name: string;
-  /** The plain columns that the index compares for equality. */
+  /** The columns that the index compares for equality. Indexed expressions are left out. */
   readonly columns: readonly string[];
 }
 
@@ -198,7 +198,10 @@ export const CATALOG_OBJECT = `json_build_object(
   'relations', (SELECT json_agg(r) FROM (${RELATIONS}) r), 'routines', (SELECT json_agg(r) FROM (${ROUTINES}) r),
   'implicitRoutines', ARRAY(${IMPLICIT_ROUTINES}))`;
 
-/** The statements that read the catalog. They run as one implicit transaction. */
+/**
+ * The SQL statements that read the session's search path and the catalog for the shard planner. They run as one
+ * implicit transaction.
+ */
 const CATALOG = `
   SELECT ${OWN_QUERY} pg_catalog.to_json(pg_catalog.current_schemas(true)) AS value;
   SELECT ${OWN_QUERY} pg_catalog.set_config('search_path', '', true), pg_catalog.set_config('jit', 'off', true);

@@ -106,8 +106,9 @@ export class ShardedSchema {
   }
 
   /**
-   * Returns the row security policies that apply to the session when a statement names the table directly. Do not use
-   * this for a table within a view, where the policies apply to the view's owner instead.
+   * Returns the table's row security policies, or none if the session's role is exempt from them. Use this only if the
+   * statement names the table directly. Within a view, Postgres applies the policies to the view's owner instead of the
+   * session's role.
    */
   policiesOf(table: Relation): readonly string[] {
     return this.#exempt.includes(qualifiedName(table)) ? [] : table.policies;

@@ -15,7 +15,10 @@ import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './de
 
 const FORMAT = 1;
 
-/** The home shard's catalog, and its OIDs of types and tables by name. */
+/**
+ * A description of the home shard's schema: its catalog, and a map from the names of its types and tables to their
+ * OIDs.
+ */
 export interface Described {
   readonly catalog: Catalog;
   readonly oids: Readonly<Record<string, number>> | null;
@@ -36,7 +39,7 @@ export interface StoredSchema {
    */
   readonly id: number;
   readonly content: SchemaContent;
-  /** Pairs of this shard's OID and the home shard's OID, where the two differ. */
+  /** For each type or table whose OID differs between this shard and the home shard: both OIDs. */
   readonly oids: readonly (readonly [own: number, home: number])[];
 }
 
@@ -67,7 +70,10 @@ export function schemaOf({ format, catalog, declaration, keyType }: SchemaConten
   throw new StrataError('conflict', `the sharded schema has format ${format}: upgrade this proxy`);
 }
 
-/** The schema after a DDL statement. Throws ST-S015 if rows would then be on the wrong shards. */
+/**
+ * Returns the sharded schema that results from a DDL statement. Throws a Rejection (ST-S015) if existing rows would be
+ * on the wrong shards under that schema.
+ */
 export function nextSchema(before: ShardedSchema, catalog: Catalog, declared?: Declared): ShardedSchema {
   const classes = new Map<number, TableClass>();
   for (const table of before.catalog.relations.filter(isUserTable)) classes.set(table.oid, before.classOf(table));
