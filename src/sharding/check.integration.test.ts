@@ -171,7 +171,7 @@ test('a function that the user has declared safe may run in a statement with a s
   );
 });
 
-test('a function behind an operator must be declared safe before any statement is routed', async () => {
+test('all statements are rejected while an operator calls a function not declared shard-safe', async () => {
   await client.query(`
     CREATE FUNCTION beats(int, int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM orders';
     CREATE OPERATOR >>> (LEFTARG = int, RIGHTARG = int, FUNCTION = beats)`);
@@ -194,7 +194,7 @@ test('text and UUID shard keys are recognized through the casts that Postgres ad
   await assertVerdicts({ 'SELECT * FROM sites WHERE token = $1::uuid': 'shard' }, { ...only, key: 'token' });
 });
 
-test('values that Postgres stores as the same key have the same canonical text', async () => {
+test('spellings of a shard key that Postgres treats as equal map to the same canonical text', async () => {
   const uuid = 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11';
   const cases = [
     ['integer', 'int8', ['7', '+7', ' 007 ']],
@@ -235,7 +235,7 @@ test('a routing error points to the table or view in the SQL text that caused it
   );
 });
 
-test('a syntax error has a position, and unparsable syntax in a view names the view', async () => {
+test('a syntax error reports its position, or the view whose definition cannot be parsed', async () => {
   const { statements } = await checkShards(client, DECLARATION, [
     "SELECT 'é😀' FROM FROM",
     'REPACK orders',
@@ -257,7 +257,7 @@ test('a syntax error has a position, and unparsable syntax in a view names the v
   });
 });
 
-test('the constraints and functions that would not hold across shards are reported', async () => {
+test('the shard check reports constraints and functions that would break across shards', async () => {
   const { problems } = await checkShards(client, DECLARATION, ['SELECT 1']);
   assert.deepEqual(
     problems.map(({ object, message }) => `${object}: ${message.split(':')[0]}`),

@@ -15,7 +15,7 @@ function splitter(options: string, type: KeyType = 'integer'): CopySplitter {
   return new CopySplitter(copyFormat(statement.CopyStmt, {} as Relation, 'k'), type, [ALL_BUCKETS]);
 }
 
-void describe('splitting COPY data among shards', () => {
+void describe('the COPY splitter routes rows by shard key, and rejects what it cannot route', () => {
   before(loadParser);
 
   test('COPY options that shards cannot honour exactly are rejected', () => {
