@@ -37,8 +37,8 @@ export interface Agent {
 /** Starts, stops, configures and observes computes. */
 export interface ComputeLifecycle {
   /**
-   * Resolves when the compute accepts connections and the catalog is applied. Succeeds if the compute is already
-   * running.
+   * Starts a compute. Resolves when it accepts connections, and the role and database changes in `spec.catalog` are
+   * applied. Succeeds if the compute is already running.
    */
   start(spec: ComputeSpec): Promise<StartedCompute>;
   /** Returns the endpoint's compute, or undefined if it is not running, still starting or already stopping. */
@@ -60,8 +60,8 @@ export interface ComputeLifecycle {
   sendWal(endpointId: string): Promise<void>;
   activity(endpointId: string): Promise<ActivitySample>;
   /**
-   * Makes an idle compute run its pending autovacuum work, once for each value of `idleSinceMs`. Resolves immediately
-   * to whether that work is still running.
+   * Makes an idle compute run its pending autovacuum work. `idleSinceMs` identifies the idle period, and the work is
+   * started only once per period. Does not wait for the work, and resolves to true while it is still running.
    */
   maintain(endpointId: string, idleSinceMs: number): Promise<boolean>;
   /** Returns how much of the branch's WAL a running replica has not replayed yet. Undefined for any other compute. */
@@ -70,7 +70,9 @@ export interface ComputeLifecycle {
   memory(): Promise<HostMemory>;
   /** Registers a listener that is called when a compute stops unexpectedly. */
   onExit(listener: ComputeExitListener): void;
-  /** Registers the handler for requests from SQL functions. */
+  /**
+   * Registers the handler for the requests that Strata's SQL functions send from inside a compute, to compare branches.
+   */
   onQuestion(answerer: SqlAnswerer): void;
 }
 
@@ -80,7 +82,7 @@ export interface ComputeLifecycle {
  */
 export type FileOwner = { readonly kind: 'live'; readonly timelineId: string } | { readonly kind: 'deleted' | 'none' };
 
-/** The caches, sockets and logs of computes. */
+/** Manages the files that computes leave on a host: caches, sockets and logs. */
 export interface ComputeFiles {
   /** The disk space of the endpoint's cache, including the WAL in it. */
   cacheBytes(endpointId: string): Promise<number>;
@@ -122,9 +124,9 @@ export interface ComputeAdmin {
   /** Inspects a running primary for anything that prevents a major upgrade or does not survive it. */
   upgradeInventory(endpointId: string): Promise<UpgradeInventory>;
   /**
-   * Completes a major upgrade on the new cluster's compute. Installs the platform's SQL objects, and grants project
-   * owners their privileges for the new Postgres version. Also gives each of `extensions` the owner that it had in the
-   * old cluster.
+   * Completes a major upgrade on the compute of the upgraded Postgres cluster. Installs the platform's SQL objects, and
+   * grants project owners their privileges for the new Postgres version. Also gives each of `extensions` the owner that
+   * it had before the upgrade.
    */
   finishUpgrade(endpointId: string, fromPgVersion: number, extensions: UpgradeInventory['extensions']): Promise<void>;
   /** Runs ANALYZE on the tables that lack planner statistics. Resolves to a message for each failure. */
@@ -149,7 +151,10 @@ export interface ComputeAdmin {
   preloadLibraries(pgVersion: number): Promise<readonly PreloadLibrary[]>;
 }
 
-/** Diff, merge and schema copy. All computes of one call must be reachable from one agent. */
+/**
+ * Diffs, merges and schema copies between running computes. The agent that executes a call must be able to connect to
+ * every compute that the call names.
+ */
 export interface ComputeMerger {
   /** Reports to `reader` how the rows of two running computes differ. */
   compareRows(
@@ -172,9 +177,9 @@ export interface ComputeMerger {
   /** Returns whether a transaction of a running compute has committed. */
   isCommitted(endpointId: string, xid: string): Promise<boolean>;
   /**
-   * Starts both computes, copies the schema of `from` into `to`, which must still be a fresh template, and suspends
-   * `to`. Resolves to the resulting catalog. `withData` also copies rows, large objects, sequence values and
-   * subscriptions.
+   * Starts both computes, copies the schema of `from` into `to`, and suspends `to`. The Postgres cluster of `to` must
+   * still be an unused copy of the template. Resolves to its roles and databases after the copy. `withData` also copies
+   * rows, large objects, sequence values and subscriptions.
    */
   copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean): Promise<ClusterCatalog>;
 }
@@ -184,8 +189,8 @@ export interface SchemaComparison {
   /** The database to compare. Undefined means all databases. */
   readonly database?: string | undefined;
   /**
-   * The common ancestor of both clusters. `either` means that one of the two is the ancestor, and undefined that they
-   * have none.
+   * The compute that has the common ancestor of the two compared states. `either` means that one of the two is itself
+   * the ancestor of the other. Undefined means that they have no common ancestor.
    */
   readonly origin: { readonly endpointId: string } | 'either' | undefined;
 }
@@ -195,7 +200,10 @@ export interface EndpointMerge extends RowMerge {
   readonly theirEndpointId: string;
 }
 
-/** The parts of a Postgres cluster that a diff of rows and schemas does not show. A fast-forward must not lose them. */
+/**
+ * Describes the parts of a Postgres cluster that a diff of rows and schemas does not show. A fast-forward replaces the
+ * target's whole cluster, so it must check that none of these parts would be lost.
+ */
 export interface ClusterInventory {
   /**
    * Hashes of the definitions that a merge does not carry over: roles, memberships, databases, settings and some kinds
@@ -214,7 +222,7 @@ export interface ClusterInventory {
   readonly logicalSlots: readonly string[];
   readonly enabledSubscriptions: readonly string[];
   readonly preparedTransactions: readonly string[];
-  /** The process IDs of the clients whose open transaction has written. */
+  /** The backend process IDs of the client sessions whose open transaction has modified data. */
   readonly writerPids: readonly number[];
 }
 
@@ -232,7 +240,10 @@ export interface UpgradeInventory extends Pick<
    * `membersOfOwners` and `otherRoleManagers`.
    */
   readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
-  /** The memberships in project owner roles, each as the text `MEMBER in OWNER` with the two role names. */
+  /**
+   * The role memberships in which the granted role is a project owner. Each is formatted as `MEMBER in OWNER`, with the
+   * names of the two roles.
+   */
   readonly membersOfOwners?: readonly string[];
   /** Roles that are not project owners, but have CREATEROLE, or ADMIN on a role that has other members. */
   readonly otherRoleManagers?: readonly string[];
@@ -241,6 +252,8 @@ export interface UpgradeInventory extends Pick<
 export interface UncomparedRows {
   readonly description: string;
   readonly databaseOid: number;
-  /** The relation's file number. Absent if the entry stands for a whole database. */
+  /**
+   * The file number of the relation whose rows a diff does not compare. Absent if that applies to the whole database.
+   */
   readonly relfilenode?: number;
 }

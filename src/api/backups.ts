@@ -29,7 +29,7 @@ export interface BackupAdmin {
   cancel(id: string): Promise<BackupStatus>;
 }
 
-/** The backup may contain the timeline's state at any LSN from `lsn` to `lastLsn`. */
+/** The range of LSNs at which a backup may have captured a timeline: from `lsn` to `lastLsn`. */
 export interface TimelineRange {
   readonly timelineId: string;
   readonly lsn: Lsn;

@@ -18,7 +18,7 @@ import { CONTROL_FILE_SIZE } from '../postgres/control-file.ts';
 import type { ControlFileParameters } from '../postgres/control-file.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 
-/** A relation fork of a basebackup. */
+/** The identity and size of one relation fork in a basebackup. Its pages are not included. */
 export interface BasebackupRelation {
   readonly spc: number;
   readonly db: number;
@@ -45,7 +45,7 @@ export interface AbsentFile {
 }
 
 interface BasebackupPosition {
-  /** The end of a complete record, where the compute's own WAL begins. */
+  /** The LSN of the basebackup. It is the end of a complete record, and the compute writes its WAL from there on. */
   readonly lsn: Lsn;
   /** The start of the record that ends at `lsn`. The next record must link back to it. */
   readonly prevRecordLsn: Lsn;
@@ -60,8 +60,8 @@ interface BasebackupPosition {
   /** The start LSN of the last checkpoint's record. */
   readonly checkpointLsn: Lsn;
   /**
-   * The end of the last checkpoint's record if that is a shutdown checkpoint, and otherwise 0. After a clean stop, it
-   * equals `lsn`.
+   * If the last checkpoint is a shutdown checkpoint, the LSN at which its record ends. Otherwise 0. After a clean stop
+   * of Postgres, it equals `lsn`.
    */
   readonly shutdownLsn: Lsn;
   /** The databases whose directories exist, including `global` (1664, 0). */
@@ -73,7 +73,10 @@ interface BasebackupPosition {
 export interface Basebackup extends BasebackupPosition {
   /** The control file that initdb wrote. */
   readonly controlFile: Buffer;
-  /** PG_VERSION files, filenode maps, the SLRU segments that are not absent, and two-phase state files. */
+  /**
+   * PG_VERSION files, filenode maps, two-phase state files, and the SLRU segments other than those listed in
+   * `absentFiles`.
+   */
   readonly files: readonly BasebackupFile[];
   /** The timeline's logical replication slots and the files that they need, for its primary. */
   readonly decodingFiles: readonly BasebackupFile[];
@@ -81,7 +84,10 @@ export interface Basebackup extends BasebackupPosition {
   readonly relations: readonly BasebackupRelation[];
 }
 
-/** The JSON half of an encoded basebackup. */
+/**
+ * The JSON header of an encoded basebackup. The control file, relation list and file contents follow in a binary
+ * attachment.
+ */
 export interface BasebackupHeader extends BasebackupPosition {
   readonly relationCount: number;
   readonly files: readonly { readonly path: string; readonly length: number }[];

@@ -33,7 +33,7 @@ export interface BaseChoice {
    * The base that the compute should use: one that the host already has, or else the timeline and LSN for a new one.
    */
   readonly point: BasePoint;
-  /** The indexes of the candidate bases that no compute can use again. */
+  /** The positions, in the request's `candidates` array, of the bases that no compute can ever use again. */
   readonly obsolete: readonly number[];
   /**
    * The blocks that may differ between the base's LSN and the compute's start, in ascending order. Each range is six

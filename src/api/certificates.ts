@@ -10,7 +10,10 @@ import type { Token } from '../base/trust/credentials.ts';
 
 /** Issues and renews the certificates of servers. */
 export interface CertificateSource {
-  /** Returns a certificate for these names and addresses, with the primary name first. */
+  /**
+   * Returns a TLS certificate for the host names and IP addresses in `names`. The caller must list the primary name
+   * first.
+   */
   for(names: readonly string[]): Promise<Certificate>;
   /** `listener` is called when servers should request their certificates again. */
   watch(listener: () => void): void;

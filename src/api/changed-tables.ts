@@ -9,7 +9,7 @@ export interface ChangedFiles {
   readonly fromLsn: string;
   readonly toLsn: string;
   readonly files: readonly FileChange[];
-  /** The number of changed transaction status pages. */
+  /** The number of changed SLRU pages, such as those that hold transaction statuses. */
   readonly statusPages: number;
   readonly indexBlocksRead: number;
 }
@@ -77,8 +77,9 @@ export function goneFiles(files: readonly FileChange[], names: CatalogNames<File
 }
 
 /**
- * Looks up relation names in the branch's own catalogs (`own`), and falls back to another branch's names for dropped
- * files.
+ * Combines two sources of relation names. A file is looked up in the branch's own catalogs (`own`) first. If it is one
+ * of the dropped files in `gone`, the lookup falls back to `others`, the catalogs of another branch or an earlier
+ * state.
  */
 export function withOldNames(
   own: CatalogNames<FileChange> | undefined,

@@ -30,7 +30,7 @@ export interface KubernetesOptions {
   /** The name prefix of the Kubernetes objects that the Helm chart creates. */
   readonly name: string;
   readonly podName: string;
-  /** The object store for the first start, which initializes the cluster. */
+  /** The object store's location. It is used at the control plane's first start, to initialize the Strata cluster. */
   readonly objectStore: string;
   /** How long an idle compute pod keeps its cache before it is deleted. */
   readonly lingerSeconds: number;
@@ -39,7 +39,10 @@ export interface KubernetesOptions {
 export interface ControlRunOptions extends RoleRunOptions {
   readonly role: 'control';
   readonly httpPort: number;
-  /** The metadata database's connection string. Undefined means the one that was used last. */
+  /**
+   * The metadata database's connection string. If undefined, the control plane uses the same one as at its previous
+   * start.
+   */
   readonly state: string | undefined;
   /** The certificate for the API and the proxies. If undefined, the cluster issues their certificates. */
   readonly tls?: { readonly certFile: string; readonly keyFile: string } | undefined;
@@ -48,7 +51,10 @@ export interface ControlRunOptions extends RoleRunOptions {
   readonly replaceAfterSeconds: number;
   /** Overrides the domain that was given to `strata cluster init`. */
   readonly domain?: string | undefined;
-  /** The proxy address in connection strings. Undefined means the address of one proxy. */
+  /**
+   * The proxy address to put in connection strings. If undefined, the control plane uses the address of one of the
+   * proxies.
+   */
   readonly proxyAddress?: ServiceAddress | undefined;
   readonly kubernetes?: KubernetesOptions | undefined;
 }
@@ -61,7 +67,10 @@ export interface NodeRunOptions extends RoleRunOptions {
   readonly joinToken: string | undefined;
   /** Present in a pod: the directory with its service account token, which replaces the join token. */
   readonly podIdentityDir?: string | undefined;
-  /** For a safekeeper: the only group that it may be a member of. */
+  /**
+   * For a safekeeper: restricts it to the safekeeper group with this number. Each project's WAL is stored on one such
+   * group.
+   */
   readonly group?: number | undefined;
   /** Options for a proxy. */
   readonly drainSeconds?: number | undefined;
@@ -77,9 +86,15 @@ export interface NodeRunOptions extends RoleRunOptions {
 
 export type RunOptions = ControlRunOptions | NodeRunOptions;
 
-/** The cluster operations for which the CLI must load the code of the roles. */
+/**
+ * The operations of `strata run` and `strata cluster` that need server-side code, which the CLI does not otherwise
+ * load.
+ */
 export interface ClusterTools {
-  /** Resolves when the role has been asked to stop, and has stopped. */
+  /**
+   * Runs one cluster role, such as a pageserver, in this process. Resolves when the role has been asked to stop, and
+   * has stopped.
+   */
   readonly run: (options: RunOptions) => Promise<void>;
   init(options: ClusterInitOptions): Promise<{ readonly apiKeyFile: string; readonly certificateFile: string }>;
   token(dataDir: string, role: NodeRole): Promise<string>;

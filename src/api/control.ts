@@ -62,7 +62,10 @@ export interface TimelineStatus {
   readonly newestLsn: Lsn;
   /** The size of the timeline's own history. Inherited history counts towards its ancestor. */
   readonly storedBytes: number;
-  /** The size of all databases at the head. Absent if it would have to be computed. */
+  /**
+   * The size of all databases at the branch's head. Absent if the size is not already known and would have to be
+   * computed.
+   */
   readonly logicalSizeBytes?: number;
 }
 
@@ -75,13 +78,19 @@ export interface StoredTimeline {
   readonly places: readonly string[];
   /** Why the timeline cannot be read, or has stopped ingesting. */
   readonly failure?: string;
-  /** The problems of reachable safekeepers that should have the timeline's complete WAL. */
+  /**
+   * One entry for each reachable safekeeper whose copy of the timeline's WAL is missing, corrupt or unwritable,
+   * although it should be complete.
+   */
   readonly logFaults: readonly LogFault[];
 }
 
 export interface LogFault {
   readonly safekeeper: number;
-  /** A safekeeper's problem with a timeline. `refused` means that the WAL is intact but cannot be written. */
+  /**
+   * The safekeeper's problem with its copy of the timeline's WAL. `refused` means that the copy is intact but cannot be
+   * written to.
+   */
   readonly kind: 'missing' | 'damaged' | 'refused';
   readonly reason?: string;
 }
@@ -97,8 +106,8 @@ export interface StoredTimelines {
 /** The control plane's interface to storage: the safekeepers and the pageserver. */
 export interface Storage {
   /**
-   * Major version upgrades of timelines. Absent in a multi-host cluster. An upgrade would run a project's Postgres on a
-   * host with storage credentials, which a cluster never does.
+   * Major version upgrades of timelines. Absent in a multi-host cluster, because an upgrade runs a project's Postgres
+   * on a host that has storage credentials. A multi-host cluster never runs Postgres on such a host.
    */
   readonly upgrades?: TimelineUpgrades | undefined;
   /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
@@ -166,8 +175,8 @@ export interface Storage {
   /** Returns the status of uploads to the object store, or undefined if there is no object store. */
   objectStore(): Promise<ObjectStoreStatus | undefined>;
   /**
-   * Returns one page of the changes in an ingested window. Throws `history-gone` if one of its LSNs is no longer
-   * retained.
+   * Lists the blocks that changed between two ingested LSNs, as one page of a paginated result. Throws `history-gone`
+   * if either LSN is no longer retained.
    */
   changes(request: ChangesRequest): Promise<ChangesPage>;
   /** Returns the rows of a table that differ between two LSNs. */
@@ -180,13 +189,13 @@ export interface Storage {
   /** Returns the LSN at which the histories of two points diverge. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * Considers the transactions that were open at `point` and may commit later in its timeline. Returns an LSN that
-   * precedes all their writes. Throws `history-gone` if that LSN is no longer retained.
+   * Returns an LSN that precedes every write of the transactions that were open at `point` and may commit later in its
+   * timeline. Throws `history-gone` if the resulting LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
   /**
-   * Finds the commit records of the transactions `xids` in the timeline's own WAL, after the LSN of `point`. Returns an
-   * empty map unless it finds all of them.
+   * Finds the commit records of the transactions `xids`. Searches the WAL of `point`'s timeline after `point`'s LSN,
+   * excluding WAL inherited from ancestors. Returns an empty map unless it finds all of them.
    */
   findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
   /**
@@ -216,17 +225,17 @@ export interface RoleSpec {
  */
 export interface CatalogSpec {
   /**
-   * The project's first role and database. If the cluster is still an unused template, its role and database are
-   * renamed to these.
+   * The project's first role and database. If the Postgres cluster is still an unused copy of the template, the
+   * template's role and database are renamed to these.
    */
   readonly first?: { readonly role: RoleSpec; readonly databaseName: string };
-  /** New passwords. Those of roles that no longer exist are skipped. */
+  /** Postgres roles whose passwords must be set. A role that no longer exists is skipped. */
   readonly passwords: readonly RoleSpec[];
   /** Present for a compute of a past state of a branch: the only roles that may log in to it. */
   readonly logins?: readonly string[];
 }
 
-/** The roles and databases of a cluster, however they were created. */
+/** The roles and databases of a Postgres cluster, whether they were created through the API or with SQL. */
 export interface ClusterCatalog {
   /** All roles except those of Postgres and the platform. */
   readonly roles: readonly ClusterRole[];
@@ -261,17 +270,20 @@ export interface ComputeSpec {
   /** The endpoint's own address on this machine, if it has one. */
   readonly address?: string;
   /**
-   * Present if this compute is an additional replica of another, load-balanced endpoint, which this field identifies.
-   * Clients also reach the compute under that endpoint's names.
+   * Present if this compute is an additional replica that shares the load of a read-only endpoint. The field identifies
+   * that endpoint. Clients can also reach this compute under that endpoint's host names and address.
    */
   readonly replicaOf?: Pick<ComputeSpec, 'endpointId' | 'address'>;
   readonly projectId: string;
   readonly branchId: string;
   readonly tenantId: string;
   readonly timelineId: string;
-  /** The timeline's tokens, which save an agent on another host a round trip. If absent, the agent requests them. */
+  /**
+   * The tokens for accessing the timeline. Including them saves an agent on another host a request to the control
+   * plane. If absent, the agent requests them.
+   */
   readonly tokens?: TimelineTokens;
-  /** The project's pageserver and safekeepers. Present in a cluster. */
+  /** The pageserver and the safekeeper group that store the project. Present only in a multi-host cluster. */
   readonly route?: StorageRoute;
   readonly pgVersion: number;
   /** The names of the libraries to preload. Those that the build lacks are skipped. */
@@ -283,7 +295,7 @@ export interface ComputeSpec {
    * size has fails.
    */
   readonly greatestCu?: number;
-  /** Present if the project has logical replication enabled. */
+  /** True if the project has logical replication enabled, and otherwise absent. */
   readonly hasLogicalReplication?: true;
   /**
    * Changes to roles and databases to apply before `start` resolves. Present if Postgres may not have these changes
@@ -301,12 +313,13 @@ export interface ComputeSpec {
    */
   readonly disableSubscriptions?: true;
   /**
-   * Present if this Postgres cluster is a copy whose sequences must not repeat the original's values. Each sequence is
-   * advanced by this many steps, where a step is a fixed range of values (postgres/sequence-steps.ts).
+   * Present if this Postgres cluster is a copy whose sequences must not generate the same values as the original's.
+   * Each sequence then skips ahead by this many steps. A step is a fixed number of sequence values
+   * (postgres/sequence-steps.ts).
    */
   readonly sequenceSteps?: number;
   /**
-   * Present if changes that span several databases, and were committed in only some of them, must be rolled back
+   * Present if this start must roll back each multi-database change that has committed in only some of its databases
    * (postgres/joint-commit.ts).
    */
   readonly undoesJointCommits?: true;
@@ -321,17 +334,23 @@ export interface ComputeSpec {
    */
   readonly readOnly?: true;
   /**
-   * Present for a hot standby that serves a fixed past state of the branch. No prepared transaction ever finishes on
-   * such a standby, so it need not acquire their locks.
+   * Present for a hot standby that serves a fixed past state of the branch. Transactions that were prepared in that
+   * state never finish on such a standby, so it need not acquire their locks.
    */
   readonly isPointInTime?: true;
-  /** Present for a primary or a replica of a sharded branch, including its home shard. */
+  /**
+   * The shard that the compute serves. Present for every primary and replica of a sharded branch, including those of
+   * the home shard.
+   */
   readonly shard?: ShardSpec;
   /** The timelines of the branch's other shards, so that a cluster can spread the shards over its hosts. */
   readonly otherShardTimelineIds?: readonly string[];
 }
 
-/** The findings from the first start of an imported cluster, which makes Strata's role the only superuser. */
+/**
+ * The result of adoption: the first start of an imported Postgres cluster, during which Strata's role becomes the only
+ * superuser.
+ */
 export interface AdoptionReport {
   /** Notes for the user about how the imported cluster differs from the original. */
   readonly notes: readonly string[];
@@ -340,9 +359,12 @@ export interface AdoptionReport {
 export interface StartedCompute extends RunningCompute {
   /** True if the compute's host has not cached any of the compute's pages yet. */
   readonly isCold?: boolean;
-  /** The resulting roles and databases. Present if the ComputeSpec had a catalog. */
+  /** The Postgres cluster's roles and databases after the start. Present if the ComputeSpec had `catalog`. */
   readonly catalog?: ClusterCatalog;
-  /** Present if the ComputeSpec requested adoption. */
+  /**
+   * The result of adopting an imported Postgres cluster, which makes Strata's role its only superuser. Present if the
+   * ComputeSpec had `adoption`.
+   */
   readonly adoption?: AdoptionReport;
   /**
    * The names of the subscriptions that were disabled when the compute started. Present if the ComputeSpec had
@@ -431,7 +453,10 @@ export interface SafekeeperListing {
   readonly version: number;
   readonly safekeepers: readonly {
     readonly id: number;
-    /** The safekeeper's group. Present only in a cluster. */
+    /**
+     * The number of the safekeeper's group. Each project's WAL is stored on one group. Present only in a multi-host
+     * cluster.
+     */
     readonly group?: number;
     readonly address: string;
     readonly state: 'up' | 'down';
@@ -461,7 +486,10 @@ export type SafekeeperChange =
   /** Replaces each of these safekeepers with a new one. */
   | { readonly kind: 'replace'; readonly ids: readonly number[] };
 
-/** The result, or the plan, of rebuilding the WAL that was lost with abandoned safekeepers. */
+/**
+ * Describes a rebuild of the WAL that was lost with the safekeepers that an operator gave up on. If `isDone` is false,
+ * this is only the plan.
+ */
 export interface SafekeeperRebuild {
   readonly isDone: boolean;
   readonly logs: readonly {
@@ -475,7 +503,10 @@ export interface SafekeeperRebuild {
      * safekeepers. WAL between `keptLsn` and this LSN is lost.
      */
     readonly heardLsn: Lsn | undefined;
-    /** The source for the WAL rebuild: the place that has the most of the timeline's WAL. */
+    /**
+     * Where the lost WAL is copied from during the rebuild. It is the surviving copy that has the most of the
+     * timeline's WAL.
+     */
     readonly source: string;
     /** The safekeepers that receive the rebuilt WAL. */
     readonly safekeepers: readonly number[];
@@ -509,7 +540,10 @@ export interface PlatformFile {
   readonly host: string;
   readonly httpPort: number;
   readonly pgPort: number;
-  /** The addresses of the platform's services, for tools that have its secret. */
+  /**
+   * The address of the pageserver. Command-line tools that can read the platform's secret connect to it, and to the
+   * safekeepers, directly.
+   */
   readonly pageserver: { readonly host: string; readonly port: number };
   readonly safekeepers: readonly { readonly id?: number; readonly host: string; readonly port: number }[];
   /** The object store's URL, which contains no secrets. Absent if there is no object store. */
@@ -525,9 +559,12 @@ export interface PlatformFile {
     readonly pgVersion: number;
     readonly fullVersion: string;
   }[];
-  /** Where computes look for installed extensions. Absent in the file of an earlier release. */
+  /**
+   * The directory in which computes look for installed extensions. Absent if an earlier release wrote this
+   * platform.json.
+   */
   readonly extensionsDir?: string;
-  /** The shim library and the shared memory directory for every Postgres that the platform starts. */
+  /** The path of the shim library, which every Postgres that the platform starts must load. */
   readonly shim: string;
   readonly sharedMemoryDir: string;
   /** The platform's start time, in milliseconds since 1970. */
@@ -540,5 +577,8 @@ export const DEFAULT_SUSPEND_TIMEOUT_SECONDS = 300;
 
 export const PLATFORM_FILE_NAME = 'platform.json';
 export const API_KEY_FILE_NAME = 'api-key';
-/** Marks the data directory of a role in a cluster (cluster/link/node-file.ts). */
+/**
+ * The file whose presence identifies a data directory as that of a node of a multi-host cluster
+ * (cluster/link/node-file.ts).
+ */
 export const NODE_FILE_NAME = 'node.json';

@@ -15,13 +15,13 @@ export interface DatabaseImportStatus {
   readonly error?: string;
   /** The project's ID. For a new project, it is set once the import has finished. */
   readonly projectId?: string;
-  /** The target branch, if it existed before the import. */
+  /** The ID of the branch that receives the import. Absent if the import creates a new project. */
   readonly branchId?: string;
   /** Notes about how the imported database differs from the original. */
   readonly notes?: readonly string[];
 }
 
-/** An existing database to import into. */
+/** An existing Postgres database of a branch, which receives the imported data. */
 export interface ImportTarget {
   readonly projectId: string;
   readonly branchId: string;

@@ -22,8 +22,9 @@ export function isLegacyPassword(password: string): boolean {
 }
 
 /**
- * Returns the timeline that a legacy password may read. Rejects with `unauthorized` for a wrong password. `token` is
- * the safekeeper's token.
+ * Asks the control plane to verify a WAL reader password that an earlier release issued. Returns claims that grant read
+ * access to the password's timeline. Rejects with `unauthorized` for a wrong password. The calling safekeeper
+ * authenticates with `token`.
  */
 export async function verifyLegacyPassword(control: ServiceAddress, token: Token, password: string): Promise<Claims> {
   const rpc = new RpcClient({ ...control, token, role: 'control', service: 'supervisor' });

@@ -34,9 +34,9 @@ export interface ImportTimelineRequest {
 
 export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
   /**
-   * The data directory from before the major upgrade, with the ancestor timeline's state. `pg_upgrade --link` has used
-   * it as its input. Its relation files must have had the modification time 0 before that, so that the pageserver can
-   * detect any that pg_upgrade changed.
+   * The old data directory that `pg_upgrade --link` used as its input, with the ancestor timeline's state. The caller
+   * must set the modification time of its relation files to 0 before running pg_upgrade. That lets the pageserver
+   * detect the files that pg_upgrade changed.
    */
   readonly oldDirectory: string;
   readonly newDirectory: string;
@@ -167,8 +167,8 @@ export interface ObjectStoreStatus {
   readonly store: string;
   readonly generation: number;
   /**
-   * The first generation since which every pageserver has used this pageserver's disk. Timeline indexes of earlier
-   * generations may have been written by a pageserver with another disk, so this pageserver does not rely on them.
+   * All pageserver generations from this one on have run on the current local disk. An earlier generation may have run
+   * on another disk, so this pageserver does not rely on the timeline indexes that it wrote.
    */
   readonly since: number;
   /** True if a later pageserver has taken over, so that this one no longer writes. */
@@ -185,8 +185,9 @@ export interface ObjectStoreStatus {
 }
 
 /**
- * Combines the object store upload statuses of several projects or pageservers into one. Each project has its own
- * generations, so the result has the lowest `generation` and the highest `since`.
+ * Combines the object store upload statuses of several projects or pageservers into one. Pending work is summed, and
+ * the oldest failure is reported. Generation numbers differ between projects, so the result has the lowest `generation`
+ * and the highest `since`.
  */
 export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
   if (first === undefined) return undefined;
@@ -232,8 +233,8 @@ export interface ChangedFork {
   /** The changed blocks, as ascending ranges `[start, end)`. */
   readonly ranges?: readonly (readonly [start: number, end: number])[];
   /**
-   * The fork's size in blocks before and after. Each is absent if the fork does not exist then. `size` is absent if the
-   * size did not change.
+   * The fork's size in blocks at the start and at the end of the change window. `before` or `after` is absent if the
+   * fork does not exist at that LSN. `size` is absent if the size did not change.
    */
   readonly size?: { readonly before?: number; readonly after?: number };
 }
@@ -251,7 +252,7 @@ export interface ChangesPage {
 
 export interface ChangedRowsRequest {
   readonly timelineId: string;
-  /** The main fork of a table. */
+  /** The main fork of the table whose rows are compared. */
   readonly fork: RelationForkKey;
   readonly fromLsn: Lsn;
   readonly toLsn: Lsn;
@@ -264,7 +265,7 @@ export interface ChangedRowsRequest {
   readonly withOpen: boolean;
 }
 
-/** The rows that may differ. All other rows are the same at both LSNs. */
+/** The rows of a table that may differ between two LSNs. Any row that is not included is the same at both. */
 export interface ChangedRows {
   /** The table's blocks in which any row may differ between the two LSNs, as ascending ranges `[start, end)`. */
   readonly whole: readonly (readonly [start: number, end: number])[];
@@ -287,7 +288,7 @@ const FLUSH_TIMEOUT_MS = 10 * 60_000;
 const CHANGES_TIMEOUT_MS = 10 * 60_000;
 const REPAIR_TIMEOUT_MS = 35 * 60_000;
 
-/** The identity with which a timeline's WAL is created on the safekeepers. */
+/** The values that identify a timeline to the safekeepers, which need them to create its WAL. */
 export interface LogIdentity extends TimelineIdentity {
   /**
    * True if the pageserver has ingested some of the timeline's own WAL. That proves that the timeline has been written
@@ -364,7 +365,9 @@ export class PageserverClient {
     return (await this.#rpc.call('timelineStatus', { timelineId })).result as PageserverTimelineStatus;
   }
 
-  /** Returns the identity with which the timeline's WAL is created on the safekeepers. */
+  /**
+   * Returns the values that identify the timeline to a safekeeper, which are needed to create the timeline's WAL there.
+   */
   async timelineIdentity(timelineId: string, signal?: AbortSignal): Promise<LogIdentity> {
     const options = signal === undefined ? {} : { signal };
     return (await this.#rpc.call('timelineIdentity', { timelineId }, options)).result as LogIdentity;
@@ -411,7 +414,10 @@ export class PageserverClient {
     return (result as { timestampUs?: number }).timestampUs;
   }
 
-  /** Returns the end of the last commit at or before `lsn`, or `lsn` itself if no commit is near. */
+  /**
+   * Returns the end of the last commit record at or before `lsn`. Searches only recent WAL before `lsn`, and returns
+   * `lsn` itself if that has no commit.
+   */
   async lastCommitLsn(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('lastCommitLsn', { timelineId, lsn })).result as { lsn: Lsn }).lsn;
   }
@@ -444,7 +450,10 @@ export class PageserverClient {
     return decodeBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
   }
 
-  /** Chooses the base for a compute that starts now, and lists what has changed since that base. */
+  /**
+   * Chooses the base (shared page cache) for a starting compute, and lists the blocks that have changed since that
+   * base's LSN.
+   */
   async chooseBase(request: BaseRequest, signal: AbortSignal): Promise<BaseChoice> {
     const { result, attachment } = await this.#rpc.call('chooseBase', request, { signal });
     const changed = new Uint32Array(new Uint8Array(attachment ?? []).buffer);
@@ -503,8 +512,8 @@ export class PageserverClient {
   }
 
   /**
-   * Considers the transactions that are open at `lsn` and may commit later. Returns an LSN that precedes all their
-   * writes. Rejects with `history-gone` if that LSN is no longer retained.
+   * Returns an LSN that precedes every write of the transactions that are open at `lsn` and may commit later. Rejects
+   * with `history-gone` if the resulting LSN is no longer retained.
    */
   async openSince(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('openSince', { timelineId, lsn })).result as { lsn: Lsn }).lsn;

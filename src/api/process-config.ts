@@ -63,13 +63,13 @@ export interface ProxyProcessConfig extends ProcessConfig {
   /** An optional second port. Every client that connects to it uses the connection pool. */
   readonly pooledPort?: number;
   /**
-   * Directories that may hold the proxy's native library. If undefined, 127.0.0.1 is the only loopback address that the
-   * proxy listens on.
+   * Directories that may hold the proxy's native library, which it needs to listen on all loopback addresses. If
+   * undefined, 127.0.0.1 is the only loopback address that the proxy listens on.
    */
   readonly libraryDirs: readonly string[] | undefined;
   /** The supervisor's address, which wakes endpoints and issues certificates. */
   readonly supervisor: ServiceAddress;
-  /** Postgres roles that no client may log in as. */
+  /** The proxy rejects clients that try to log in as one of these Postgres roles. */
   readonly refusedRoles: readonly string[];
   /** The Unix socket that receives the SQL requests that arrive on the API's port. */
   readonly httpSocketPath: string;
@@ -80,9 +80,15 @@ export interface OffloadLimits {
   readonly quietMs: number;
   /** If a timeline's commits never pause, its incomplete last WAL segment is offloaded at this interval. */
   readonly busyMs: number;
-  /** Safekeepers take turns to offload WAL. This is the delay between consecutive turns. */
+  /**
+   * The safekeepers of a timeline try in turn to offload its WAL. This is the delay between one safekeeper's turn and
+   * the next one's.
+   */
   readonly turnMs: number;
-  /** The number of complete segments that stay on disk for readers, even after they are offloaded. */
+  /**
+   * The number of complete WAL segments that a safekeeper keeps on disk for WAL readers, even after it has offloaded
+   * them.
+   */
   readonly keptSegments: number;
   /**
    * A safekeeper keeps WAL on disk for a reader only while the reader lags behind the commit LSN by at most this many

@@ -16,8 +16,8 @@ export interface ComparedTable {
   /** The non-generated columns that the table has in both compared databases. Rows have their cells in this order. */
   readonly columns: readonly string[];
   /**
-   * The columns that identify a row. If empty, the table has no key, and changes are only inserts and deletes of whole
-   * rows.
+   * The columns that identify a row. Empty if the table has no key. Updates cannot be recognized then, so every change
+   * is reported as an inserted or a deleted row.
    */
   readonly key: readonly string[];
   /** Identity columns that no UPDATE may set (GENERATED ALWAYS). */
@@ -79,7 +79,10 @@ export interface RowComparison {
   readonly databases?: readonly string[] | undefined;
   /** Restricts the comparison to one table, given as `name` or `schema.name`. */
   readonly table?: string | undefined;
-  /** If true, tables are reported before the tables that they reference, instead of after them. */
+  /**
+   * If true, a table is reported before the tables that its foreign keys reference. By default, it is reported after
+   * them.
+   */
   readonly childrenFirst?: boolean;
 }
 
@@ -88,7 +91,7 @@ export interface RowComparison {
  * method returns a promise, the comparison waits for it.
  */
 export interface ComparisonReader {
-  /** Cancels the comparison. */
+  /** Aborting this signal cancels the comparison. */
   readonly signal?: AbortSignal | undefined;
   database(name: string, notes: readonly string[]): void | Promise<void>;
   table(table: ComparedTable): void | Promise<void>;
@@ -100,8 +103,8 @@ export interface ComparisonReader {
 export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ours', 'theirs'] as const;
 export type ColumnRule = (typeof COLUMN_RULES)[number];
 /**
- * All merge rules: those for cells, and two for rows that both sides have inserted. `renumber` applies to a table whose
- * key comes from a sequence, and `once` to a table without a key.
+ * All rules for resolving merge conflicts: those for cells, plus two for rows that both sides have inserted. The rule
+ * `renumber` is for a table whose key comes from a sequence. The rule `once` is for a table without a key.
  */
 export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
 export type MergeRule = (typeof MERGE_RULES)[number];
@@ -147,7 +150,7 @@ export interface MergeConflict {
   readonly base?: string | null;
   readonly ours?: string | null;
   readonly theirs?: string | null;
-  /** Postgres' error message, or a hint. */
+  /** An explanation of the conflict: the error that Postgres raised, or a hint. */
   readonly message?: string;
 }
 
@@ -176,8 +179,8 @@ export interface CherryPickedRows {
 export type Counterparts = Readonly<Record<string, string | null>>;
 
 /**
- * What later merges of the same two branches must know about a table that received rows. It is stored, and identifies
- * columns by their numbers in that table.
+ * A stored record of the rows that a merge wrote to one table, which later merges of the same two branches need. It
+ * identifies columns by their numbers in that table.
  */
 export interface RememberedTable {
   readonly oid: number;
@@ -192,8 +195,8 @@ export interface RememberedTable {
 }
 
 /**
- * The stored record of the cell values that a cherry-pick wrote to one table. In a record stored by an earlier release,
- * only `key` is present; its other fields are obsolete and ignored.
+ * Records the cell values that a cherry-pick wrote to one table, for later merges. If an earlier release stored the
+ * record, only `key` is usable, and the fields of that release's format are ignored.
  */
 export interface CherryPickedCells {
   readonly key: readonly number[];
@@ -212,7 +215,10 @@ export interface CherryPickedCells {
 
 export interface Renumbered {
   readonly column: number;
-  /** The table and column in the merge's source branch that correspond to the renumbered column. */
+  /**
+   * A merge gave new IDs to rows in `column` of the target's table. This is the table OID and column number of the same
+   * column in the source branch.
+   */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
 }
@@ -237,8 +243,8 @@ export interface EarlierTable extends RememberedTable {
 export interface RowMerge {
   readonly database: string;
   /**
-   * True if the target branch has several databases, whether or not the merge covers all of them. Conflicts must then
-   * be told apart by database.
+   * True if the target branch has several databases, whether or not the merge covers all of them. Each conflict must
+   * then identify its database.
    */
   readonly isOneOfSeveral?: boolean;
   readonly comparison: RowComparison;
@@ -248,9 +254,10 @@ export interface RowMerge {
    */
   readonly isTargetOfBase: boolean;
   /**
-   * A side may have received the merge base's changes through a chain of earlier merges. For such a side, this lists
-   * how each of those merges mapped source objects to target objects, oldest first. Undefined for a side that descends
-   * directly from the merge base, or if one of the mappings is not stored.
+   * Each side of this merge (ours, theirs) either descends from the merge base, or received its changes through a chain
+   * of earlier merges. In the second case, the side's entry has one mapping per earlier merge, oldest first, from that
+   * merge's source schema objects to its target objects. The entry is undefined in the first case, and if one of the
+   * mappings is not stored.
    */
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
   /** True if an earlier merge may already have applied some of the changes that were made since the merge base. */
@@ -278,7 +285,10 @@ export interface RowMerge {
   readonly prefer?: 'ours' | 'theirs' | undefined;
   /** Resolutions, by conflict ID. */
   readonly settled: ReadonlyMap<string, Settlement>;
-  /** Merge rules, by `table.column` or `schema.table.column`. The key of a `once` rule has no column. */
+  /**
+   * Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` applies to a whole table, so its key
+   * names only the table.
+   */
   readonly rules: ReadonlyMap<string, MergeRule>;
   /** The keys of the optional merge rules, which need not match any table or column. */
   readonly optionalRules?: readonly string[];
@@ -293,7 +303,10 @@ export interface RowMerge {
   readonly verifiedStatements?: readonly string[];
 }
 
-/** The minimum value of `maxWaitMs`. A merge cannot guarantee that clients wait for its locks for less than this. */
+/**
+ * The lowest allowed value of `maxWaitMs`, which limits how long a client waits for a merge's locks. A merge cannot
+ * guarantee a shorter wait.
+ */
 export const MERGE_WAIT_MS_MIN = 50;
 
 export interface MergeEnd {
@@ -350,7 +363,10 @@ export interface MergeOutcome {
   readonly xid?: string | undefined;
   /** The position of the merge transaction's commit, if it was found in the WAL. */
   readonly commit?: CommitPoint | undefined;
-  /** The mapping of source objects to target objects. Present for a completed merge that is not a cherry-pick. */
+  /**
+   * Maps each schema object of the source branch to the same object in the target branch. Present for a completed merge
+   * that is not a cherry-pick.
+   */
   readonly counterparts?: Counterparts | undefined;
   /** The schema changes, as SQL statements. */
   readonly statements: readonly string[];

@@ -193,7 +193,7 @@ export interface TimelineProgress {
   readonly flushLsn: Lsn;
 }
 
-/** A timeline's WAL on one safekeeper. */
+/** The status of one safekeeper's copy of a timeline's WAL. */
 export interface TimelineWalStatus extends TimelineProgress {
   /** The LSN of the timeline's first WAL byte on the safekeeper's disk. */
   readonly localStartLsn: Lsn;
@@ -214,7 +214,7 @@ export interface TimelineWalStatus extends TimelineProgress {
 /** A pageserver's progress on a timeline. */
 export interface PageserverFeedback {
   readonly timelineId: string;
-  /** Pages can be read up to this LSN. */
+  /** The pageserver has ingested the WAL up to this LSN, and can serve pages as of it. */
   readonly ingestedLsn: Lsn;
   /** WAL before this LSN is in layers on the pageserver's disk. */
   readonly flushedLsn: Lsn;
@@ -223,7 +223,10 @@ export interface PageserverFeedback {
    * supersede.
    */
   readonly remoteLsn: Lsn;
-  /** The oldest LSN that may be read, or that a replication slot needs. WAL that ends before it can be removed. */
+  /**
+   * The oldest LSN that is still readable or that a replication slot still needs. WAL that ends before it can be
+   * removed.
+   */
   readonly oldestLsn: Lsn;
 }
 

@@ -22,7 +22,10 @@ export interface SafekeeperDirectory {
   settled(timelineId: string, version: number): void;
 }
 
-/** Each project's WAL is on one group of safekeepers. A single machine has one group. */
+/**
+ * Finds the group of safekeepers that stores a timeline's WAL. Each project's WAL is on one group. A single-machine
+ * platform has only one group.
+ */
 export interface SafekeeperGroups {
   all(): readonly SafekeeperDirectory[];
   of(timelineId: string): SafekeeperDirectory;
@@ -47,8 +50,8 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * The settled configuration version of each timeline. It has only versions that a membership change may still be
-   * waiting for.
+   * By timeline ID, the version of the safekeeper configuration that the timeline has reported as settled. A report is
+   * recorded only if a membership change may still be waiting for that version.
    */
   get settledVersions(): ReadonlyMap<string, number> {
     return this.#settledVersions;

@@ -51,7 +51,7 @@ const RECEIVE_BYTES = 16 * 1024;
  * several small buffers.
  */
 const JOINED_BYTES_MAX = 4 * 1024;
-/** The socket is paused when this many frames are waiting for the stream's consumer. */
+/** Reading from a safekeeper's socket is paused when this many received frames have not been consumed yet. */
 const MAX_QUEUED_FRAMES = 16;
 const PING = encodeFrame(FRAME.ping);
 
@@ -83,19 +83,19 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   readonly generation: number;
   readonly configuration: Configuration;
   readonly lastLogTerm: number;
-  /** The term history of the flushed WAL. */
+  /** The election terms in which the flushed WAL was written, each with the LSN at which it starts. */
   readonly history: TermHistory;
   readonly flushLsn: Lsn;
   readonly commitLsn: Lsn;
   /** The LSN of the first byte on the safekeeper's disk. Earlier WAL is in the object store, if anywhere. */
   readonly localStartLsn: Lsn;
-  /** WAL before this LSN has been seen in the object store. */
+  /** The safekeeper has confirmed that the object store has the WAL before this LSN. */
   readonly offloadedLsn: Lsn;
   /** False if the safekeeper's copy of the WAL is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
   /**
-   * For a safekeeper that may not vote, the position that its WAL must reach before it votes again. It may have
-   * acknowledged WAL up to this position before it lost its copy.
+   * Present while the safekeeper is barred from voting in elections: the position that its WAL must reach before it
+   * votes again. Before it lost its copy, it may have acknowledged WAL up to this position.
    */
   readonly votesFrom?: LogPosition;
   /** True if the proposer that leads this timeline is connected to the safekeeper. */
@@ -154,8 +154,8 @@ export interface SafekeeperEndpoint {
 export interface ReadWalOptions extends SafekeeperEndpoint, ReadRequest {
   readonly signal?: AbortSignal;
   /**
-   * Called on connect with a function that requests the WAL before an LSN without delay. Otherwise, new WAL arrives in
-   * batches, several times a second.
+   * Called when the connection is established. The safekeeper normally sends new WAL in batches, several times a
+   * second. Calling `hurry` asks it to send the WAL before `lsn` without that delay.
    */
   readonly onConnected?: (hurry: (lsn: Lsn) => void) => void;
 }
@@ -184,7 +184,10 @@ export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk
 
 export interface WatchCommitsOptions extends SafekeeperEndpoint {
   readonly signal?: AbortSignal;
-  /** For a pageserver: called on connect with a function that reports its progress to the safekeeper. */
+  /**
+   * Called when the connection is established. A pageserver uses the function `tell` to report its own progress on each
+   * timeline to the safekeeper.
+   */
   readonly onConnected?: (tell: (entries: readonly PageserverFeedback[]) => void) => void;
 }
 
@@ -220,8 +223,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Returns the LSN at which a new copy of the timeline's WAL, on a safekeeper that lacks one, may begin. The LSN is
-   * the end of a record. No reader needs earlier WAL from that copy.
+   * Returns the LSN from which the timeline's WAL must be copied to a safekeeper that does not have it yet. The LSN is
+   * the end of a record. No reader will need earlier WAL from the new safekeeper.
    */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
@@ -278,8 +281,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Durably stores the membership configuration on the safekeeper, which then creates no timeline under an older one.
-   * Returns its incarnation, an ID that changes at each start.
+   * Durably stores the membership configuration on the safekeeper. The safekeeper then refuses to create a timeline
+   * under an older configuration. Returns the safekeeper's incarnation, an ID that changes each time it starts.
    */
   async configure(configuration: Configuration): Promise<{ readonly incarnation: string }> {
     return (await this.#call('configure', { configuration })) as { incarnation: string };
@@ -468,7 +471,8 @@ export class SafekeeperConnection {
   /** Sends the queued bytes, and then closes the connection. Resolves when it is closed, or after the timeout. */
   async end(timeoutMs: number): Promise<void> {
     if (this.#closed) return;
-    // Close at once while still connecting, because an unreachable host would take the whole timeout.
+    // If the socket is still connecting, close it immediately. Waiting to send to an unreachable host would take the
+    // whole timeout.
     if (this.#socket.connecting) return this.close();
     await new Promise<void>((resolve) => {
       const timer = setTimeout(resolve, timeoutMs);
@@ -501,7 +505,10 @@ function receiveInto(buffer: Buffer, receive: (chunk: Buffer) => void): OnReadOp
   return { buffer, callback };
 }
 
-/** Sends an opening frame, and yields the response frames, with backpressure. */
+/**
+ * Connects to a safekeeper, sends the request frame `opening`, and yields the frames that it responds with. Pauses the
+ * socket while the consumer lags behind.
+ */
 async function* streamFrames(
   endpoint: SafekeeperEndpoint,
   opening: Buffer,

@@ -26,7 +26,7 @@ export interface ScrubReport {
   readonly local: LayerTotals;
   /** The number and size of the layers that the scrub checked in the object store. */
   readonly remote: LayerTotals;
-  /** The WAL objects that were checked in the object store. */
+  /** The number and total size of the WAL objects that the scrub checked in the object store. */
   readonly wal: { readonly objects: number; readonly bytes: number };
   /** The number of layers that exist only in the object store. */
   readonly evictedLayers: number;
@@ -76,8 +76,8 @@ export interface BranchReplay {
   /** The number of pages that were not compared because the replay could not rebuild them. */
   readonly refused: number;
   /**
-   * The number of items other than relation pages that the scrub compared with its WAL replay. Each file (SLRU,
-   * filenode map or prepared transaction) and each relation fork's size counts as one.
+   * The number of files and fork sizes that the scrub compared with the result of its WAL replay. The files are SLRU
+   * segments, filenode maps and the state files of prepared transactions.
    */
   readonly files: number;
   /** The reason why the scrub did not compare the branch's pages with a WAL replay. */

@@ -51,6 +51,6 @@ export interface StartOptions {
   readonly computeMemoryBytes?: number;
   /** The disk limit for all compute caches together. Undefined selects the default for this host. */
   readonly computeDiskBytes?: number;
-  /** Prints the ready message as one line of JSON. */
+  /** If true, `strata start` announces that the platform is ready with one line of JSON. */
   readonly printsJson?: true;
 }

@@ -138,7 +138,8 @@ test('a client stops counting as connecting when it aborts or its proxy disconne
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  service.answer(); // The first answer goes to the earlier wake request, which the client has already aborted.
+  // The call above completed the aborted wake from the start of the test. This call completes `inside`.
+  service.answer();
   service.answer();
   await inside;
   await client.close();

@@ -42,7 +42,8 @@ export class WakeClient implements WakeService {
     const leave = (): void => {
       if (hasLeft) return;
       hasLeft = true;
-      // A failed `leave` call is ignored: it means that the connection is lost, which releases the client too.
+      // Ignore a failed `leave` call. It means that the RPC connection is lost, and the supervisor then treats all
+      // Postgres clients of this proxy as having left.
       this.#rpc.call('leave', { id }).catch(() => {});
     };
     try {

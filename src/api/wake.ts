@@ -28,13 +28,13 @@ export interface EndpointRequest {
   /** Selects the branch's read-write endpoint even though the request names a read-only one. */
   readonly isToWrite?: boolean;
   /**
-   * The compute that served the client last, if its endpoint has several. The client returns to that compute while it
-   * is available.
+   * For a read-only endpoint with several computes: the endpoint ID of the compute that last served this client. The
+   * client is sent to the same compute again while it is available.
    */
   readonly lastEndpointId?: string;
 }
 
-/** An endpoint request together with the role and the database that the client asked for. */
+/** An endpoint request, together with the Postgres role and the database that the client wants to log in to. */
 export interface ClientRequest extends EndpointRequest {
   readonly user: string;
   readonly database: string;
@@ -68,7 +68,10 @@ export interface RunningCompute {
 export interface Admission extends RunningCompute {
   /** True if the compute is the primary, serving as a fallback for the requested read-only endpoint. */
   readonly isStandIn?: boolean;
-  /** The endpoint that was chosen for a request that names none. The next such request may get a different endpoint. */
+  /**
+   * Set if the client named no endpoint: the default endpoint that was chosen for it. A later client that names none
+   * may get a different one.
+   */
   readonly defaultEndpointId?: string | undefined;
   /**
    * Must be called when the client's session is ready, rejected or closed. Idempotent. The compute is not suspended
@@ -76,8 +79,9 @@ export interface Admission extends RunningCompute {
    */
   settled(): void;
   /**
-   * Keeps the compute from being suspended as idle until `settled()` is called. Used when the compute only relays a
-   * client's TLS connection to another compute, and so has no session for that client.
+   * Keeps the compute from being suspended as idle until `settled()` is called. Needed when this compute only relays
+   * the client's TLS connection to another compute. Its Postgres then has no session for the client, and would look
+   * idle.
    */
   readonly keepAwake?: () => void;
 }
@@ -88,7 +92,7 @@ export interface RoleLogin {
   readonly verifier: string | undefined;
   /** Whether the role may log in to the database. If not, Postgres itself reports the reason to the client. */
   readonly isAdmitted: boolean;
-  /** A token that changes whenever the role's or the database's default session settings change. */
+  /** An opaque value that changes whenever the role's or the database's default session settings change. */
   readonly settingsId: string;
   /** The OIDs of the role and of the database. Each is undefined if that object does not exist. */
   readonly roleOid?: number | undefined;
@@ -109,8 +113,10 @@ export interface RoleLogin {
   /** True for a read-only endpoint that forwards the writes of pooled clients to the branch's primary. */
   readonly forwardsWrites?: boolean;
   /**
-   * Tells the proxy whether the login is to a shard. True on the home shard, if the database is the sharded one. False
-   * on any other shard, for every database. Absent in all other cases.
+   * Tells the proxy whether the client is logging in to a shard:
+   * - true: the compute is the home shard, and the database is the sharded one.
+   * - false: the compute is any other shard, whatever the database.
+   * - absent: neither applies.
    */
   readonly isHomeShard?: boolean;
 }

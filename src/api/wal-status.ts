@@ -14,7 +14,7 @@ export interface WalLag {
   readonly commitLsn: Lsn;
   /** Committed WAL that the pageserver has not ingested yet. Absent if no pageserver has reported its progress. */
   readonly notInPagesBytes?: number;
-  /** Committed WAL whose pages have not been uploaded to the object store as layers yet. */
+  /** The amount of committed WAL whose changes the pageserver has not yet uploaded to the object store in layers. */
   readonly notUploadedBytes?: number;
   /** Committed WAL that has not been offloaded to the object store yet. */
   readonly notOffloadedBytes: number;

@@ -26,7 +26,10 @@ export interface RequestTimeout {
 
 export type JsonRouteName = Exclude<RouteName, RoutesWith<'contentType'>>;
 
-/** The path parameters under their own names, and `query` and `body` if the route has them. */
+/**
+ * The input object of an API request. It has one field per path parameter, plus `query` and `body` if the route takes
+ * them.
+ */
 export type RequestInput<Name extends RouteName> = ParamsOf<Name> & QueryInput<Name> & BodyInput<Name>;
 
 /** A request's input argument can be omitted if the route requires no path parameter, query or body. */

@@ -1,22 +1,25 @@
 /**
- * How the control plane assigns projects to the pageservers of a cluster (docs/internals/cluster.md). A project is a
- * tenant.
+ * Types for assigning projects to the pageservers of a multi-host cluster (docs/internals/cluster.md). Storage calls a
+ * project a tenant.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ServiceAddress } from '../process-config.ts';
 
-/** The tenant of the templates. Every pageserver reads its timelines, which never change. */
+/** The ID of the tenant that holds the template timelines. They never change, and every pageserver reads them. */
 export const TEMPLATE_TENANT_ID = '0'.repeat(32);
 export const TEMPLATE_ID_PREFIX = '0'.repeat(16);
 
-/** No two attachments have the same generation, and a later one has a higher generation. */
+/**
+ * The assignment of a project to a pageserver. Each attachment has a unique generation, which is higher than those of
+ * earlier attachments.
+ */
 export interface Attachment {
   readonly tenantId: string;
   readonly generation: number;
 }
 
-/** Where a project's pages and WAL are. */
+/** The pageserver that serves a project's pages, and the safekeeper group that stores its WAL. */
 export interface StorageRoute extends Attachment {
   readonly pageserver: ServiceAddress;
   readonly safekeeperGroup: number;
@@ -25,7 +28,10 @@ export interface StorageRoute extends Attachment {
 /** The information that a project's previous pageserver passes to the next one in a planned handover. */
 export interface Handover {
   readonly leases: readonly { readonly timelineId: string; readonly holder: string; readonly lsn: Lsn }[];
-  /** The recently read layers, most recent first. */
+  /**
+   * The layers that the previous pageserver read recently, most recent first. The next pageserver downloads them to
+   * warm its cache.
+   */
   readonly layers: readonly { readonly timelineId: string; readonly fileName: string }[];
 }
 
@@ -46,11 +52,14 @@ export interface TenantService {
    * generation or a later one for the project, attaches nothing and returns the latest stored generation.
    */
   attach(request: AttachRequest): Promise<{ readonly storedGeneration: number } | undefined>;
-  /** Uploads the project's in-memory data, and pauses garbage collection. The project stays attached. */
+  /**
+   * Prepares to move the project to another pageserver: uploads its in-memory data, pauses garbage collection, and
+   * returns what the next pageserver needs. The project stays attached to this pageserver.
+   */
   handOver(attachment: Attachment): Promise<Handover>;
   /**
-   * Resolves when the new pageserver has the layers that the previous one recently read and has caught up on WAL
-   * ingest, or after a time limit.
+   * Waits for a project's new pageserver to warm up during a handover. Resolves when it has downloaded the layers that
+   * the previous pageserver recently read and has caught up on WAL ingest, or after a time limit.
    */
   warmUp(attachment: Attachment): Promise<void>;
   /** Returns whether the project has no pending uploads or deletions. */
@@ -65,7 +74,8 @@ export interface TenantService {
 const NOT_ATTACHED = 'the project is not attached to this pageserver';
 
 /**
- * The error for a project that is not attached to this pageserver. The caller waits for a new route, and retries there.
+ * The error for a project that is not attached to this pageserver. The caller should wait to learn the project's new
+ * pageserver, and retry there.
  */
 export function notAttached(): StrataError {
   return new StrataError('unavailable', NOT_ATTACHED);

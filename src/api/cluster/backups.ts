@@ -18,7 +18,7 @@ export interface ClusterBackupSource {
 }
 
 export interface ServedBackups extends BackupAdmin {
-  /** The source of a cluster's backup. Absent on a single machine. */
+  /** Serves the data that the CLI downloads to back up a multi-host cluster. Absent on a single machine. */
   readonly source?: ClusterBackupSource;
 }
 
@@ -32,5 +32,5 @@ export interface BackupJob {
   cancel(): Promise<unknown>;
 }
 
-/** Resolves when the backup has begun. */
+/** Starts downloading a backup of a multi-host cluster into `directory`. Resolves when the backup has begun. */
 export type PullBackup = (api: BackupApi, directory: string) => Promise<BackupJob>;

@@ -1,10 +1,13 @@
-/** The node administration that a cluster offers to the API. */
+/** The operations on the nodes of a multi-host cluster that the API routes call. */
 import type { Finding } from '../v2/monitoring.ts';
 import type { NodeList } from '../v2/nodes.ts';
 
 export interface NodeAdmin {
   list(): NodeList;
-  /** Completes a rolling upgrade. */
+  /**
+   * Completes a rolling upgrade by raising the cluster version, which lets the nodes use the new release's messages and
+   * stored formats.
+   */
   finalize(): void;
   /** Removes a node that is down from the cluster. */
   remove(name: string): void;

@@ -1,4 +1,7 @@
-/** A cluster's equivalents of the tools that read the data directory on a single machine. */
+/**
+ * Scrub, WAL reading, pageserver calls and import uploads for a multi-host cluster. On a single machine, the
+ * corresponding CLI tools read the data directory directly.
+ */
 import type { RpcReply } from '../../base/net/rpc.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';

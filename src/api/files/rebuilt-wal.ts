@@ -15,8 +15,8 @@ export interface RebuiltLog {
   /** The time of the last commit that the WAL rebuild preserved, if known. */
   readonly lastCommitMs: number | undefined;
   /**
-   * The source that had the most WAL for the rebuild. `backup` means that nothing was lost: the platform was started
-   * from a backup, whose WAL begins where its pages end.
+   * Where the WAL was rebuilt from: the surviving copy that had the most of it. `backup` means that no WAL was lost.
+   * The platform was instead started from a backup, whose WAL begins at the LSN of its stored pages.
    */
   readonly source: 'object store' | 'pageserver' | 'another safekeeper' | 'backup';
   /** The IDs of the safekeepers that received the rebuilt WAL, because they had lost it or their copy was corrupt. */
@@ -31,7 +31,7 @@ export interface RebuiltLog {
 
 /** Corruption that was found in a source while a timeline's WAL was rebuilt from it. */
 export interface RebuildCorruption {
-  /** The source with the corruption: a safekeeper, or the object store. */
+  /** Where the corrupt copy of the WAL was found: on a safekeeper, or in the object store. */
   readonly origin: string;
   /** The LSN of the corrupt record. The WAL before it is intact. */
   readonly lsn: Lsn;

@@ -1,10 +1,10 @@
 /**
- * A client that was sent to a compute is *entering* until its session is ready. A suspend first waits for these
- * clients, so that Postgres does not stop in the middle of their authentication. Clients that arrive later wait for the
- * suspend and for the next start.
+ * Tracks *entering* clients: those that were sent to a compute and whose session is not ready yet. A suspend first
+ * waits for these clients, so that Postgres does not stop in the middle of their authentication. Clients that arrive
+ * later wait for the suspend and for the next start.
  *
- * A compute can also carry a client's TLS connection to another compute. Postgres has no session for such a client, so
- * it is counted here, and keeps the endpoint awake.
+ * A compute can also relay a client's TLS connection to another compute. The relaying Postgres has no session for such
+ * a client and would look idle. This module therefore counts those clients too, and they keep the endpoint awake.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Admission } from '../wake.ts';
@@ -58,7 +58,7 @@ export class EnteringClients {
     return { settled, keepAwake };
   }
 
-  /** Resolves when the clients that are now logging in have finished, or after a timeout. */
+  /** Waits until the clients that are now logging in to the endpoint have finished doing so, or until a timeout. */
   async waitFor(endpointId: string): Promise<void> {
     const entering = [...(this.#entering.get(endpointId) ?? [])];
     if (entering.length === 0) return;

@@ -3,7 +3,10 @@
  * format.
  */
 
-/** The maximum number of already-read bytes that can accompany a socket. */
+/**
+ * A socket handoff passes Postgres the bytes that were already read from the client's socket. This is their maximum
+ * number.
+ */
 export const READ_BYTES_MAX = 16 * 1024;
 
 /**
@@ -14,10 +17,10 @@ export const HANDOFF_REPORT = { wrongPassword: 1, returned: 2, cancelKey: 3 } as
 
 export interface SocketHandoff {
   /**
-   * Hands a client's socket off to the Postgres that listens at `socketPath`, with the bytes that were read from it.
-   * The caller has already responded to the first `answeredBytes`. Returns the descriptor of the handoff connection, or
-   * a negative errno. Postgres sends one byte on it when it has the client, and closes it when the session has begun or
-   * ended.
+   * Hands a client's socket off to the Postgres that listens at `socketPath`. `bytes` were already read from the
+   * socket, and the caller has responded to the first `answeredBytes` of them. Returns the descriptor of the Unix
+   * socket connection used for the handoff, or a negative errno. Postgres sends one byte on that connection when it has
+   * received the client's socket. It closes the connection when the client's session has begun or ended.
    */
   handOver(socketPath: string, clientFd: number, answeredBytes: number, bytes: Buffer): number;
 }

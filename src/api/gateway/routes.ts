@@ -43,13 +43,13 @@ export interface Route {
   readonly endpointId: string;
   /** The name of the agent that runs the endpoint's compute. Absent while the endpoint is suspended. */
   readonly agent?: string | undefined;
-  /** Present for a read-only endpoint. */
+  /** How the endpoint's clients are routed. Present only for a read-only endpoint. */
   readonly readOnly?: {
     /** The read-write endpoint of the branch. */
     readonly writerId: string | undefined;
     /** The endpoints among which this endpoint's new clients are balanced, including itself. */
     readonly balancedIds: readonly string[];
-    /** The endpoints to which an existing pooled client of this endpoint may return. */
+    /** The endpoints that may keep serving a pooled client of this endpoint, if they served that client before. */
     readonly keptIds: readonly string[];
   };
 }
@@ -65,7 +65,10 @@ export interface RouteUpdate {
      * would fail while the control plane is down.
      */
     readonly certificate: Certificate;
-    /** Whether computes have certificates that clients accept. */
+    /**
+     * True if the proxy may forward a client's TLS to Postgres without decrypting it. That requires the computes to
+     * have certificates that clients accept.
+     */
     readonly maySplice: boolean;
   };
   readonly isComplete?: boolean;
@@ -75,7 +78,7 @@ export interface RouteUpdate {
   readonly removedAgents?: readonly string[];
   /** The endpoint for clients that name none. Null if such clients are rejected. */
   readonly defaultEndpointId?: string | null;
-  /** The addresses of all other proxies. */
+  /** The addresses of all proxies except the one that receives this update. */
   readonly proxies?: readonly ProxyAddress[];
 }
 

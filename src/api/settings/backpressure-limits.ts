@@ -16,7 +16,10 @@ export interface BackpressureLimits {
 
 const MB = 1024 * 1024;
 
-/** Throttling of a branch starts at a quarter of the WAL retention limit. */
+/**
+ * A branch's commits are throttled once its WAL on the safekeepers reaches this fraction of the limit at which they
+ * block.
+ */
 const SOFT_SHARE = 1 / 4;
 
 export const DEFAULT_WAL_LIMIT_BYTES = 16_384 * MB;

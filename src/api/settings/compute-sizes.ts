@@ -11,9 +11,9 @@ export const MAX_CU = 64;
 
 export interface ComputeSizes {
   /**
-   * Changes the size of a running compute. An undefined `sizeCu` lets it use the whole machine. Resolves when the size
-   * is enforced, or has turned out to be unenforceable. `reason` is written to the compute's log. `greatestCu` is the
-   * largest size that the compute may have, as in ComputeSpec.
+   * Changes the CPU and memory limits of a running compute to `sizeCu` compute units. An undefined `sizeCu` lets it use
+   * the whole machine. Resolves when the limits are enforced, or have turned out to be unenforceable. `reason` is
+   * written to the compute's log. `greatestCu` is the upper bound of the compute's size, as in ComputeSpec.
    */
   resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
   /** The reason why compute sizes cannot be enforced. Always undefined before the first attempt to enforce a size. */

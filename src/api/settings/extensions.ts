@@ -56,7 +56,7 @@ export interface InstalledBuild extends PackageBuild {
 
 /** Installs extension packages on this host, with or without a running platform. */
 export interface PackageInstaller {
-  /** The pinned builds of all extensions for this host's architecture. */
+  /** Lists the installable extension builds for this host's CPU architecture. Their versions are pinned. */
   extensionBuilds(): readonly PackageBuild[];
   /** `notes` are warnings, such as the majors in use for which a requested extension has no build. */
   install(

@@ -21,14 +21,17 @@ export interface HostMemory {
 export interface ComputeMemory {
   readonly endpointId: string;
   readonly usedBytes: number;
-  /** The compute's current memory use, plus its untouched shared buffers and headroom for more sessions. */
+  /**
+   * The memory set aside for the compute: its current use, plus the shared buffers that it has not used yet, plus
+   * headroom for more sessions.
+   */
   readonly reservedBytes: number;
 }
 
 export interface HostCaches {
   /** The disk space that the caches of a host's computes may use together. */
   readonly limitBytes: number;
-  /** Disk space used by cache bases, which computes share. */
+  /** Disk space used by bases, the page caches that the host's computes share. */
   readonly sharedBytes: number;
   /** Disk space used by the directories of running and suspended computes, including their WAL. */
   readonly privateBytes: number;

@@ -11,9 +11,12 @@ export interface PreloadLibrary {
   readonly version: string;
 }
 
-/** The platform creates pg_stat_statements in every database. */
+/** The name of the statement statistics extension, which the platform creates in every database. */
 export const STATEMENT_STATISTICS = 'pg_stat_statements';
-/** The project owner creates the pg_cron extension, in the database named by `cron.database_name`. */
+/**
+ * The name of the job scheduler extension. The project owner must create it, in the database named by
+ * `cron.database_name`.
+ */
 export const JOB_SCHEDULER = 'pg_cron';
 export const JOBS_DATABASE = 'cron.database_name';
 

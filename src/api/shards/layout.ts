@@ -14,13 +14,13 @@ export interface ShardRoute extends BucketRange {
   readonly name: string;
   /** The shard's read-write endpoint. Absent for the home shard, whose endpoint is the one that the client named. */
   readonly writerId?: string | undefined;
-  /** The shard's endpoint for clients that connected to a read-only endpoint. */
+  /** The endpoint that serves this shard to clients that connected to a read-only endpoint of the sharded branch. */
   readonly readerId?: string | undefined;
 }
 
 /** Describes the shard that a compute serves: the sharded database, the layout version and the shard's buckets. */
 export interface ShardSpec {
-  /** The sharded database has the same OID on all shards. */
+  /** The sharded database. Its OID is the same on all shards. */
   readonly database: { readonly name: string; readonly oid: number };
   /** The layout version. It increases with each split and each undo of a split. */
   readonly version: number;
@@ -50,6 +50,9 @@ export interface Declaration {
   readonly sharded: readonly { readonly table: string; readonly key: string }[];
   readonly reference: readonly string[];
   readonly unsharded: readonly string[];
-  /** Functions that the user declares to read no rows of other shard keys. */
+  /**
+   * Functions that the user declares safe to run on a single shard, because they read no rows with other shard key
+   * values.
+   */
   readonly functions: readonly string[];
 }

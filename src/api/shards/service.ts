@@ -5,8 +5,8 @@
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
 /**
- * The version that a Strata cluster must have reached before `finishStart` and `referenceCopies` may be called on its
- * agents.
+ * The minimum version of a multi-host cluster at which the control plane may call `finishStart` and `referenceCopies`
+ * on agents.
  */
 export const SHARD_GUARDS_VERSION = 7;
 
@@ -20,21 +20,24 @@ export interface ComputeShards {
   /** Removes the sharding declaration and the schema description that `install` stored in the database. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
   /**
-   * Shards are numbered, and each number has its own range of sequence values. Returns the lowest shard number N such
-   * that the database's sequences have used no range of number N or higher.
+   * Returns the lowest number that a new shard can get without repeating sequence values. Each shard number has its own
+   * range of sequence values. The result is higher than the number of every range that the database's sequences have
+   * used.
    */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
-   * Finishes the start of a shard's primary. Upgrades the sharding SQL objects that an earlier release installed. Also
-   * continues the sequences, which completes the undo of a split into this shard. Call it before the first client
-   * connects, and only when the primary has no prepared transactions.
+   * Finishes the start of a shard's primary. Upgrades the sharding SQL objects that an earlier release installed. If
+   * the shard has taken back another shard's buckets in the undo of a split, also advances its sequences to the values
+   * that the other shard had reached. Call it before the first client connects, and only when the primary has no
+   * prepared transactions.
    */
   finishStart(endpointId: string): Promise<void>;
   /** Reads the checksums of a primary's reference tables, after the two-phase commits in progress have finished. */
   referenceCopies(endpointId: string): Promise<ReferenceCopies>;
   /**
-   * Gives a primary or a replica its current layout, and opens all its buckets. This ends a `drain`, and rolls back a
-   * transaction that `run` has left open. Succeeds if the compute is not running.
+   * Sends the current shard layout to a shard's primary or replica, which then admits transactions for all the buckets
+   * that it owns. This ends a `drain`, and rolls back a transaction that `run` has left open. Succeeds if the compute
+   * is not running.
    */
   assign(endpointId: string, spec: ShardSpec): Promise<void>;
   /**
@@ -69,9 +72,10 @@ export interface ComputeShards {
    */
   finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
   /**
-   * On the home shard: makes a catalog change, in the transaction whose commit decides the two-phase commit `name`. The
-   * callback `prepareOthers` must prepare the same change on the other shards, and resolve to the latest time on their
-   * clocks. This method resolves to the time on the home shard's clock after the commit. Times are in microseconds.
+   * Coordinates a catalog change on all shards, as the two-phase commit `name`. Call it for the home shard, which makes
+   * the change in a transaction whose commit decides the outcome for all shards. The callback `prepareOthers` must
+   * prepare the same change on the other shards, and resolve to the latest time on their clocks. This method resolves
+   * to the time on the home shard's clock after the commit. Times are in microseconds.
    */
   commitChange(
     endpointId: string,
@@ -115,8 +119,8 @@ export interface Drain {
 
 export interface ReferenceCopies {
   /**
-   * A value that changes with each transaction that may have written a reference table. It is read before the
-   * checksums, so reading it again later shows whether a write may have affected them.
+   * A value that changes with each transaction that may have written to a reference table. It is read before the
+   * checksums. If a later read returns the same value, no write happened while the checksums were computed.
    */
   readonly turn: string;
   /** The checksum of each reference table, by qualified name. */
@@ -126,7 +130,7 @@ export interface ReferenceCopies {
 export interface ShardUsage {
   /** True if the shard has no rows in buckets that it does not own. */
   readonly isClean: boolean;
-  /** The number of transactions since the statistics of the database were reset. */
+  /** The number of transactions in the shard's database since its Postgres statistics were last reset. */
   readonly transactions: number;
 }
 
@@ -138,8 +142,8 @@ export interface MovedRows {
 }
 
 /**
- * The steps of moving buckets and of maintenance. Each takes at most about a second, except for `beginMove` and
- * `endMove`, which wait briefly for table locks.
+ * The steps that an agent runs on one shard, to move buckets between shards or for routine cleanup. Each step takes at
+ * most about a second, except for `beginMove` and `endMove`, which wait briefly for table locks.
  */
 export interface ShardSteps {
   /**
@@ -176,11 +180,11 @@ export interface ShardSteps {
    * On the source shard, after a failed move: stops recording changes. Idempotent, and cheap if no move is in progress.
    */
   endMove(): void;
-  /** On a primary or a replica: whether a statement of a client is running. */
+  /** Returns true if any client's statement is running on the shard's compute, which may be a primary or a replica. */
   hasStatements(): boolean;
   /**
-   * On the home shard: returns a batch of names of committed two-phase transactions. Empty until enough have
-   * accumulated.
+   * On the home shard: returns a batch of names of two-phase commits whose recorded commit decisions are candidates for
+   * deletion. Returns an empty list until enough decisions have accumulated.
    */
   listDecisions(): readonly string[];
   /**
@@ -189,8 +193,8 @@ export interface ShardSteps {
    */
   listUnfinished(): { readonly names: readonly string[]; readonly clockUs: number };
   /**
-   * On the home shard: deletes the recorded decisions of two-phase commits once its clock is past `afterUs`. Does
-   * nothing during `holdingCommits`.
+   * On the home shard: waits until the shard's clock is past `afterUs`, and deletes the recorded outcomes of the
+   * two-phase commits `names`. Does nothing while a `holdingCommits` call is in progress.
    */
   deleteDecisions(names: readonly string[], afterUs: number): void;
 }

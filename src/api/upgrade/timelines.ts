@@ -5,8 +5,8 @@ export interface UpgradeRequest {
   /** The major to upgrade to. */
   readonly pgVersion: number;
   /**
-   * The branch point. `lsn` is the end of a WAL record. As in any branch, transactions that are open at that point
-   * count as aborted.
+   * The timeline to upgrade, and the LSN at which the upgraded timeline branches from it. `lsn` is the end of a WAL
+   * record. As in any branch, transactions that are open at that LSN count as aborted.
    */
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn };
 }

@@ -1,4 +1,7 @@
-/** The single user and organization, their API keys, and the audit log of changes made with those keys. */
+/**
+ * API routes and schemas for the platform's only user and organization, for API keys, and for the audit log of changes
+ * made with those keys.
+ */
 import type { Static } from 'typebox';
 import { described, enumOf, list, map, object, record } from './json-schema.ts';
 import { displayName, id, limitUpTo1000 } from './request-values.ts';
@@ -19,7 +22,7 @@ const apiKey = record(
 );
 export type ApiKey = Static<typeof apiKey>;
 
-/** The only response that contains the API key's secret. */
+/** The response to creating an API key. No other response contains the key's secret. */
 const apiKeyCreated = record({ ...keyFields, key: text, created_by: text }, optionalKeyFields);
 
 const apiKeyRevoked = record(

@@ -1,4 +1,4 @@
-/** Backups of the whole platform. */
+/** API routes and schemas for backups of the whole platform. */
 import type { Static } from 'typebox';
 import { enumOf, exactObject, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
@@ -72,7 +72,7 @@ export const backupRoutes = {
   },
   'GET /backups/:id': { summary: 'Get the status of the latest backup', response },
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
-  // These two backup routes only read, but use POST so that the audit log records them.
+  // The routes for keys and metadata change nothing, but use POST so that the audit log records them.
   'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
   'POST /backup_source/metadata': {
     summary: 'Copy the metadata of a cluster for a backup',

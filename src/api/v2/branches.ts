@@ -1,4 +1,4 @@
-/** Branches: creating, restoring and deleting them, and points in their history. */
+/** API routes and schemas for creating, restoring and deleting branches, and for addressing their past states. */
 import type { Static } from 'typebox';
 import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
@@ -48,7 +48,7 @@ export const branch = record(
     last_reset_at: time,
     expires_at: time,
     ttl_interval_seconds: count,
-    /** Present while a deleted branch can be recovered. */
+    /** Details of the branch's deletion. Present only for a deleted branch that can still be recovered. */
     recovery: record({ deleted_at: time, recoverable_until: time, deletion_method: enumOf('ttl', 'user') }),
     restore_status: enumOf('restored', 'finalized'),
     restored_from: nullable(text),

@@ -5,7 +5,7 @@ import { limitUpTo1000 } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { bytes, count, cursorPagination, text, time } from './values.ts';
 
-/** The current month's usage, which is part of each project and branch. */
+/** The fields for the current month's resource usage, which the API includes in each project and branch object. */
 export const usageFields = {
   active_time_seconds: count,
   compute_time_seconds: count,
@@ -37,7 +37,10 @@ export type ConsumptionQuery = Static<typeof query>;
 const timeframe = record(
   { timeframe_start: time, timeframe_end: time },
   {
-    /** The v2 consumption routes return `metrics`. The older route returns the other fields instead. */
+    /**
+     * Only the `consumption_history/v2` routes return `metrics`. The older consumption route returns the fields below
+     * it instead.
+     */
     metrics: list(record({ metric_name: text, value: count })),
     active_time_seconds: count,
     compute_time_seconds: count,

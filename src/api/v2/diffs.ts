@@ -160,7 +160,7 @@ export const diffRoutes = {
     summary:
       'List the rows that differ from another branch or point in time. ' +
       'With format=sql, return the SQL that turns the base rows into this branch’s rows.',
-    // A read-only key grants access to metadata, not to user data.
+    // This route returns the contents of users' tables, so a read-only API key is not enough.
     access: { scope: 'all' },
     /** `rows` is the number of rows to return per table. */
     query: object({ ...comparedFields, table: shortText, rows: digits, format: enumOf('json', 'sql') }),

@@ -40,7 +40,7 @@ export type DataImportResponse = Static<typeof dataImportResponse>;
 
 const dataImportRequest = object(
   {
-    /** An absolute path on the pageserver's machine. */
+    /** The Postgres data directory to import, as an absolute path on the pageserver's machine. */
     data_directory: { type: 'string', pattern: '^/', maxLength: 4096 } as const,
     name: displayName,
     /** The role that owns the project. If the imported cluster already has this role, it gets a new password. */

@@ -23,7 +23,10 @@ import type {
   TUnsafe,
 } from 'typebox';
 
-/** A read-only object in which only the `Required` fields must be present. */
+/**
+ * The schema type of an object with read-only fields. The fields named in `Required` are mandatory, and the rest are
+ * optional.
+ */
 type TFields<Fields, Required> = TObject<{
   [Name in keyof Fields]: TReadonly<Name extends Required ? Fields[Name] & TSchema : TOptional<Fields[Name] & TSchema>>;
 }>;
@@ -60,7 +63,7 @@ export function record<Always extends TProperties, Sometimes extends TProperties
   return declared(exactObject({ ...always, ...sometimes }, required.length === 0 ? undefined : required));
 }
 
-/** An object with arbitrary keys. */
+/** Returns the schema of an object with arbitrary keys, whose values all match `value`. */
 export function map<Value extends TSchema>(value: Value, options?: TObjectOptions): TRecord<TStringKey, Value> {
   return declared({ type: 'object', additionalProperties: value, ...options });
 }
@@ -81,7 +84,7 @@ export function oneOf<Schemas extends TSchema[]>(...schemas: Schemas): TUnion<Sc
   return declared({ oneOf: schemas });
 }
 
-/** A nullable value in a response. */
+/** Makes a response schema allow null too. For request schemas, use `nullable`. */
 export function orNull<Schema extends TSchema>(schema: Schema): TUnion<[Schema, TNull]> {
   return declared(anyOf(schema, { type: 'null' }));
 }
@@ -98,7 +101,10 @@ export function described<Schema extends TSchema>(schema: Schema, description: s
   return { ...schema, description };
 }
 
-/** The schema of a field under its former name, which requests may still use. */
+/**
+ * Marks a field's schema as the deprecated former name of the field `currentName`. Requests may still use the former
+ * name.
+ */
 export function formerNameOf<Schema extends TSchema>(currentName: string, schema: Schema): Schema {
   return { ...schema, deprecated: true, description: `The former name of ${currentName}` };
 }

@@ -18,8 +18,8 @@ export const displayName = {
 } as const;
 
 /**
- * Postgres truncates identifiers that exceed this length. The control plane checks the other rules for identifiers
- * (identifiers.ts).
+ * The schema of a Postgres identifier. It is limited to 63 characters, because Postgres would truncate a longer one.
+ * The control plane checks the other rules for identifiers (identifiers.ts).
  */
 export const identifier = {
   type: 'string',
@@ -38,7 +38,7 @@ export const limitUpTo1000 = {
   description: 'a whole number from 1 to 1000',
 } as const;
 export const flagText = enumOf('true', 'false');
-/** Null removes the expiry time. */
+/** The schema of an expiration time in a request. Null removes the current expiration time. */
 export const expiry = nullable({ type: 'string', maxLength: 64 } as const);
 export const annotations = map(shortText, { maxProperties: 50 });
 /** A settings object whose contents the control plane validates. */

@@ -1,4 +1,4 @@
-/** The Postgres roles of a branch. */
+/** API routes and schemas for the Postgres roles of a branch. */
 import type { Static } from 'typebox';
 import { enumOf, list, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';

@@ -1,7 +1,7 @@
 /** The definition of one route. Each resource's file has a table of them, keyed by method and path below /api/v2. */
 import type { TSchema } from 'typebox';
 
-/** Each API key scope includes the scopes listed before it. */
+/** The API key scopes, from least to most privileged. Each scope includes the permissions of those before it. */
 export const API_KEY_SCOPES = ['metrics', 'read', 'all'] as const;
 export type ApiKeyScope = (typeof API_KEY_SCOPES)[number];
 
@@ -12,7 +12,10 @@ export interface RouteAccess {
 }
 
 export interface Route {
-  /** Only routes that Neon's API lacks have a summary, and only those appear in the OpenAPI document. */
+  /**
+   * The route's summary in the OpenAPI document. Routes that Neon's API also has get no summary, and are omitted from
+   * that document.
+   */
   readonly summary?: string;
   readonly access?: RouteAccess;
   readonly query?: TSchema;

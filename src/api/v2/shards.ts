@@ -1,4 +1,4 @@
-/** The shards of a branch. */
+/** API routes and schemas for the shards of a branch. */
 import type { Static } from 'typebox';
 import { described, enumOf, list, nullable, object, record } from './json-schema.ts';
 import { identifier, shortText } from './request-values.ts';

@@ -1,4 +1,4 @@
-/** Snapshots, and the schedules that create them. */
+/** API routes and schemas for snapshots, and for the schedules that create them. */
 import type { Static } from 'typebox';
 import { branch } from './branches.ts';
 import { endpoint } from './endpoints.ts';
@@ -28,7 +28,7 @@ const scheduleItem = object(
   {
     frequency: enumOf('hourly', 'daily', 'weekly', 'monthly', 'yearly'),
     hour: { type: 'integer', minimum: 0, maximum: 23 } as const,
-    /** The day of the month, or of the week with Monday as 1. */
+    /** The day of the month. For a weekly schedule, the day of the week, where 1 is Monday. */
     day: { type: 'integer', minimum: 1, maximum: 31 } as const,
     month: { type: 'integer', minimum: 1, maximum: 12 } as const,
     /** How long scheduled snapshots are retained. By default, they never expire. */

@@ -10,7 +10,10 @@ import { enumOf, exactObject, list, object, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
 import { anyObject, count, flag, lsn, text, timelineId } from './values.ts';
 
-/** The pageserver's result, and its attachment in base64. */
+/**
+ * The response to a pageserver RPC call that the API has forwarded: its JSON result, and its binary attachment in
+ * base64.
+ */
 const storageReply = record({ result: anyObject }, { attachment: text });
 export type StorageReply = Static<typeof storageReply>;
 

@@ -1,4 +1,4 @@
-/** Values that responses of several resources share. */
+/** JSON schemas of common values, such as times and LSNs, that the responses of several API routes share. */
 import type { Static, TSchema, TUnsafe } from 'typebox';
 import { described, record, typed } from './json-schema.ts';
 
@@ -26,8 +26,8 @@ export const errorResponse = record({ request_id: text, code: text, message: tex
 export type ErrorResponse = Static<typeof errorResponse>;
 
 /**
- * Embeds one of Neon's objects in a response that Strata documents. The result has the object's TypeScript type, but
- * the OpenAPI document only refers to Neon's definition.
+ * Returns the schema for a field that holds an object defined by Neon's API. The result keeps the object's TypeScript
+ * type. The OpenAPI document does not list the object's fields, and only refers to Neon's definition.
  */
 export function neonObject<Schema extends TSchema>(_schema: Schema, name: string): TUnsafe<Static<Schema>> {
   return typed(described(anyObject, `${name}, as defined in Neon’s API`));
