@@ -93,7 +93,7 @@ async function until(condition: () => boolean): Promise<void> {
   }
 }
 
-test('a client counts as connecting to a compute until the proxy calls settled()', async (context) => {
+test('an admitted client counts as still logging in until the proxy calls settled()', async (context) => {
   const { service, client } = await serve(context);
   const waking = client.wake(REQUEST, new AbortController().signal);
   await until(() => service.entering === 1);
@@ -126,7 +126,7 @@ test('a failed wake reaches the client with its error code and message', async (
   await assert.rejects(waking, { code: 'not-found', message: 'endpoint "ep-one" does not exist' });
 });
 
-test('a client stops counting as connecting when it aborts or its proxy disconnects', async (context) => {
+test('a client stops counting as logging in if its wake is aborted or its proxy disconnects', async (context) => {
   const { service, client } = await serve(context);
   const leaving = new AbortController();
   const waking = client.wake(REQUEST, leaving.signal);

@@ -32,7 +32,7 @@ test('a query string has numbers and flags as text, and omits undefined values',
   assert.equal(encodeRequest('GET /projects', { query: { cursor: undefined } }).path, '/api/v2/projects');
 });
 
-test('a path parameter that would address another resource is rejected', async () => {
+test('the API client rejects a path parameter that is empty, a dot or two dots', async () => {
   for (const role of ['', '.', '..']) {
     await assert.rejects(new EchoClient().request(ROLE, { project: 'p', branch: 'b', role }), {
       code: 'bad-request',
@@ -41,7 +41,7 @@ test('a path parameter that would address another resource is rejected', async (
   }
 });
 
-test('no path parameter has the name of another field of the input', () => {
+test('no API route has a path parameter named query, body, signal or timeoutMs', () => {
   const clashing = Object.keys(ROUTES).filter((name) => /:(query|body|signal|timeoutMs)\b/.test(name));
   assert.deepEqual(clashing, []);
 });
