@@ -63,7 +63,7 @@ const QUESTIONS: Readonly<Record<string, (contenders: Contenders) => Promise<Row
   'sql-over-http': sqlOverHttp,
 };
 
-/** The benchmarks that set up what they need themselves, instead of running on the platform that the others share. */
+/** The benchmarks that do their own setup, and do not use the Strata platform that the remaining benchmarks share. */
 const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolean }) => Promise<Row[]>>> = {
   append,
   'compute-cache': computeCache,
@@ -98,7 +98,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
-/** Earlier names that `--only` still accepts. */
+/** Maps former benchmark names, which `--only` still accepts, to the current names. */
 const FORMER_NAMES = new Map([['way-in', 'proxy-overhead']]);
 
 interface Options {

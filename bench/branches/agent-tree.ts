@@ -15,7 +15,7 @@ export interface Shape {
   readonly prunedShare: number;
 }
 
-/** A system that can branch a database. */
+/** A system under test that can branch a database: Strata, or plain Postgres with database copies. */
 export interface Branching<Branch> {
   readonly root: Branch;
   create(parent: Branch): Promise<Branch>;
@@ -36,7 +36,10 @@ interface TreeNode<Branch> {
   readonly lineage: Lineage;
 }
 
-/** Probability that a worker continues from its own last branch, rather than from a random node. */
+/**
+ * The probability that a worker creates its next branch as a child of its own previous branch. Otherwise, it picks a
+ * random parent from the tree.
+ */
 const DEEPENING_SHARE = 0.9;
 
 /** Workers begin no further step once `mustStop` returns true. */

@@ -23,7 +23,7 @@ const SHAPES: readonly Shape[] = [
   { name: 'wide', workerCount: 10, stepsPerWorker: 100, depthMax: 1, writeCount: 50, prunedShare: 0 },
 ];
 const QUICK_DIVISOR = 20;
-/** Fraction of the free disk space that the baseline may use. */
+/** The fraction of the free disk space that plain Postgres, the baseline, may fill with database copies. */
 const BASELINE_DISK_SHARE = 0.5;
 const CLEANUP_TIMEOUT_MS = 300_000;
 const MB = 1024 ** 2;

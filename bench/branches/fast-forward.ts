@@ -1,4 +1,7 @@
-/** Does the time of a fast-forward depend on the size of the data, or of the source's changes? */
+/**
+ * Measures whether the time of a fast-forward merge depends on the size of the data, or on the size of the source
+ * branch's changes.
+ */
 import assert from 'node:assert/strict';
 import { MergedBranches } from '../../test/end-to-end/merge/merged-branches.ts';
 import { TestPlatform } from '../../test/harness/platform.ts';

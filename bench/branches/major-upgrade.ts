@@ -1,4 +1,7 @@
-/** How long does an upgrade in place pause a client, and does that depend on the size of the data? */
+/**
+ * Measures how long an in-place major version upgrade pauses a client, and whether that depends on the size of the
+ * data.
+ */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Api, HttpClient } from '../../src/library/broker/api.ts';

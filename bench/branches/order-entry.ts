@@ -18,7 +18,10 @@ const EVALUATED_SHARE = 0.01;
 /** The changes that a branch should contain: its own and those of its ancestors. */
 export interface Lineage {
   readonly depth: number;
-  /** Number of orders that the benchmark's steps have entered, and the sum of their amounts. */
+  /**
+   * The number of orders that the benchmark has inserted in this branch and its ancestors. `amount` is the sum of their
+   * amounts.
+   */
   readonly orderCount: number;
   readonly amount: number;
 }

@@ -10,7 +10,10 @@ export interface PeakUsage {
   readonly diskBytes: number;
 }
 
-/** Pause this many times as long as a sample took, so that sampling uses at most a twentieth of the time. */
+/**
+ * The pause after a sample is this multiple of the time that the sample took. Sampling therefore uses at most a
+ * twentieth of the time.
+ */
 const PAUSE_FACTOR = 20;
 const PAUSE_MS_MIN = 2_000;
 

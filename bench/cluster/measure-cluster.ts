@@ -25,7 +25,8 @@ const SCALE = 10;
 const CLIENTS = ['-c', '8', '-j', '2'];
 const COLD_PAGES = 10_000;
 
-// conda-forge's Postgres has a current OpenSSL, so the proxies can splice connections instead of terminating TLS.
+// Use conda-forge's Postgres, which has a current OpenSSL. The proxies then forward clients' TLS to Postgres without
+// decrypting it.
 process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR;
 const cluster = await TestCluster.start({ pageservers: 2, agents: 2 });
 const created = await cluster.api<ProjectCreated>('POST', '/projects', { project: { pg_version: 18 } });

@@ -8,7 +8,9 @@ import { proportionalBytes } from './idle-memory.ts';
 import { median, type Row } from '../harness/measure.ts';
 
 const ENDPOINTS = 50;
-/** A workload on pgbench's tables. */
+/**
+ * The SQL that a client runs on each endpoint before memory is measured. It updates and reads rows of a pgbench table.
+ */
 const WORK =
   `UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid % 500 = 0; ` +
   `SELECT count(*) FROM pgbench_accounts WHERE aid < 10000`;

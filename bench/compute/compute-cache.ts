@@ -21,8 +21,8 @@ export async function computeCache({ quick }: { readonly quick: boolean }): Prom
       await load(platform.connectionString, scale);
       await platform.caughtUp();
       await platform.suspend();
-      // Only the unlimited cache must be deleted here. The size-limited cache exceeded its limit, so the suspend has
-      // already discarded it.
+      // Start each run with an empty compute cache. In the run with a cache size limit, the suspend has already
+      // discarded the cache for exceeding that limit. In the run without a limit, delete the cache here.
       if (share === 1) platform.forgetCache();
       await platform.value(platform.connectionString, 'SELECT count(abalance) FROM pgbench_accounts');
       for (const [name, args] of Object.entries(LOADS)) {

@@ -10,7 +10,10 @@ import type { Contenders } from '../harness/contenders.ts';
 /** Number of cold wakes, and of warm wakes, per round. */
 const WAKES = 15;
 const READS = 300;
-/** Time allowed for prefetching the previously used pages. */
+/**
+ * How long the benchmark waits after a wake, so that the compute can prefetch the pages that it used before its
+ * suspend.
+ */
 const WARM_MS = 5_000;
 
 export async function wake(contenders: Contenders): Promise<Row[]> {

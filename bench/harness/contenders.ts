@@ -5,7 +5,7 @@ import type { Vanilla } from './vanilla.ts';
 export interface Contenders {
   readonly vanilla: Vanilla;
   readonly strata: BenchedPlatform;
-  /** Extra environment variables for the processes of both systems. */
+  /** Extra environment variables for the processes of both Strata and plain Postgres. */
   readonly env: Readonly<Record<string, string>>;
   readonly rounds: number;
   /** Duration of each pgbench run. */

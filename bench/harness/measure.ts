@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs';
 
-/** sysconf(_SC_CLK_TCK) of Linux. */
+/** The clock ticks per second in which /proc reports CPU time, which is sysconf(_SC_CLK_TCK) on Linux. */
 const TICKS_PER_SECOND = 100;
 
 export interface Row {
@@ -31,11 +31,12 @@ export function percentile(values: readonly number[], fraction: number): number 
 }
 
 /**
- * Runs the `contenders`, the measurements to compare, in turn for `rounds` rounds. Returns one result for each.
+ * Compares measurements by running the functions `contenders` in turn, `rounds` times each. Returns one result per
+ * function.
  *
- * A shared machine's speed can double from one minute to the next. Each value is therefore divided by the first
- * contender's value in the same round. A contender's result is the median of these ratios, times the first contender's
- * median value.
+ * A shared machine's speed can double from one minute to the next. To cancel that out, each value is divided by the
+ * first function's value in the same round. A function's result is the median of these ratios, times the first
+ * function's median value.
  */
 export async function inTurns(rounds: number, ...contenders: readonly (() => Promise<number>)[]): Promise<number[]> {
   const results: number[][] = contenders.map(() => []);
@@ -69,7 +70,7 @@ export function processTreeCpuSeconds(pid: number): number {
     stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
     children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1');
   } catch {
-    return 0; // The process has just exited, and its time now counts for its parent.
+    return 0; // The process has just exited. Its CPU time is now included in its parent's total for exited children.
   }
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   // utime, stime, cutime and cstime are fields 14 to 17 in proc(5). `fields` starts at field 3.

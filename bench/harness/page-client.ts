@@ -28,7 +28,10 @@ export interface PageWork {
 export interface PageTimes {
   readonly singlesUs: readonly number[];
   readonly batchesMegabytesPerSecond: number;
-  /** Server CPU time on all threads, per single page and per batched page. */
+  /**
+   * The server's CPU time per page on all threads, in microseconds, for pages requested one at a time.
+   * `batchedServerUs` is the same for pages requested in batches.
+   */
   readonly singleServerUs: number;
   readonly batchedServerUs: number;
 }
@@ -55,7 +58,8 @@ export class PageClientProcess implements Disposable {
     const first = Math.floor(table.blocks * work.from);
     const blocks = Math.floor(table.blocks * (work.to - work.from));
     const place = [timelineId, lsn, table.spc, table.db, table.rel, first, blocks];
-    // Each call reads different pages, but the sequence is the same in every benchmark run.
+    // Use the call count as the random seed. Each call then reads different pages, and every benchmark run reads the
+    // same ones.
     const seed = this.#count++;
     const args = [host, port, tokenFile, ...place, singles, BATCH, seed].map(String);
     const { stdout } = await promisify(execFile)(this.#program, args, { maxBuffer: OUTPUT_BYTES_MAX });

@@ -7,7 +7,10 @@ import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-/** Builds the library, and returns the environment variables that enable it. */
+/**
+ * Compiles slow-disk.c, which delays each disk flush by `delayMs`. Returns the environment variables that load it into
+ * a process.
+ */
 export function slowDisk(delayMs: number): Readonly<Record<string, string>> {
   const directory = mkdtempSync(join(tmpdir(), 'strata-slow-disk-'));
   process.once('exit', () => rmSync(directory, { recursive: true, force: true }));

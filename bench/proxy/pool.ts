@@ -73,7 +73,10 @@ export async function pool({ quick }: { readonly quick: boolean }): Promise<Row[
   }
 }
 
-/** Creates a role with one SCRAM iteration. By default, each client would hash its password thousands of times. */
+/**
+ * Creates a Postgres role whose password uses a single SCRAM iteration, so that logins are fast. With the default, each
+ * client would hash its password thousands of times.
+ */
 async function roleThatConnectsFast(connectionString: string): Promise<URL> {
   const admin = new Client({ connectionString });
   await admin.connect();

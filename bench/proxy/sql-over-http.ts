@@ -9,7 +9,7 @@ import type { Contenders } from '../harness/contenders.ts';
 import { elapsedMs, inTurns, median, type Row } from '../harness/measure.ts';
 
 const QUERIES = 1_000;
-const WARM_UP = 2_000; // Queries to warm up the JIT of a newly started proxy.
+const WARM_UP = 2_000; // `WARM_UP` is the number of queries that warm up the JIT of a newly started proxy.
 
 export async function sqlOverHttp({ strata, rounds }: Contenders): Promise<Row[]> {
   const { connectionString } = strata;

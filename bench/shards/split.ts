@@ -64,8 +64,8 @@ export async function shardSplit({ quick }: { readonly quick: boolean }): Promis
 }
 
 /**
- * Measures whether the time of a shard split depends on the data size. It alternates between two idle projects, of
- * which the baseline has a tenth of the data.
+ * Measures whether the time of a shard split depends on the data size. It alternately splits a shard in two idle
+ * projects. One project is the baseline, and has a tenth of the other's data.
  */
 export async function shardSizes({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = gigabytesOf(quick);

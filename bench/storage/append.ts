@@ -31,7 +31,7 @@ import { median, type Row } from '../harness/measure.ts';
 const MEMORY_DIRECTORY = '/dev/shm';
 const RECORD_BYTES = 100_000;
 const MEGABYTE = 1_000_000;
-/** The chunk size of Postgres' walsender. */
+/** The benchmark sends WAL in chunks of this size, as Postgres' walsender does. */
 const CHUNK_BYTES = 128 * 1024;
 const TIMEOUT_MS = 120_000;
 

@@ -1,7 +1,7 @@
 /**
- * Checks that the cost of finding changes depends on the size of the change, not of the data. It scans windows with one
- * change and with many, in a branch and in a large, fully compacted timeline. The baseline is reading the whole layer
- * index.
+ * Checks that the cost of listing the blocks changed between two LSNs depends on the number of changes, not on the data
+ * size. It scans LSN ranges with one change and with many, in a branch and in a large, fully compacted timeline. The
+ * baseline is reading the whole layer index.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -74,7 +74,7 @@ async function change(timeline: Timeline, blocks: number, count: number): Promis
   await timeline.flush();
 }
 
-/** Measures a change scan's CPU time, as the minimum of several rounds. */
+/** Measures the CPU time of listing the blocks that changed since `fromLsn`. Reports the minimum of several rounds. */
 async function measure(what: string, timeline: Timeline, fromLsn: number): Promise<Row> {
   let best = Infinity;
   let found = 0;

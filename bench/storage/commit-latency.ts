@@ -65,7 +65,7 @@ export async function commitLatency({ quick }: { readonly quick: boolean }): Pro
   return rows;
 }
 
-/** The baseline: one preallocated file, written with O_DSYNC. */
+/** The baseline for commit latency: plain writes to one preallocated file that is opened with O_DSYNC. */
 class FloorFile {
   readonly #directory = mkdtempSync(join(tmpdir(), 'strata-floor-'));
   readonly #file: number;

@@ -11,8 +11,8 @@ import { BenchedPlatform } from '../harness/strata.ts';
 import type { Vanilla } from '../harness/vanilla.ts';
 
 /**
- * How often each round alternates between Strata and plain Postgres. On a virtual machine, consecutive runs of the same
- * system differ by a tenth.
+ * How many times each round alternates between Strata and plain Postgres. Alternating averages out noise: on a virtual
+ * machine, consecutive runs of the same system differ by 10%.
  */
 const TURNS = 5;
 const TURN_SECONDS = 3;

@@ -61,7 +61,8 @@ export async function getPage({ quick }: { readonly quick: boolean }): Promise<R
     floor.close();
 
     let service = await serve(store);
-    // Replayed pages are cached, so request each page only once. The first ones warm up the JIT.
+    // The pageserver caches a page after replaying its records, so request each page only once. The first 30% of the
+    // table only warms up the JIT.
     const tenRecords = { ...all, port: service.port, table: recorded.tenRecords! };
     await asker.ask({ ...tenRecords, to: 0.3 });
     const few = await asker.ask({ ...tenRecords, from: 0.3 });

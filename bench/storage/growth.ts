@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
 
-/** Size of a row, of which 15 fit in a page. */
+/** The size of a table row. 15 such rows fit in a page. */
 const ROW_BYTES = 540;
 const CHUNK_ROWS = 200_000;
 const BRANCHES = 50;

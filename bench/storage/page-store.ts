@@ -40,7 +40,7 @@ export interface RecordedCluster {
   readonly reopen: (limits: Partial<StoreLimits>) => Promise<{ store: Timelines; timeline: Timeline }>;
 }
 
-/** A table, and its final size in blocks. */
+/** Identifies a table that the recorded workload wrote to. `blocks` is its size at the end of the workload. */
 export interface RecordedTable {
   readonly spc: number;
   readonly db: number;

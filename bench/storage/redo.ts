@@ -63,7 +63,10 @@ export async function redo({ quick }: { readonly quick: boolean }): Promise<Row[
   });
 }
 
-/** Returns each page's changes in order, starting from a record that initializes the page. */
+/**
+ * Groups the WAL's changes by page, in WAL order. Each page's list starts with a record that needs no earlier version
+ * of the page.
+ */
 function changesByPage({ startLsn, version, bytes }: BenchedWal): readonly (readonly PageChange[])[] {
   const pages = new Map<string, PageChange[]>();
   const reader = new WalReader(startLsn, version);

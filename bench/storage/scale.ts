@@ -28,7 +28,7 @@ const id = (n: number): string => n.toString(16).padStart(32, '0');
 
 export async function scale({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const largeGb = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.2 : 1));
-  // Measure memory per branch first, while the heap is small.
+  // Measure the memory per branch first, before the other measurements have grown the JavaScript heap.
   const branches = await manyBranches(quick ? 1000 : 10_000);
   const small = await atSize(largeGb / 10);
   const large = await atSize(largeGb);
