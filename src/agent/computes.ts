@@ -1,4 +1,4 @@
-/** The lifecycle of the computes of this host, by endpoint. */
+/** Starts, tracks and stops the computes of this host, which are identified by endpoint ID. */
 import { readFileSync, rmSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -37,7 +37,7 @@ import { WalSealer } from './wal-sealer.ts';
 
 /** The parent directories of the computes' files. Each holds one entry per endpoint. */
 export interface ComputeDirectories {
-  /** The parent of the computes' data directories, which are caches. */
+  /** The directory that contains the computes' data directories. Those hold only cached data. */
   readonly computesDir: string;
   /** The directory of the computes' Unix sockets. Its path must be short. */
   readonly runDir: string;
@@ -63,8 +63,9 @@ export interface LocalComputesOptions {
   /** The memory limit for all computes together. Undefined means the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
   /**
-   * Present in a multi-host cluster, where each project has its own storage. Other agents may run computes of the same
-   * timelines there, so the control plane decides when to seal a timeline's WAL for its replicas.
+   * Opens the storage of a compute's project. Present in a multi-host cluster, where projects use different storage
+   * nodes. Several agents may run computes of one timeline there. The control plane, instead of this agent, then
+   * decides when to seal the WAL, which tells replicas that the last primary's transactions have ended.
    */
   readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
@@ -281,7 +282,10 @@ export class LocalComputes implements ComputeLifecycle {
     return undefined;
   }
 
-  /** Kills the timeline's replicas after its WAL was rebuilt, because the new WAL may lack what they have replayed. */
+  /**
+   * Kills the timeline's replicas. Call after its lost WAL was rebuilt, because the rebuilt WAL may lack records that
+   * the replicas have already replayed.
+   */
   endReplicas(timelineId: string): void {
     this.#sealer.unseal(timelineId);
     for (const compute of this.#computes.values()) {

@@ -50,7 +50,10 @@ export async function readSchema(compute: Compute, database: string, signal?: Ab
   return text.endsWith(UNRESTRICT) ? text.slice(0, -UNRESTRICT.length) : text;
 }
 
-/** Redacts each statement separately, so that function bodies, which may contain anything, stay unchanged. */
+/**
+ * Removes passwords from a schema dump. Each statement is redacted separately, so that similar text inside a function
+ * body is not changed.
+ */
 async function redact(chunks: readonly Buffer[]): Promise<Buffer> {
   const parts: Buffer[] = [];
   let rest = Buffer.concat(chunks);

@@ -2,7 +2,8 @@
 import type { PostgresStatistics } from '../compute/admin/statistics.ts';
 
 /**
- * `primary` is undefined if no primary runs or responds. The lag is then measured against the safekeepers' WAL. Returns
+ * Returns how many bytes of WAL a replica has not replayed yet, compared with the primary's flush LSN. Pass an
+ * undefined `primary` if no primary runs or responds. The lag is then measured against the safekeepers' WAL. Returns
  * undefined if the compute has replayed nothing yet, or is not a replica.
  */
 export function replicaLagBytes(

@@ -31,8 +31,9 @@ const BEGINNING_MAX = 200;
  */
 const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /**
- * Statements that run as the superuser. They execute no user code, and may need privileges that users no longer have: a
- * table's owner may have lost the right to create tables in its schema.
+ * Matches the statements of a schema dump that the copy runs as the superuser. That is safe because they execute no
+ * user code. It is needed because users may no longer have the privileges for them: a table's owner may have lost the
+ * right to create tables in its schema.
  */
 const IS_FOR_SUPERUSER = new RegExp(
   '^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|' +
@@ -49,9 +50,10 @@ const MAY_NEED_SUPERUSER = new RegExp(
     'ACCESS METHOD|TEXT SEARCH|FOREIGN DATA WRAPPER|(?:TRUSTED )?PROCEDURAL LANGUAGE)) ',
 );
 /**
- * SQL that finds user-defined functions which could run as a superuser during a schema copy: validators of foreign-data
- * wrappers and languages, and operator class functions that a range constant may call. Postgres calls them directly, so
- * the shim cannot intercept the call. The copy fails if such a function exists.
+ * SQL that finds user-defined functions which could run as a superuser during a schema copy. The shim normally blocks
+ * calls to user functions there, but cannot intercept these, because Postgres calls them directly. They are the
+ * validators of foreign-data wrappers and languages, and the operator class functions that a range constant may call.
+ * The copy fails if such a function exists.
  */
 const UNGUARDED_FUNCTIONS = `SELECT p.oid::regprocedure::text AS name FROM pg_proc AS p
   WHERE p.oid >= ${FIRST_NORMAL_OID} AND p.oid IN (
@@ -74,7 +76,10 @@ export async function copySchema(from: Compute, to: Compute, rights: UserPrivile
   );
 }
 
-/** Drops the role and the database that the template provides for new projects. */
+/**
+ * Empties a new project's Postgres cluster, by dropping the default role and database that it inherited from the
+ * template.
+ */
 async function empty(client: Client): Promise<void> {
   const { rows } = await client.query<{ kind: string; name: string }>(
     `SELECT 'DATABASE' AS kind, datname AS name FROM pg_database WHERE oid >= $1
@@ -141,7 +146,7 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
 
 interface Database {
   readonly name: string;
-  /** The database's owner, or null if the platform's role owns it. */
+  /** The role that owns the database, or null if Strata's own superuser role owns it. */
   readonly owner: string | null;
 }
 
@@ -206,8 +211,9 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // Run the statement directly if it is meant for the superuser, or if a transaction is open. The dump opens its own
-  // transaction for large objects, and the user's role was already set at its BEGIN.
+  // Run the statement without switching to the user's Postgres role if it is meant for the superuser, or if a
+  // transaction is open. An open transaction is the dump's own, for large objects. This function already switched to
+  // the user's role at its BEGIN.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;

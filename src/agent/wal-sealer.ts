@@ -30,8 +30,8 @@ export class WalSealer {
   /** The timelines that have computes, with their numbers of primaries and replicas. */
   readonly #timelines = new Map<string, Timeline>();
   /**
-   * Timelines whose WAL is known to be sealed since their last primary stopped. This saves an election at each replica
-   * start.
+   * Timelines whose WAL is known to be sealed: it has the records that end the last primary's open transactions.
+   * Sealing requires a proposer election, so this set avoids repeating it at each replica start.
    */
   readonly #sealed = new Set<string>();
 
@@ -42,9 +42,9 @@ export class WalSealer {
   }
 
   /**
-   * Registers a compute of the timeline, and resolves when it may start, which can mean waiting for the WAL to be
-   * sealed. Pass `isRunning` for a compute that has already started, to skip that wait. Call `leave` when the compute
-   * has exited or failed to start.
+   * Registers a compute of the timeline, and resolves when it may start. If the records that end the last primary's
+   * transactions are being appended to the WAL (sealing), waits for that first. Pass `isRunning` for a compute that has
+   * already started, to skip that wait. Call `leave` when the compute has exited or failed to start.
    */
   async enter(timelineId: string, role: ComputeRole, isRunning = false): Promise<void> {
     const timeline = this.#timelines.get(timelineId) ?? { primary: 0, replica: 0 };
@@ -65,7 +65,10 @@ export class WalSealer {
     this.#update(timelineId, timeline);
   }
 
-  /** Forgets that the timeline's WAL was sealed for its replicas. Call when the end of that WAL has changed. */
+  /**
+   * Marks the timeline's WAL as unsealed, so that it is sealed again when replicas run without a primary. Call when the
+   * end of that WAL has changed.
+   */
   unseal(timelineId: string): void {
     this.#sealed.delete(timelineId);
   }

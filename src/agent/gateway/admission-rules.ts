@@ -32,8 +32,9 @@ export class AdmissionRules {
   }
 
   /**
-   * Admits a client. Throws `forbidden` for an address that is not allowed, and `unavailable` if the proxy must ask the
-   * control plane.
+   * Admits a client to the endpoint's compute. Throws `forbidden` if the client's address is not allowed. Throws
+   * `unavailable` if the compute is not running or admits no clients now, in which case the proxy must ask the control
+   * plane for a wake.
    */
   admit(endpointId: string, clientAddress: string): Admission {
     const compute = this.require(endpointId);

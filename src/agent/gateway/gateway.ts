@@ -37,7 +37,7 @@ export interface GatewayOptions {
 export interface Gateway {
   readonly port: number;
   readonly rpcPort: number;
-  /** The RPC methods that the control plane calls over the link. */
+  /** The gateway's RPC methods that the control plane calls, over its connection to this agent. */
   readonly methods: Readonly<Record<string, RpcMethod>>;
   close(): Promise<void>;
 }

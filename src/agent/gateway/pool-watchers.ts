@@ -9,8 +9,8 @@ import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 
 /**
- * The interval for polling the pool signals. It equals the interval at which Postgres checks for other sessions in a
- * database that a statement needs exclusively.
+ * How often a long poll checks whether a compute's `PoolSignals` have changed. Postgres checks at the same interval
+ * whether other sessions have left a database that a statement needs exclusively.
  */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
@@ -19,8 +19,8 @@ const GRACE_MS = 2000;
 
 export class PoolWatchers {
   /**
-   * The number of current and recent polls for pool signals, by endpoint and then by the abort signal of the proxy's
-   * connection.
+   * Counts each proxy's long polls for `PoolSignals` that are in progress or returned recently. The outer key is the
+   * endpoint ID. The inner key identifies the proxy, by the abort signal of its RPC connection.
    */
   readonly #proxies = new Map<string, Map<AbortSignal, number>>();
 

@@ -62,8 +62,8 @@ export class Ticket {
    */
   handoff: Socket | undefined;
   /**
-   * True if Postgres has handed the client back after the socket handoff. Postgres then relays the client's decrypted
-   * bytes over the `handoff` connection.
+   * True if Postgres accepted the client's socket and then returned the client for the proxy to serve. Postgres keeps
+   * terminating the client's TLS, and relays the decrypted bytes over the `handoff` connection.
    */
   isReturned = false;
   readonly #sockets: Set<Socket>;
@@ -94,8 +94,9 @@ export class Ticket {
   }
 
   /**
-   * Records that Postgres has handed the client back. The ticket becomes valid again, so that the proxy can open a
-   * tunnel to the `handoff` connection, which now carries the client's bytes.
+   * Records that Postgres has returned the client for the proxy to serve, after the socket handoff. Postgres now relays
+   * the client's bytes over the `handoff` connection. The ticket becomes valid again, so that the proxy can open a
+   * tunnel to that connection.
    */
   noteReturned(): void {
     this.isReturned = true;

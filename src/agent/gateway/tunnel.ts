@@ -8,7 +8,10 @@ import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import { decodeStartupPacket, encodeErrorResponse, startupPacketLength } from '../../postgres/wire.ts';
 import type { Ticket } from './tickets.ts';
 
-/** The byte that precedes the startup packet of a pool's connection (compute/shim/sessions/channel.c). */
+/**
+ * The connection pool sends this byte before the startup packet, to mark a Postgres connection as its own
+ * (compute/shim/sessions/channel.c).
+ */
 const POOL_MARKER = 0xff;
 const REFUSED_MS = 1000;
 

@@ -5,17 +5,17 @@ import type { MergeEnd, MergeOutcome } from '../../api/row-comparison.ts';
 import { findCommits } from '../../merge/commit-point.ts';
 import { endJointCommits, isCommitted } from '../../postgres/joint-commit.ts';
 
-/** The progress that the merge worker has reported. */
+/** What a merge worker has reported about its merge so far. It is used to clean up if the worker dies. */
 export interface MergeProgress {
-  /** The process IDs of the worker's sessions in the target. */
+  /** The backend process IDs of the merge worker's sessions on the target branch's compute. */
   readonly pids: number[];
   /** The details of the merge's commit. Present once the merge worker has been given permission to commit. */
   commit?: Parameters<MergeEnd['willCommit']>;
 }
 
 /**
- * SQL that selects the lost merge worker's sessions by their process IDs. Process IDs are reused, so it excludes users'
- * sessions, and sessions newer than the one that runs this query.
+ * SQL that selects the Postgres sessions of a merge worker that has died, by their process IDs. An ID may have been
+ * reused since. The query therefore excludes users' sessions, and sessions that started after the one running it.
  */
 const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
   AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;

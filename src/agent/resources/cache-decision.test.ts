@@ -10,8 +10,8 @@ function cache(state: CacheState['state'], pageMb: number, secondsAgo = 0, other
 }
 
 /**
- * The budget is 1,000 MB, of which caches in use get 900. Returns the indexes of the removed caches, and the limits in
- * MB.
+ * Calls `decideCaches` with a disk budget of 1,000 MB, of which caches in use may take 900 MB. Returns the array
+ * positions of the caches to remove, and the size limit in MB of each cache in use.
  */
 function decide(caches: readonly CacheState[], disk: Partial<DiskState> = {}) {
   const sizes = { budgetBytes: 1000 * MB, totalBytes: 100_000 * MB, freeBytes: 50_000 * MB, requiredBytes: 256 * MB };

@@ -11,8 +11,9 @@ export interface CacheState {
   /** The part of the cache that can be evicted while it is in use. The rest is WAL, unlogged tables and small files. */
   readonly pageBytes: number;
   /**
-   * The part of `bytes` that is only an upper estimate. It is ignored when deciding which caches to remove, because
-   * removing a cache empties the unlogged tables in it.
+   * The part of `bytes` that is an unconfirmed estimate and may be too high. It does not count when deciding which
+   * caches to remove. Removing a cache loses the contents of its unlogged tables, so an overestimate must not cause
+   * that.
    */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
@@ -35,7 +36,7 @@ export interface DiskState {
 
 export interface CacheDecision<Cache> {
   readonly removed: readonly Cache[];
-  /** The limit on the `pageBytes` of each cache in use. */
+  /** For each cache in use, the maximum number of bytes that its evictable pages (`pageBytes`) may take. */
   readonly limits: ReadonlyMap<Cache, number>;
 }
 
@@ -70,8 +71,9 @@ function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: n
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
-  // If other files have nearly filled the disk, spare the most recently used compute cache and the most recently used
-  // base. They are still removed if the caches exceed their budget or the disk is completely full.
+  // If the disk is nearly full only because of files other than caches, do not remove the most recently used compute
+  // cache or the most recently used base (shared page cache). Those two are removed only if the caches exceed their
+  // budget or the disk is completely full.
   const newest = [unused.findLast(({ isBase }) => !isBase), unused.findLast(({ isBase }) => isBase)];
   let freedBytes = 0;
   return unused.filter((cache) => {

@@ -27,7 +27,10 @@ interface Measurement {
   readonly atMs: number;
   /** The page map's counters when the directory's size was measured. Undefined if no compute was running. */
   readonly counted: CacheUse | undefined;
-  /** When the directory became a kept cache. Undefined if no start can use it. */
+  /**
+   * The time at which the directory became a kept cache, in milliseconds. Undefined if no future compute start can
+   * reuse the directory.
+   */
   readonly keptAtMs: number | undefined;
 }
 
@@ -100,8 +103,8 @@ export class CacheSizes {
       const pageBytes = use.pages * BLOCK_SIZE;
       const isMeasured = counted !== undefined && !this.#changed.has(endpointId);
       const knownBytes = Math.max(pageBytes, isMeasured ? bytes + (use.pages - counted.pages) * BLOCK_SIZE : 0);
-      // For pages that the page map does not cover yet, the shim counts writes instead of pages. Several writes may be
-      // to the same page, so this size is only an upper bound.
+      // The page map does not cover all pages until it has been grown. For the pages beyond it, the shim counts writes
+      // instead of pages. Several writes may be to the same page, so the resulting size is only an upper bound.
       const unconfirmedBytes = isMeasured ? Math.max(0, use.writtenBeyond - counted.writtenBeyond) * BLOCK_SIZE : 0;
       const usedAtMs = this.#usedAtMs(endpointId, use);
       return {

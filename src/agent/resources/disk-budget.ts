@@ -36,7 +36,7 @@ interface SharedCache extends CacheState {
 }
 
 const DEFAULT_SHARE = 0.5;
-/** The budget for a file system that reports no size. */
+/** The disk budget for compute caches if the file system does not report its size. */
 const FALLBACK_BYTES = 64 * 1024 ** 3;
 const INTERVAL_MS = 1_000;
 
@@ -108,8 +108,8 @@ export class DiskBudget {
       if ('baseId' in cache) this.#limitBase(cache, limitBytes);
       else computes.all.get(cache.endpointId)?.cacheLimit.set(limitBytes, cache.bytes);
     }
-    // Stop removing caches once one interval of the budget loop has passed. Removing gigabytes takes long, and the next
-    // iteration must not be late in updating the cache limits.
+    // Stop removing caches once this pass has run for INTERVAL_MS. Removing gigabytes takes long, and must not delay
+    // the next pass, which updates the cache limits.
     const deadlineMs = performance.now() + INTERVAL_MS;
     for (const cache of removed) {
       if (performance.now() > deadlineMs || this.#closing.signal.aborted) break;

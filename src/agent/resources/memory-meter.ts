@@ -27,8 +27,8 @@ const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
 /** The private memory reserved for a new compute: enough for Postgres' background processes and a few sessions. */
 const PRIVATE_BYTES = 32 * MB;
 /**
- * Once a compute has outgrown its initial memory reservation, its reservation is its current use plus this fraction of
- * headroom.
+ * Headroom for a compute that has outgrown its initial memory reservation, as a fraction of its current use. The
+ * reservation becomes the current use plus this headroom.
  */
 const GROWTH_SHARE = 0.25;
 /** Memory set aside for the platform's own processes, the operating system and a minimum of page cache. */
@@ -43,7 +43,10 @@ const MARGIN_BYTES_MAX = 1024 * MB;
  */
 const GROWING_MS = 10_000;
 const INTERVAL_MS = 1_000;
-/** The measuring interval for a compute whose private memory has changed by less than a megabyte. */
+/**
+ * The interval between memory measurements of a stable compute, whose private memory has changed by less than a
+ * megabyte.
+ */
 const STEADY_INTERVAL_MS = 3_000;
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 

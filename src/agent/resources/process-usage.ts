@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs';
 export interface ProcessUsage {
   /** CPU time, including that of children that have exited. */
   readonly cpuSeconds: number;
-  /** Resident memory, with shared memory counted once. */
+  /** Resident memory of the process and its children. The memory that they share is counted only once. */
   readonly memoryBytes: number;
 }
 

@@ -6,8 +6,8 @@ import { test } from 'node:test';
 import { type MemoryReading, SystemMemory } from './system-memory.ts';
 
 /**
- * Simulates a machine with 8,192,000 bytes of memory, half of it available. `ROOT` stands for the directory of the
- * files.
+ * Takes a memory reading from a fake /proc that has `files`, on a simulated machine with 8,192,000 bytes of memory,
+ * half of it available. `ROOT` in a file's text is replaced by the fake directory's path.
  */
 function readFrom(files: Readonly<Record<string, string>>): MemoryReading {
   const root = mkdtempSync(join(tmpdir(), 'strata-memory-'));

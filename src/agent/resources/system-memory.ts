@@ -65,7 +65,8 @@ function findGroups(procDir: string): MemoryGroup[] {
     .findLast((line) => type.test(line));
   const [root, mountPoint] = mount?.split(' ').slice(3, 5) ?? [];
   if (path === undefined || root === undefined || mountPoint === undefined) return [];
-  // A container without a cgroup namespace mounts only its own part of the hierarchy.
+  // The cgroup's path is taken relative to the mount's root. In a container without a cgroup namespace, that root is
+  // the container's own cgroup rather than the top of the hierarchy.
   const groups: MemoryGroup[] = [{ directory: mountPoint, version }];
   for (let below = relative(root, path); !/^(\.?$|\.\.)/.test(below); below = dirname(below)) {
     groups.push({ directory: join(mountPoint, below), version });

@@ -28,7 +28,7 @@ const NOT_IN_PREREQUISITE_STATE = '55000';
 interface Shard {
   readonly compute: AnyCompute;
   readonly fence: ShardFence;
-  /** Returns a session for short queries that run no user code. */
+  /** Returns the agent's Postgres session on this shard. Use it only for short queries that run no user code. */
   readonly session: () => Promise<Client>;
   readonly work: ShardWork;
 }
@@ -78,7 +78,8 @@ export class LocalComputeShards implements ComputeShards {
     const { end } = fence.spec.buckets;
     const endsUndo = spec.version > fence.spec.version && end > 0 && spec.buckets.end > end;
     if (endsUndo) await continueSequences(await session(), spec);
-    // Ignore an outdated layout, which would open buckets that another shard owns by now.
+    // Ignore a layout that is older than the current one. Applying it could make this shard accept transactions for
+    // buckets that another shard now owns.
     if (spec.version < fence.spec.version) return;
     fence.assign(spec);
     await work.endSnapshot();

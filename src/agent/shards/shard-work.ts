@@ -1,6 +1,6 @@
 /**
- * The steps of splitting a shard, undoing a split and cleaning up, on one compute (api/shards/service.ts). They run in
- * a long-lived session.
+ * Implements the steps of splitting a shard, undoing a split and cleaning up a shard, on one compute
+ * (api/shards/service.ts). The steps run in one long-lived Postgres session.
  */
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -22,7 +22,10 @@ const LOCK_NOT_AVAILABLE = '55P03';
  * its insert is checked even against NOT VALID constraints. The move then fails with a hint.
  */
 const ROW_VIOLATIONS: ReadonlySet<string | undefined> = new Set(['23502', '23514']);
-/** Clients queue behind a request for a table lock, so the request times out quickly and is retried. */
+/**
+ * The timeout for acquiring a table lock. It is short because clients' statements queue behind the waiting lock
+ * request. After a timeout, the request is retried.
+ */
 const LOCK_TIMEOUT_MS = 100;
 const LOCK_ATTEMPTS = 30;
 const BATCH_BYTES = 1024 * 1024;
@@ -97,8 +100,9 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
-    // Take the snapshot from which the rows are copied. Delete the recorded row changes that are visible in it, because
-    // the copy will include them. Lock the tables too, so that their rows cannot move to other pages during the copy.
+    // Take the transaction snapshot from which the rows are copied to the target shard. Triggers already record each
+    // row change for the target. Delete the recorded changes that the snapshot sees, because the copy includes their
+    // effect. The copy proceeds page by page, so also lock the tables to keep their rows from moving to other pages.
     const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
     this.#move = move;
     await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
@@ -187,9 +191,10 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   /**
-   * Deletes the recorded decisions of two-phase commits, after waiting until this server's clock is past `afterUs`. By
-   * that time, the other shards had finished these commits. A copy of the branch from an earlier time may still have
-   * them prepared on a shard, and needs the decisions.
+   * Deletes the recorded outcomes of the two-phase commits `names`, which all other shards had finished by the time
+   * `afterUs`. First waits until this server's clock is past that time, so that the deletion has a later timestamp. A
+   * copy of the branch from an earlier time may have these transactions still prepared on a shard, and then needs the
+   * outcomes to finish them.
    */
   async deleteDecisions(names: readonly string[], afterUs: number): Promise<void> {
     await clockAfter(await this.#session(), afterUs);
