@@ -38,7 +38,7 @@ test('unused compute caches are removed oldest first, except those with unsent c
   assert.deepEqual(decide([...caches, cache('in use', 900)]), { removed: [2, 3, 0], limits: [900] });
 });
 
-test('compute caches in use split the disk budget equally, but each gets a minimum', () => {
+test('caches in use get equal shares of the disk budget, but never less than the minimum', () => {
   const caches = [cache('in use', 900), cache('in use', 100, 0, 200), cache('in use', 400)];
   assert.deepEqual(decide(caches).limits, [300, 300, 300]);
   assert.deepEqual(decide([cache('in use', 500, 0, 2000)]).limits, [64]);
@@ -49,7 +49,7 @@ test('over the disk budget, the caches of idle computes shrink before those of b
   assert.deepEqual(decide(caches).limits, [600, 236, 64]);
 });
 
-test('the newest unused compute cache is removed only when the disk is completely full', () => {
+test('a nearly full disk spares the newest unused compute cache, but a full disk does not', () => {
   const caches = [cache('unused', 100, 100), cache('unused', 100, 0), cache('unused', 100, 50), cache('in use', 500)];
   assert.deepEqual(decide(caches, { freeBytes: 4950 * MB }).removed, [0]);
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [588] });
