@@ -42,7 +42,7 @@ export function toStrataError(error: unknown): StrataError {
   return new StrataError('internal', error instanceof Error ? error.message : String(error), { cause: error });
 }
 
-/** Returns a code as JSON errors spell it, such as `NOT_FOUND`. */
+/** Converts an error code to the form used in JSON error output, such as `not-found` to `NOT_FOUND`. */
 export function publicCode(code: ErrorCode): string {
   return code.toUpperCase().replaceAll('-', '_');
 }

@@ -30,7 +30,8 @@ export function formatFields(fields: readonly (readonly [name: string, value: st
 }
 
 /**
- * Returns the output field that lists the subscriptions disabled in a copied database, or nothing if there are none.
+ * Returns a name and value for `formatFields` that list the logical replication subscriptions disabled in a copied
+ * database. Returns an empty list if there are none.
  */
 export function subscriptionFields(
   names: readonly string[] | undefined,

@@ -1,4 +1,4 @@
-/** Tests the rotation of a large log, with a separate writer process and a follower. */
+/** Tests the rotation of a large log file while another process writes to it and `lastLines` follows it. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';

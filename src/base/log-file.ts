@@ -1,6 +1,6 @@
 /**
- * Size-limited log files. A file that grows too large is truncated. Its contents first replace those of a second file,
- * whose name ends in OLD_LINES.
+ * Size-limited log files. When a log file grows too large, its contents are copied to a second file and it is
+ * truncated. The second file's name ends in OLD_LINES, and its previous contents are overwritten.
  *
  * The file is truncated in place rather than renamed, because its writers keep it open. All writers append.
  */
@@ -34,7 +34,10 @@ export function openLogFile(path: string): number {
   return openSync(path, 'a', 0o600);
 }
 
-/** Limits the file's size for as long as this process runs and the file exists. */
+/**
+ * Registers a log file for a periodic check that rotates it when it is too large. The checks continue until this
+ * process exits or the file is deleted.
+ */
 export function limitLogSize(path: string): void {
   timer ??= setInterval(() => checks.start(), INTERVAL_MS).unref();
   retained.add(path);
@@ -49,7 +52,10 @@ async function lookAtAll(): Promise<void> {
   }
 }
 
-/** Rotates a log that exceeds `largestBytes`, and keeps at most twice that amount. On a full disk, it keeps nothing. */
+/**
+ * Rotates a log file that exceeds `largestBytes`: copies its last bytes, at most twice that amount, to the file for old
+ * lines, and truncates it. If the disk is too full for the copy, all lines are discarded.
+ */
 export async function rotateIfLarge(path: string, largestBytes = LARGEST_BYTES): Promise<void> {
   const { size } = await stat(path);
   if (size <= largestBytes) return;

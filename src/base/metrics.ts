@@ -125,7 +125,10 @@ export class Counter {
 
 export class Histogram {
   readonly #bounds: readonly number[];
-  /** One count per bound, plus one for +Inf. */
+  /**
+   * The number of observed values in each bucket. There is one bucket per upper bound, and a last one for values above
+   * all bounds.
+   */
   readonly #counts: Float64Array;
   #sum = 0;
 

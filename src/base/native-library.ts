@@ -18,7 +18,10 @@ import { StrataError } from './errors.ts';
 import { withTimeLimit } from './time-limit.ts';
 
 const COMPILERS = ['cc', 'gcc', 'clang'];
-/** Warnings differ between compilers and must not stop an installation. The tests treat them as errors. */
+/**
+ * The compiler flags for all native libraries. They omit a general -Werror, because warnings differ between compilers
+ * and must not stop an installation. The tests do treat warnings as errors.
+ */
 const FLAGS = ['-std=gnu11', '-O2', '-fPIC', '-shared', '-fvisibility=hidden', '-Werror=implicit-function-declaration'];
 const COMPILE_STALL_MS = 120_000;
 /** The headers for addons, which every Node installation includes. */
@@ -33,7 +36,7 @@ export interface NativeSources {
   readonly directory: string;
   /** Subdirectories of `directory` whose .c and .h files also belong to the library. */
   readonly subdirectories?: readonly string[];
-  /** Compiler flags in addition to the common ones. */
+  /** Compiler flags for this library, in addition to those that all native libraries use. */
   readonly flags?: readonly string[];
   /** An additional include directory. */
   readonly headers?: string;
@@ -142,7 +145,8 @@ function shortened(hash: Hash): string {
  * move between machines.
  */
 function libcVersion(): string {
-  // Without `excludeNetwork`, the process report would do DNS lookups.
+  // Node's diagnostic report has the glibc version. Set `excludeNetwork` so that generating the report makes no DNS
+  // lookups.
   Object.assign(process.report, { excludeNetwork: true });
   const { header } = process.report.getReport() as { header: { glibcVersionRuntime?: string } };
   return header.glibcVersionRuntime ?? 'another libc';

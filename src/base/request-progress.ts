@@ -6,7 +6,10 @@ const REQUESTS_MAX = 100;
 /** The latest progress message of each API request, by request ID, oldest request first. */
 const latest = new Map<string, string>();
 
-/** Prints progress for the operator, and keeps it for the client of the current request. */
+/**
+ * Prints a progress message to standard error. Also stores it under the current API request's ID, so that the waiting
+ * client can fetch it.
+ */
 export function reportProgress(text: string): void {
   console.error(`${text} …`);
   const id = currentRequestId();

@@ -15,8 +15,8 @@ export interface TimeLimit {
   /** The end of the error message: whether the operation continues, and what the user should do. */
   readonly outcome: string;
   /**
-   * Polled for the step's progress. True restarts the time limit. No further call is made while a returned promise is
-   * pending.
+   * Called periodically to check whether the step is making progress. A result of true restarts the time limit. If it
+   * returns a promise, it is not called again until that promise settles.
    */
   readonly isProgressing?: () => boolean | Promise<boolean>;
 }
@@ -26,7 +26,10 @@ const PROGRESS_CHECK_MS = 2_000;
 /** Capture the real timers, because the library runs in users' tests, which may install fake timers later. */
 const { setInterval, clearInterval } = timers;
 
-/** Calls `onExpired` at most once, with a `timeout` error. Returns the function that ends the limit. */
+/**
+ * Starts a time limit, and returns a function that cancels it. If the limit expires first, calls `onExpired` once with
+ * a `timeout` error.
+ */
 export function startTimeLimit(limit: TimeLimit, onExpired: (error: StrataError) => void): () => void {
   const timer = startChecks(limit, onExpired);
   return () => clearInterval(timer);

@@ -33,7 +33,9 @@ export interface WrittenTime {
 
 /** The components parsed from a time text. */
 interface Parts {
-  /** The days since 1970 that the date may mean. Empty if the date does not exist. */
+  /**
+   * The possible interpretations of the date, each as a number of days since 1970. Empty if the date does not exist.
+   */
   readonly days?: readonly number[];
   readonly monthDay?: readonly [month: string, day: string];
   readonly year?: string;
@@ -42,7 +44,7 @@ interface Parts {
   readonly agoUs?: number;
   /** The day of the week, where 0 is Sunday. */
   readonly weekday?: number;
-  /** The possible times of day, in microseconds. */
+  /** The possible interpretations of the time of day, each in microseconds since midnight. */
   readonly clocksUs?: readonly number[];
   readonly zones?: readonly TimeZone[];
 }
@@ -130,8 +132,9 @@ export function readerHere(nowMs: number): Reader {
 }
 
 /**
- * Parses a time. Without `reader`, accepts only texts that mean the same instant in every zone and at any time. Throws
- * `bad-request` with the text and either the accepted formats or all its possible meanings.
+ * Parses a time. `reader` supplies the current time and the default zone. Without it, relative times and times without
+ * a zone are rejected. Throws `bad-request` for an invalid text, listing the accepted formats, and for an ambiguous
+ * text, listing its possible meanings.
  */
 export function readTime(text: string, reader?: Reader): WrittenTime {
   const plain = text.length > LENGTH_MAX ? '' : plainText(text);
@@ -286,8 +289,8 @@ function withDay(days: readonly number[], time: Parts | undefined): Parts | unde
 }
 
 /**
- * Parses the hour, minute, second, fraction, and "a" or "p". As in Postgres, 24:00 and a 60th second roll over to the
- * next day or minute.
+ * Parses a time of day from its hour, minute, second, fraction, and "a" or "p" for a.m. or p.m. As in Postgres, 24:00
+ * rolls over to the next day, and second 60 to the next minute.
  */
 function clock([hour, minute, second = '0', fraction, half]: Groups): Parts | undefined {
   const [hours, minutes, seconds] = [Number(hour), Number(minute), Number(second)];

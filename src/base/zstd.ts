@@ -110,7 +110,10 @@ export function decompress(
   return memory.subarray(0, raw.copy(memory));
 }
 
-/** Returns the number of bytes written, or undefined if the input was not processed completely. */
+/**
+ * Compresses or decompresses `input` into `output` in one call of a zstd context. Returns the number of bytes written.
+ * Returns undefined if zstd failed, left some input unread, or filled the output completely.
+ */
 function run(
   { handle, left, hasFailed }: Context,
   input: Uint8Array,

@@ -4,7 +4,7 @@
  */
 interface Account {
   used: number;
-  /** The waiting requests, in order of arrival. */
+  /** The owner's requests that are waiting for the resource, in order of arrival. */
   readonly waiting: Set<{ readonly amount: number; readonly grant: () => void }>;
 }
 

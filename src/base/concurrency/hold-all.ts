@@ -4,8 +4,8 @@ import { allDone } from './all-done.ts';
 export type Holder<Held, T> = (use: (held: Held) => Promise<T>) => Promise<T>;
 
 /**
- * Runs `use` with all resources held, as if the holders were nested, but acquires them concurrently. Settles when all
- * have been released.
+ * Acquires one resource with each of `holders`, concurrently, and runs `use` while all are held. The effect is that of
+ * nesting the holders' calls. Settles when all resources have been released.
  */
 export async function holdAll<const Held extends readonly unknown[], T>(
   holders: { readonly [At in keyof Held]: Holder<Held[At], T> },

@@ -1,6 +1,6 @@
 /**
- * Runs background work one run at a time. A run continues while it finds work. If more work arrives after its last
- * check, another run starts when it ends.
+ * Runs a background task, with at most one run in progress at a time. A run continues for as long as it finds work. If
+ * work arrives after the run's last check, a new run starts as soon as that one ends.
  */
 export class SingleRun {
   readonly #run: () => Promise<void>;
@@ -8,7 +8,8 @@ export class SingleRun {
   #current: Promise<void> | undefined;
 
   /**
-   * `run` must never reject. `isWanted` returns whether there is work for which another run should start immediately.
+   * `run` is the background task, and must never reject. `isWanted` returns true if work remains, in which case the
+   * task runs again immediately.
    */
   constructor(run: () => Promise<void>, isWanted: () => boolean) {
     this.#run = run;

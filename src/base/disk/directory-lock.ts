@@ -18,8 +18,8 @@ export const LOCK_FILE_NAME = 'lock';
 const RETRY_MS = 50;
 
 /**
- * Takes the lock, and waits up to `waitMs` for a holder that is stopping. Throws `conflict` if the lock is held for
- * longer.
+ * Locks the directory for this process. If another process holds the lock, waits up to `waitMs`, because that process
+ * may be stopping. Then throws `conflict`.
  */
 export async function lockDirectory(directory: string, waitMs: number): Promise<DirectoryLock> {
   mkdirSync(directory, { recursive: true, mode: 0o700 });

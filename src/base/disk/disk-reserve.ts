@@ -33,7 +33,10 @@ export class DiskReserve {
     this.#directory = join(dataDirectory, 'reserve');
   }
 
-  /** Deletes files that reserve disk space until the disk has `wanted` free. */
+  /**
+   * Deletes the placeholder files that reserve disk space, until the disk has the free bytes and inodes given in
+   * `wanted`.
+   */
   makeRoom(wanted: Room = STEP): void {
     const { freeBytes, freeInodes } = readDiskSpace(this.#dataDirectory);
     const count = Math.max(Math.ceil((wanted.bytes - freeBytes) / PIECE_BYTES), wanted.inodes - freeInodes);
@@ -53,8 +56,8 @@ export class DiskReserve {
   }
 
   /**
-   * Runs `work` with enough free space. Other writers may take the released space, so `work` is retried and must be
-   * idempotent.
+   * Runs `work`, and releases reserved disk space to make room for it. Other writers can take the released space first.
+   * If `work` fails on a full disk, more is released and `work` is retried, so it must be idempotent.
    */
   async withRoom<T>(work: () => Promise<T>): Promise<T> {
     const timer = setInterval(() => this.makeRoom(), TOP_UP_INTERVAL_MS).unref();

@@ -12,7 +12,7 @@ export type DiskLevel = 'ok' | 'low' | 'exhausted';
 
 export interface DiskSpace {
   readonly level: DiskLevel;
-  /** 0 if the file system reports no size. */
+  /** The size of the file system, or 0 if it reports none. */
   readonly totalBytes: number;
   readonly freeBytes: number;
   readonly requiredBytes: number;

@@ -6,11 +6,11 @@ export const GIT_IGNORE_FILE_NAME = '.gitignore';
 /** The rule that ignores all files, including the .gitignore itself. */
 export const EVERYTHING = '*';
 
-/** The entries that Strata writes into a directory that the user has chosen. */
+/** Describes the files and subdirectories that Strata writes into a directory that the user has chosen. */
 export interface OwnEntries {
   /** A file whose presence shows that Strata already uses the directory. */
   readonly marker: string;
-  /** Patterns for the names of Strata's entries. They may contain `*`. */
+  /** Patterns for the names of the files and subdirectories that Strata writes. They may contain the wildcard `*`. */
   readonly patterns: readonly string[];
 }
 
@@ -43,7 +43,7 @@ export function ignoreOwnEntries(directory: string, { marker, patterns }: OwnEnt
   }
 }
 
-/** The rule that matches exactly this name in the directory of the ignore file. */
+/** Returns a .gitignore rule that matches exactly the entry `name` in the directory of the .gitignore file. */
 export function ruleForName(name: string): string {
   return `/${name.replaceAll(/[\\*?[ ]/g, String.raw`\$&`)}`;
 }

@@ -62,7 +62,10 @@ function cut(line: string): string {
   return line.length > LINE_LENGTH_MAX ? `${line.slice(0, LINE_LENGTH_MAX)}…` : line;
 }
 
-/** Finds the offset of the last `count` lines. `missing` is the number of lines that the file lacks. */
+/**
+ * Finds the byte offset at which the file's last `count` lines begin. If the file has fewer lines, `missing` is how
+ * many fewer.
+ */
 async function startOfLast(
   file: FileHandle,
   count: number,

@@ -6,7 +6,10 @@ import { lastLines } from './last-lines.ts';
 export interface LogSource {
   /** Returns the names of the logs, sorted. */
   names(): Promise<readonly string[]>;
-  /** The last lines of a log that `names` lists. With a signal, new lines follow until it aborts. */
+  /**
+   * Yields the last `count` lines of the log `name`. With `until`, also yields lines that are appended later, until
+   * that signal is aborted.
+   */
   lines(name: string, count: number, until?: AbortSignal): AsyncIterable<string>;
 }
 

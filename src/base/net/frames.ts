@@ -78,9 +78,9 @@ export class FrameReader {
   }
 
   /**
-   * Returns the available part of an incomplete frame, if it has this type and at least `leastBytes` of its payload
-   * have arrived. Large frames then need not be concatenated. The caller must read the rest of the payload with `rest`
-   * before the next frame.
+   * Returns the received part of an incomplete frame, if the frame has the given `type` and at least `leastBytes` of
+   * its payload have arrived. This avoids copying a large frame's chunks into one buffer. The caller must read the
+   * remaining payload with `rest` before the next frame.
    */
   nextPartial(type: number, leastBytes: number): { readonly payload: Buffer; readonly leftBytes: number } | undefined {
     if (this.#bufferedBytes < FRAME_HEADER_BYTES + leastBytes) return undefined;

@@ -170,7 +170,8 @@ export function encodeValue(value: unknown, indexOf?: (handle: Handle) => number
     throw new TypeError(`an instance of ${value.constructor.name} cannot be sent over the link`);
   }
   const entries = Object.entries(value).map(([key, each]) => [key, encode(each)] as const);
-  // Escape objects with the key "$", because a user's column may have that name.
+  // The key "$" marks an encoded value, but a plain object can have that key too, for example as a user's column name.
+  // Encode such an object as a list of entries, so that it is not misread.
   return Object.hasOwn(value, '$') ? { $: ['object', entries] } : Object.fromEntries(entries);
 }
 

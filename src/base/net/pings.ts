@@ -1,8 +1,8 @@
 /**
  * Detects an unresponsive peer. Any byte from the peer counts as a response.
  *
- * Missed pings are counted, not timed. A timer fires only once after a pause of this process or machine, so a pause
- * costs the peer at most one miss, and an overloaded process counts more slowly.
+ * The timeout counts missed pings instead of elapsed time, so that a pause or overload of this process is not blamed on
+ * the peer. After a pause of any length, the ping timer fires only once, which counts as at most one miss.
  */
 import type { Socket } from 'node:net';
 
@@ -12,12 +12,15 @@ export interface PingOptions {
 }
 
 /**
- * The default timeout is longer than the supervisor takes to replace a stuck service, and long enough for a service
- * that is only busy.
+ * The default ping settings. The resulting timeout is longer than the supervisor takes to replace a stuck service. It
+ * is also long enough that a service which is only busy does not count as dead.
  */
 export const DEFAULT_PINGS: PingOptions = { intervalMs: 5_000, missesMax: 8 };
 
-/** Writes `ping` after each silent interval, until the socket closes. `onSilent` must close it. */
+/**
+ * Writes the bytes `ping` after each interval in which the peer has sent nothing, until the socket closes. After too
+ * many such intervals in a row, calls `onSilent`, which must close the socket.
+ */
 export function keepPinging(
   socket: Socket,
   ping: Buffer,

@@ -37,8 +37,8 @@ const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
 /**
- * The maximum RPC frame size for a peer that is not expected to send large frames: any peer that is not a role or a
- * joining node, or whose token may call none of this server's methods.
+ * The RPC frame size limit for peers that have no reason to send large frames. A peer is exempt only if it is one of
+ * Strata's services or a node joining the cluster, and its token may call at least one of this server's methods.
  */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
@@ -89,14 +89,15 @@ interface AnswerOptions {
 
 export interface AcceptOptions extends AnswerOptions {
   readonly identity: Identity;
-  /** If absent, the server only responds to pings and sends none. */
+  /** How the server pings the client. If absent, the server only responds to pings and sends none. */
   readonly pings?: PingOptions;
 }
 
 export interface OpenOptions extends RoleAddress, AnswerOptions {
   readonly token: Token;
   /**
-   * The server's role. When the server calls the client's `methods`, this role is the scope that authorizes the call.
+   * The service role that the server runs, such as `pageserver`. When the server calls the client's `methods`, the call
+   * is authorized as if it came with a token of that role.
    */
   readonly role: Role;
   /** The server's name in error messages. Defaults to its role. */
@@ -149,7 +150,7 @@ export class RpcConnection {
     });
   }
 
-  /** Creates the server's end of a connection. */
+  /** Wraps a socket that an RPC server has accepted. The connection is closed if the client sends no hello in time. */
   static accept(socket: Socket, options: AcceptOptions): RpcConnection {
     const connection = new RpcConnection(socket.setNoDelay(true), 'the client', options);
     connection.#hasReachedPeer = true;

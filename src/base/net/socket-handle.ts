@@ -8,7 +8,10 @@ interface SocketHandle {
   readStop(): number;
 }
 
-/** Returns true for a plain socket: not a tunnel, and not TLS that this process terminates. */
+/**
+ * Returns true if the client's connection is a plain socket, whose descriptor can be passed to Postgres. That excludes
+ * tunnels, and TLS connections that this process terminates.
+ */
 export function canBeHandedOff(client: Duplex): client is Socket {
   return Object.getPrototypeOf(client) === Socket.prototype && (handleOf(client as Socket)?.fd ?? -1) >= 0;
 }

@@ -1,4 +1,7 @@
-/** TLS 1.3 between roles, as in transport.ts, on a connection that has begun without it. */
+/**
+ * Upgrades an open plaintext connection between two of Strata's services to TLS 1.3. Peers are verified as in
+ * transport.ts.
+ */
 import type { Socket } from 'node:net';
 import { connect, createSecureContext, type SecureContext, TLSSocket } from 'node:tls';
 import { StrataError } from '../errors.ts';
@@ -21,8 +24,8 @@ export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket 
 }
 
 /**
- * Starts the client's side of TLS, and requires the peer's certificate to name this role and node. The caller may write
- * at once, and must handle 'error'.
+ * Starts the client's side of TLS on `socket`. The server's certificate must name the given service `role` and `node`.
+ * The caller can write without waiting for the handshake, and must handle 'error'.
  */
 export function startTls(socket: Socket, role: Role, node: string, { roots }: Identity): TLSSocket {
   if (roots === undefined) throw new StrataError('internal', 'this role has no certificate authority');

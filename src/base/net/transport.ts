@@ -1,8 +1,9 @@
 /**
- * Connections between roles: plain TCP on one machine, TLS 1.3 when the credentials have certificates.
+ * Connections between Strata's service roles: plain TCP on one machine, or TLS 1.3 when the credentials have
+ * certificates.
  *
- * The server proves its role with a certificate, and the client proves its scope with a token. What a client writes
- * before the handshake ends is sent only after it has verified the server.
+ * The server proves its role with a certificate, and the client proves its scope with a token. Bytes that a client
+ * writes during the TLS handshake are held back until the client has verified the server.
  */
 import { connect, createServer, type OnReadOpts, type Server, type Socket } from 'node:net';
 import { connect as connectTls, createSecureContext, createServer as createTlsServer } from 'node:tls';
@@ -21,7 +22,7 @@ const KEEPALIVE_MS = 20_000;
 export interface RoleAddress {
   readonly host: string;
   readonly port: number;
-  /** With TLS, the peer must be this node of its role. */
+  /** If set, a TLS connection is accepted only if the server's certificate names this node. */
   readonly node?: string | undefined;
 }
 

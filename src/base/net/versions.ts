@@ -22,7 +22,10 @@ export function writeVersions({ oldest, newest }: VersionRange, bytes: Buffer, o
   bytes.writeUInt8(newest - oldest, offset + 1);
 }
 
-/** Reads the client's range. Throws `bad-request`, with both ranges, if they do not overlap. */
+/**
+ * Reads the range of protocol versions that the client supports, and returns the newest one that the server supports
+ * too. Throws `bad-request`, with both ranges, if there is none.
+ */
 export function chooseVersion(protocol: string, server: VersionRange, bytes: Buffer, offset: number): number {
   const newest = bytes.readUInt8(offset);
   const client = { newest, oldest: Math.max(0, newest - bytes.readUInt8(offset + 1)) };

@@ -27,7 +27,8 @@ test("pinToCpus sets a process's CPU affinity, and ignores a process that does n
   const cpus = findCpus() ?? { all: '0', shared: '0' };
   for (const list of [cpus.shared, cpus.all]) {
     await pinToCpus(list, pid, log);
-    // Skip the check if the CPU list is only the fallback, CPU 0, which this process may not be allowed to use.
+    // If `findCpus` found no CPU list, the test uses CPU 0. This process might not be allowed to run there, so skip the
+    // assertion.
     if (cpus.all === '0') continue;
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }

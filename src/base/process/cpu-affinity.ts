@@ -23,8 +23,9 @@ export interface Cpus {
 }
 
 /**
- * Pins the processes that handle commits to one CPU, but only while some Postgres has commits that wait for
- * safekeepers. Pinning slows down other work: starting a Postgres takes 50% longer.
+ * Pins the supervisor, the safekeepers and the walsenders to one shared CPU, but only while some Postgres has commits
+ * that wait for safekeepers. They are not pinned otherwise, because pinning slows down other work: starting a Postgres
+ * takes 50% longer.
  */
 export class SharedCpu implements Cpus {
   readonly all: string;
@@ -76,8 +77,8 @@ export class SharedCpu implements Cpus {
 }
 
 /**
- * Returns the CPUs to use, or undefined to leave placement to the scheduler. Must be called before this process is
- * pinned.
+ * Returns the CPUs that this process may use, and the one to which the processes that handle commits are pinned.
+ * Returns undefined if nothing should be pinned. Must be called before this process is pinned.
  */
 export function findCpus(): Cpus | undefined {
   try {

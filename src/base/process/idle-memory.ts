@@ -1,6 +1,7 @@
 /**
- * Returns memory to the system when a process becomes idle. V8 collects garbage only while more is allocated, and
- * caches evict only to make room. Without this, an idle platform would stay at its peak size.
+ * Returns memory to the operating system when a process becomes idle. V8 collects garbage only when new objects are
+ * allocated, and caches evict entries only to make room for new ones. An idle process would therefore stay at its peak
+ * size.
  */
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
@@ -30,7 +31,8 @@ export function freeMemoryWhenIdle(resting?: IdleHooks, lookMs = LOOK_MS): void 
       await resting?.collected?.();
       restedBytes = process.memoryUsage.rss();
     }
-    // Collected memory is returned to the system slightly later.
+    // Collected memory is returned to the operating system with a delay, so keep lowering the baseline from which
+    // growth is measured.
     restedBytes = Math.min(restedBytes, process.memoryUsage.rss());
     usage = process.cpuUsage();
     timer.refresh();

@@ -27,7 +27,10 @@ export const METRICS = 'metrics';
 export const CREDENTIALS = 'credentials';
 
 export interface ServiceHandle {
-  /** Returns metrics that are computed only on request. */
+  /**
+   * Returns the service's additional metrics, which are computed when the supervisor asks for them instead of being
+   * recorded continuously.
+   */
   metrics?(): readonly Metric[];
   readonly resting?: IdleHooks;
   close(): Promise<void>;

@@ -56,7 +56,8 @@ export class WorkerPool<Service> {
   }
 
   /**
-   * Runs `job` with a worker's service. A call of the service rejects with `WorkerLost` if the worker ends meanwhile.
+   * Picks a worker process, and passes `job` a proxy for calling that worker's methods. Such a call rejects with
+   * `WorkerLost` if the worker exits before it responds.
    */
   async use<T>(job: (service: Remote<Service>) => Promise<T>): Promise<T> {
     const worker = this.#choose();

@@ -1,4 +1,7 @@
-/** Issues server certificates. One authority serves clients, and a separate one serves the roles of a cluster. */
+/**
+ * A certificate authority, which issues server certificates. One instance issues the certificates that Postgres and API
+ * clients verify. A separate one issues those for connections between the services of a multi-host cluster.
+ */
 import { createPrivateKey, webcrypto } from 'node:crypto';
 import { isIP } from 'node:net';
 import {
@@ -30,7 +33,9 @@ export class CertificateAuthority {
   readonly cert: string;
   readonly #root: X509Certificate;
   readonly #key: webcrypto.CryptoKey;
-  /** Issued certificates by their names, with the most recently requested one last. */
+  /**
+   * A cache of issued certificates, keyed by the names that each certifies. The most recently requested one is last.
+   */
   readonly #issued = new Map<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>();
 
   private constructor(cert: string, key: webcrypto.CryptoKey) {
@@ -48,8 +53,8 @@ export class CertificateAuthority {
   }
 
   /**
-   * Returns a server certificate for these names and addresses, with the primary name first. The same certificate is
-   * returned until it nears expiry.
+   * Returns a server certificate for the host names and IP addresses in `names`. The caller must list the primary name
+   * first. The same certificate is returned until it nears expiry.
    */
   issue(names: readonly string[]): Promise<Certificate> {
     const id = names.join(' ');
@@ -88,7 +93,7 @@ export class CertificateAuthority {
   }
 }
 
-/** A self-signed certificate for a new authority, with its key. */
+/** Creates the self-signed root certificate and the key of a new certificate authority. */
 export async function makeRoot(name: string): Promise<Certificate> {
   const keys = await newKeys();
   const root = await X509CertificateGenerator.createSelfSigned({

@@ -14,7 +14,10 @@ export const TOKEN_ALGORITHM = 'EdDSA';
 /** How far the issuer's clock may be ahead of a verifier's. */
 export const CLOCK_SKEW_MS_MAX = 5 * 60_000;
 
-/** What a role needs to recognize the other roles of its installation. None of it is secret. */
+/**
+ * The public keys and certificates with which a service authenticates the other services of its installation. None of
+ * it is secret.
+ */
 export interface Trust {
   /** The installation's ID: 16 hexadecimal digits. */
   readonly installation: string;
@@ -26,7 +29,7 @@ export interface Trust {
 
 export interface Credentials {
   readonly trust: Trust;
-  /** A token with the role's scope. */
+  /** The token with which this service authenticates. Its scope is the service's role. */
   readonly token: string;
   /** The role's certificate. Present when the roles use TLS. */
   readonly certificate?: Certificate;
@@ -38,7 +41,10 @@ export interface TimelineTokens {
   readonly write: string;
 }
 
-/** An authentication token that may be renewed. A client reads the current one for each new connection. */
+/**
+ * Holds an authentication token that can be replaced by a renewed one. A client reads the current token for each new
+ * connection.
+ */
 export interface TokenHolder {
   readonly token: string;
   /** When set, the token is sent only over TLS, to a peer that these roots certify. */

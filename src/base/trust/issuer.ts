@@ -14,7 +14,10 @@ import type { Claims, Role } from './scopes.ts';
 export interface IssuerOptions {
   /** The installation's secret: at least 32 random bytes. */
   readonly secret: Uint8Array;
-  /** The internal certificate authority, never the one that clients trust. If present, the roles use TLS. */
+  /**
+   * The certificate authority for connections between Strata's services. It must differ from the one that Postgres and
+   * API clients trust. If present, the services use TLS.
+   */
   readonly authority?: CertificateAuthority | undefined;
   /** The lifetime of tokens. Defaults to 7 days. */
   readonly lifetimeMs?: number | undefined;
@@ -55,7 +58,10 @@ export class Issuer {
     return this.#sign(claims, { issuedAtMs: nowMs, expiresAtMs: nowMs + lifetimeMs });
   }
 
-  /** Returns the password for a user's WAL reader. The reader cannot renew it, so every call returns the same one. */
+  /**
+   * Returns the password with which a user's tool, such as a standby, reads the timeline's WAL. Such a tool cannot
+   * renew a password, so it is valid until the year 2200, and every call returns the same one.
+   */
   walPassword(timelineId: string): Promise<string> {
     return this.#sign({ scope: 'timeline-read', timelineId }, WAL_PASSWORD_LIFETIME);
   }
@@ -70,8 +76,8 @@ export class Issuer {
   }
 
   /**
-   * Issues a role's credentials; call it again to renew them. Without `node`, all processes of the role share one
-   * certificate key.
+   * Issues the token and certificate of a service role, such as the pageserver. Call it again to renew them. `node`
+   * names one process of the role. Without it, all processes of the role get a certificate with the same key.
    */
   async credentials(role: Role, node?: string): Promise<Credentials> {
     const names = [certifiedName(role), ...(node === undefined ? [] : [certifiedName(role, node)])];
@@ -99,8 +105,9 @@ export class Issuer {
   }
 
   /**
-   * The timeline that a WAL password of an earlier release may read. These are HS256 tokens without an expiry, which
-   * users keep in the configuration of their standbys. Throws `unauthorized` for any other token.
+   * Verifies a WAL reader password that an earlier release issued, and returns the ID of the timeline that it may read.
+   * Such passwords are HS256 tokens without an expiry, which users keep in the configuration of their standbys. Throws
+   * `unauthorized` for any other token.
    */
   async timelineOfLegacyPassword(password: string): Promise<string> {
     const options = { issuer: 'strata', algorithms: ['HS256'] };

@@ -1,8 +1,9 @@
 /**
- * Renews tokens. A token is due after a seventh of its lifetime, which leaves six days to reach the control plane.
+ * Renews tokens. A token is due for renewal after a seventh of its lifetime. With the default lifetime of seven days,
+ * that leaves six days to reach the control plane.
  *
- * The wall clock is checked every second, because a timer counts neither the time that a machine is suspended nor a
- * step of its clock. A token is also due when the clock has moved back to before it was issued.
+ * The wall clock is checked every second. A single long timer would not do, because timers ignore machine sleep and
+ * clock adjustments. A token is also due when the clock has moved back to before it was issued.
  */
 import { decodeJwt } from 'jose';
 import type { Logger } from '../log.ts';
@@ -22,7 +23,7 @@ export interface Lifetime {
   readonly expiresAtMs: number;
 }
 
-/** All tokens of a process share one timer. */
+/** One callback per token, which checks whether the token is due for renewal. A single timer runs all of them. */
 const checks = new Set<() => void>();
 let timer: NodeJS.Timeout | undefined;
 

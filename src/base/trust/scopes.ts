@@ -5,7 +5,10 @@ export const ROLES = ['control', 'proxy', 'agent', 'pageserver', 'safekeeper'] a
 export type Role = (typeof ROLES)[number];
 
 export type Claims =
-  /** The token of a process with this role. `node` distinguishes processes with the same role. */
+  /**
+   * The token of a process that runs a service role, such as a pageserver. `node` distinguishes processes with the same
+   * role.
+   */
   | { readonly scope: Role; readonly node?: string }
   /**
    * The token with which a new node joins a cluster. It permits requesting the credentials of `role` from the control
@@ -13,8 +16,8 @@ export type Claims =
    */
   | { readonly scope: 'join'; readonly role: Role; readonly pod?: { readonly name: string; readonly uid: string } }
   /**
-   * The token that a proxy presents to one agent's gateway. The proxy's own token would let that agent pose as a proxy.
-   * The agent checks `node`.
+   * The token that a proxy presents to the gateway of the agent named `node`. Only that agent accepts it. The proxy
+   * does not send its own token, because the agent could then use it to pose as a proxy.
    */
   | { readonly scope: 'door'; readonly node: string }
   | { readonly scope: 'timeline-read' | 'timeline-write'; readonly timelineId: string }
@@ -26,7 +29,10 @@ export type Scopes = readonly [Scope, ...Scope[]];
 /** The scopes that may read a timeline's pages and committed WAL. */
 export const TIMELINE_READERS = ['control', 'timeline-read', 'timeline-write'] as const;
 
-/** The timeline or project that an operation acts on, as the caller sent it. */
+/**
+ * The ID of the timeline or project that an operation acts on. The values come straight from the caller's request, and
+ * are not validated.
+ */
 export interface Target {
   readonly timelineId?: unknown;
   readonly projectId?: unknown;
