@@ -18,7 +18,7 @@ test('isBusy is true while a child process runs, and false once it is stopped or
   assert.equal(isBusy(ended.pid), false);
 });
 
-test('isStarved is true only while a process is runnable and below the given CPU time', async (t) => {
+test('isStarved reports a runnable process as starved until it has used the given CPU time', async (t) => {
   const { pid, stdout } = spawn('sh', ['-c', 'echo; while :; do :; done']);
   t.after(() => process.kill(pid!, 'SIGKILL'));
   await once(stdout, 'data');

@@ -21,7 +21,7 @@ test('holdAll acquires all resources concurrently, and releases them before it r
   assert.deepEqual(seen, ['a asks', 'b asks', 'a lets go after a+b', 'b lets go after a+b']);
 });
 
-test('if one acquisition fails, holdAll runs nothing and releases the other resources', async () => {
+test('holdAll skips the work and releases what it holds if a resource cannot be acquired', async () => {
   const seen: string[] = [];
   const refused = (): never => {
     throw new Error('no room');

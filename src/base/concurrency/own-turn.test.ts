@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ownTurn } from './own-turn.ts';
 
-test('ownTurn lets the event loop run between the resumptions of concurrent callers', async () => {
+test('callers waiting in ownTurn resume one at a time, in separate event loop iterations', async () => {
   const events: string[] = [];
   const job = async (name: string): Promise<void> => {
     await ownTurn();

@@ -30,7 +30,7 @@ function stagedAfterStarts(files: Readonly<Record<string, string>>): string[] {
   return stagedByGit(directory);
 }
 
-describe('the generated .gitignore', { skip: noGit }, () => {
+describe("the generated .gitignore keeps Strata's files out of git, but not the user's", { skip: noGit }, () => {
   test('git stages nothing from a new or an existing data directory', () => {
     assert.deepEqual(stagedAfterStarts({}), []);
     assert.deepEqual(stagedAfterStarts({ 'secrets.json': '', other: '' }), []);

@@ -56,7 +56,7 @@ test('RPC calls return their results and attachments, even large and concurrent 
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test('the RPC server rejects clients with a missing, invalid or compute-scoped token', async (context) => {
+test('the RPC server rejects a missing or invalid token, and one that only reads a timeline', async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
