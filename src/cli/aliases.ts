@@ -58,7 +58,10 @@ export function fullName(command: Command): string {
   return command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
 }
 
-/** Both options parse into the same value, so a repeatable option can be given under either name. */
+/**
+ * Returns a hidden copy of an option under its former name. Both write to the same parsed value, so a repeatable option
+ * can be given under a mix of the two names.
+ */
 function formerOption(current: Option, former: string): Option {
   const option = new Option(current.flags.replace(current.long!, former)).hideHelp();
   option.attributeName = () => current.attributeName();

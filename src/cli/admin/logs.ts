@@ -69,7 +69,10 @@ async function findLog(context: CliContext, wanted: string, options: LogsOptions
   throw new CliError(`endpoint ${id} has no log yet: it has never been started`);
 }
 
-/** `names` lists the available logs, for the error message. */
+/**
+ * Returns the ID of the endpoint that the user named as `wanted`. If there is none, the error lists `names`, the
+ * available logs.
+ */
 async function endpointIdOf(
   context: CliContext,
   wanted: string,

@@ -41,7 +41,10 @@ export interface WalMismatch {
   readonly lsn: Lsn;
   readonly block?: { id: number; spc: number; db: number; rel: number; fork: number; blk: number };
   readonly reason: string;
-  /** Byte offset of the mismatch in the page. `expected` and `found` are in hex. */
+  /**
+   * Offset of the mismatch within the page, in bytes. The next two fields have the expected and the actual bytes, in
+   * hex.
+   */
   readonly offset?: number;
   readonly expected?: string;
   readonly found?: string;
