@@ -5,7 +5,7 @@ import type { Ask } from '../client/ask.ts';
 import { branchesCommand } from './branches.ts';
 import { storageCommand } from '../admin/storage.ts';
 
-test('branches delete confirms on a terminal, recover undoes it, and --now is permanent', async () => {
+test('a branch deleted after confirmation can be recovered, unless --now was given', async () => {
   await using served = await ServedWorld.open();
   const run = async (commandLine: string, ask?: Ask): Promise<string> => {
     await branchesCommand(served.context, () => ask).parseAsync(commandLine.split(' '), { from: 'user' });
