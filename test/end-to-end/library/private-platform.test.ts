@@ -250,7 +250,7 @@ test('no process of the test platform remains after the last test runner is kill
   assert.deepEqual(readdirSync(join(dataDir, 'own-wal')), []);
 });
 
-test('a test platform stops if its directory is deleted, and a new one can start there', { skip: unlessAll }, async (t) => {
+test('a test platform stops if its directory is deleted, and a new one starts', { skip: unlessAll }, async (t) => {
   const options = { dataDir: join(root, 'deleted') };
   await startStrata(options);
   const runDir = runDirectoryOf(options.dataDir);
