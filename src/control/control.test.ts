@@ -557,7 +557,8 @@ test('roles and databases created with SQL are tracked on the branch and on new 
     const databases = control.catalog.databases(id).map((row) => [row.name, row.owner_name, row.login_role]);
     assert.deepEqual(databases, [
       ['shop', 'stratadb_owner', 'stratadb_owner'],
-      // Connections to `notes` use `stratadb_owner`, because Strata has no password for the owner, `ann`.
+      // The database `notes` is owned by `ann`, whose password Strata does not know. Its connection strings therefore
+      // use the role `stratadb_owner`.
       ['notes', 'ann', 'stratadb_owner'],
     ]);
     assert.throws(() => control.knownPassword(id, 'ann'), fails('conflict', '"ann"', 'reset-password'));
@@ -624,7 +625,7 @@ test('an endpoint is suspended after its timeout passes without a connected clie
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');
 
-  // The suspend timeout starts again when the endpoint is woken, even if no idle poll ran in between.
+  // A wake restarts the suspend timeout, even if the idle monitor has not polled since the suspend.
   await world.control.endpoints.lifecycle.wake(endpoint.id);
   assert.equal(await stateAfter(299), 'active');
   assert.equal(await stateAfter(1), 'idle');

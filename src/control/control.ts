@@ -184,8 +184,8 @@ export class Control implements WakeService {
     for (const operation of unfinished) if (!isCreation(operation)) this.#closeInterrupted(operation);
     for (const operation of unfinished) {
       if (!isCreation(operation)) continue;
-      // An interrupted creation of a branch or project that fails again during recovery is removed and logged, and does
-      // not prevent the platform from starting.
+      // Resume the interrupted creation of a branch or project. If it fails again, the partly created branch or project
+      // is removed. The error is only logged, so that the platform still starts.
       await this.#resumeCreation(operation).catch((error: unknown) =>
         log.error({ err: error, operation: operation.id }, 'could not resume an interrupted create operation'),
       );
@@ -211,8 +211,8 @@ export class Control implements WakeService {
   }
 
   /**
-   * Sends the project's retention period to storage. Repeats the call if the period changed meanwhile, because the
-   * older call may have arrived last.
+   * Sends the project's retention period to storage. If the period has changed by the time the call returns, sends it
+   * again. Otherwise a concurrent call with the newer value could have arrived first, and been overwritten.
    */
   async sendRetention(projectId: string): Promise<void> {
     const { metadata, storage } = this.context;
@@ -261,8 +261,8 @@ export class Control implements WakeService {
     const { at, lastEndpointId: lastId } = request;
     if (at !== undefined)
       return this.endpoints.lifecycle.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
-    // Fall back from a failed read replica to the primary only on a client's first wake. A pooled client that already
-    // has an endpoint (`lastId`) must stay on it.
+    // If a read replica fails to start, fall back to the primary only for a newly connected client. A pooled client
+    // that has already used an endpoint (`lastId`) must stay on that endpoint.
     return lastId === undefined
       ? this.#fallback.admit(endpoint, signal)
       : this.endpoints.lifecycle.admit(endpoint.id, signal);
@@ -430,7 +430,8 @@ export class Control implements WakeService {
       // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
       // start applies them.
       case 'apply_config':
-      case 'delete_timeline': // An interrupted branch deletion is resumed under a new operation record.
+      // Only close this operation record. The interrupted branch deletion itself is resumed under a new one.
+      case 'delete_timeline':
         operations.finish(operation.id);
         break;
       case 'create_timeline':

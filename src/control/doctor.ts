@@ -73,7 +73,10 @@ export async function examine(parts: DoctorParts, repair: boolean): Promise<read
   ];
 }
 
-/** Describes what the doctor's `examine` step cannot check at the moment. */
+/**
+ * Describes the checks that `strata doctor` has to skip at the moment: comparisons of the shards' copies of reference
+ * tables.
+ */
 export function unexamined(parts: DoctorParts): string[] {
   const { metadata } = parts.context;
   const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;

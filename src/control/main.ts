@@ -42,7 +42,7 @@ export interface ControlRoleConfig {
   readonly log: Logger;
 }
 
-/** The platform's services that the API exposes. */
+/** The administrative functions outside the control plane that the HTTP API exposes, such as backups and logs. */
 export interface PlatformAdmin {
   readonly safekeepers: SafekeeperAdmin;
   readonly backups: BackupAdmin;
@@ -51,7 +51,7 @@ export interface PlatformAdmin {
   readonly logs: LogSource;
   /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
-  /** Gives the CLI's tools access to a cluster's storage. Absent on a single machine. */
+  /** Gives CLI commands access to the storage services of a multi-host cluster. Absent on a single machine. */
   readonly tools?: StorageTools;
 }
 
@@ -133,7 +133,10 @@ export class ControlRole {
     return control;
   }
 
-  /** Starts serving a cluster's proxies and agent gateways. Call it after `recover`. */
+  /**
+   * In a multi-host cluster, starts sending routes to the proxies and admission rules to the agents' gateways. Call it
+   * after `recover`.
+   */
   startGateways(options: GatewaysOptions): Gateways {
     const control = this.#control;
     const gateways = new Gateways(control.context, control, options);

@@ -1,4 +1,4 @@
-/** The routes through which the CLI's tools reach the storage of a cluster. */
+/** The API routes that give CLI commands access to the storage services of a multi-host cluster. */
 import { once } from 'node:events';
 import { PassThrough } from 'node:stream';
 import type { FastifyInstance, FastifyReply } from 'fastify';

@@ -33,7 +33,7 @@ export interface WakeDecision<Wake> {
   /** Memory used by running and starting computes, including the ones that this decision admits. */
   readonly reservedBytes: number;
   readonly availableBytes: number;
-  /** Memory that must be freed so that the running computes and all remaining wakes fit. */
+  /** How much memory must be freed for the running computes and all wakes that are still waiting to fit on the host. */
   readonly missingBytes: number;
 }
 

@@ -44,7 +44,7 @@ export interface WakeRequest {
   readonly hasRunningReplica?: () => boolean;
 }
 
-/** The endpoints that the wake queue can suspend to free memory. */
+/** The interface through which the wake queue finds and suspends idle endpoints to free memory. */
 export interface IdleEndpoints {
   /** Returns the endpoints that may be suspended if they turn out to be idle. */
   candidateIds(): readonly string[];
@@ -151,8 +151,8 @@ export class WakeQueue {
   }
 
   /**
-   * If the caller is part of an operation that needs several computes, such as a merge, records that the operation
-   * needs this endpoint. This also covers a wake that another caller has already queued.
+   * If the caller is part of an operation that needs several computes at once, such as a merge, records that the
+   * operation needs this endpoint. The record also applies if another caller has already queued the endpoint's wake.
    */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);
@@ -228,8 +228,8 @@ export class WakeQueue {
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
     }
-    // With several hosts, act on the total memory shortage only if a wake is queued. Each host's own shortage was
-    // handled above, and a suspend on one host does not relieve another.
+    // With several hosts, suspend computes because of the shortage summed over all hosts only if a wake is waiting.
+    // Each host's own shortage was handled above, and a suspend on one host frees no memory on another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 

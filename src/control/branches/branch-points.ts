@@ -82,7 +82,8 @@ export class BranchPoints {
    */
   async timestampUs({ branch, lsn }: PointInHistory): Promise<number | undefined> {
     const root = this.#rootOf(branch);
-    // The history before the root branch's start is that of the project template, which has no commits by users.
+    // At or before the start of the project's root branch, there is only the history of the project template. It has no
+    // commits by users, so there is no time to return.
     if (branch.id === root.id && lsn <= root.ancestor_lsn) return undefined;
     const timestampUs = await this.#context.storage.timestampOfLsn(branch.timeline_id, lsn);
     return timestampUs === undefined || timestampUs < this.#beginningUs(root) ? undefined : timestampUs;
@@ -139,7 +140,9 @@ export class BranchPoints {
   async #atTime(branch: BranchRow, timestampUs: number): Promise<PointInHistory> {
     const { storage, now } = this.#context;
     const oldestUs = this.#beginningUs(branch);
-    const newestUs = (now() + 1) * 1000; // A time within the current millisecond does not count as future.
+    // `newestUs` is the end of the current millisecond, so a time within that millisecond is not rejected as being in
+    // the future.
+    const newestUs = (now() + 1) * 1000;
     if (timestampUs < oldestUs || timestampUs > newestUs) {
       const where = timestampUs > newestUs ? 'in the future' : 'before the beginning';
       const range = `oldest ${formatTimestampUs(oldestUs)}, newest ${formatTimestampUs(newestUs)}`;
@@ -174,8 +177,8 @@ export class BranchPoints {
   }
 
   /**
-   * Returns the branch that has the data that `branch` had at the given time: `branch` itself, or the backup of a later
-   * restore.
+   * Returns the branch that now holds the data that `branch` had at the given time. That is `branch` itself, unless a
+   * later restore has moved the data to a backup branch.
    */
   #keeperOf(branch: BranchRow, timestampUs: number): BranchRow {
     const restores = this.#restoresSince(branch.id, timestampUs);
@@ -226,7 +229,8 @@ export class BranchPoints {
     while (ownLsn < startLsnOf(owner)) {
       const ancestor = this.#ancestorOf(owner);
       if (ancestor === undefined) break;
-      // An LSN within the WAL that a major version upgrade wrote resolves to the state before the upgrade.
+      // Cap the LSN at the branch point. This matters after a major version upgrade: an LSN in the WAL that the upgrade
+      // itself wrote then resolves to the state before the upgrade.
       ownLsn = Math.min(ownLsn, owner.ancestor_lsn);
       owner = ancestor;
     }

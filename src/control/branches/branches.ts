@@ -112,7 +112,10 @@ export class Branches {
     return this.#context.metadata.all(oldestFirst(projectId).where('deleted_at', 'is', null).where(IS_NOT_SHARD));
   }
 
-  /** Like `all()`, but includes shards, internal branches and deleted branches that can still be recovered. */
+  /**
+   * Returns the project's branches, oldest first. Unlike `all()`, this includes shards, internal branches and deleted
+   * branches that can still be recovered.
+   */
   kept(projectId: string): BranchRow[] {
     return this.#context.metadata.all(oldestFirst(projectId).where((eb) => eb('deleted_at', 'is', null).or(IS_HELD)));
   }
@@ -206,7 +209,8 @@ export class Branches {
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
-    // An internal branch, such as the one for a schema diff, copies only the home shard.
+    // For a user's branch, find a consistent position in every shard. An internal branch, such as the one for a schema
+    // diff, copies only the home shard, so one position is enough.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
       rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
@@ -293,8 +297,9 @@ export class Branches {
   }
 
   /**
-   * Creates the branch's timeline and closes the operation. On failure, removes the branch, and also the project if
-   * this is its first branch. If `giveUp` is set, the operation fails with that error.
+   * Creates the branch's timeline in storage, and marks the create operation as finished. On failure, removes the
+   * branch, and also the project if this is its first branch. If the caller passes an error as `giveUp`, nothing is
+   * created and the operation fails with that error.
    */
   finishCreate(operationId: string, branchId: string, giveUp?: StrataError): Promise<Lsn> {
     const { metadata, operations, storage, now } = this.#context;
@@ -335,7 +340,8 @@ export class Branches {
       },
       onFailed: (error) => {
         if (imported !== undefined) noteImport('failed', error.message);
-        // Storage may have created the timeline despite the error, so the branch goes through the normal deletion.
+        // Storage may have created the timeline despite the error, so delete the branch in the normal way, which also
+        // removes its timeline.
         if (branch.is_default === 1) metadata.update('projects', project.id, { deleted_at: now() });
         this.remove(branch, ', which could not be created,');
       },
@@ -409,7 +415,10 @@ export class Branches {
     return row;
   }
 
-  /** Removes an internal or already deleted branch in the background. `why` is added to the log message. */
+  /**
+   * Removes an internal or already deleted branch in the background. `why` describes the branch, and is added to the
+   * message that is logged if the removal fails.
+   */
   remove(branch: BranchRow, why = ''): void {
     const removal = this.finishDelete(this.hide(branch), branch);
     this.#context.operations.inBackground(`removal of branch ${branch.id}${why}`, removal);
@@ -421,8 +430,8 @@ export class Branches {
    */
   hide(branch: BranchRow): string {
     const { metadata, operations, now } = this.#context;
-    // Rename an internal branch to the label that users see for it. The label is derived from `kept_for`, which is
-    // cleared below.
+    // Store an internal branch's user-visible label as its name. The label is derived from `kept_for`, so it could not
+    // be computed after that column is cleared below.
     const name = labelOf(metadata, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
     metadata.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
@@ -537,8 +546,8 @@ export class Branches {
   }
 
   /**
-   * Returns the parent to record for a new branch that starts in the timeline of `owner`. If `owner` is the backup that
-   * a restore created, the parent is the branch that was restored.
+   * Returns the branch to record as the parent of a new branch that starts in the timeline of `owner`. Normally this is
+   * `owner`. If `owner` is a backup branch that a restore created, the parent is the branch that was restored.
    */
   #parentFor(asked: BranchRow, owner: BranchRow): BranchRow {
     const { metadata } = this.#context;
@@ -660,7 +669,10 @@ function searched(projectId: string, search: string | undefined) {
     .where(matchesSearch('branches', search));
 }
 
-/** Selects deleted branches that are neither recoverable nor retained as internal branches. */
+/**
+ * Selects the deleted branches that can be removed for good: users can no longer recover them, and Strata does not
+ * retain them as internal branches.
+ */
 function removable() {
   return db
     .selectFrom('branches')

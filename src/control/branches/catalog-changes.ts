@@ -1,6 +1,6 @@
 /**
- * Creates, changes and deletes roles and databases for the API. Each change runs as SQL in the branch's cluster at
- * once, so Postgres validates it. The result is then read back into the metadata (catalog.ts). Roles and databases that
+ * Creates, changes and deletes roles and databases for the API. Each change runs at once as SQL in the branch's
+ * Postgres, which validates it. The result is then read back into the metadata (catalog.ts). Roles and databases that
  * belong to Postgres or Strata cannot be created or changed.
  */
 import type { CatalogChange } from '../../api/control.ts';
@@ -137,8 +137,8 @@ export class CatalogChanges {
   }
 
   /**
-   * Applies a change to a role or database. Checks the branch again, because a restore may have started since the
-   * request arrived.
+   * Applies a change to a role or database. First checks again that the branch may be changed, because a restore may
+   * have started since the request arrived.
    */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
     const { metadata, computeAdmin } = this.#context;

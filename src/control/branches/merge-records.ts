@@ -32,9 +32,9 @@ export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
 );
 
 /**
- * Returns true if the merge record is a fast-forward, which has an `after_lsn` but no database. That LSN is where the
- * target's new timeline was complete. Further records with the same `merged_at` describe a merge of the target's
- * previous timeline into the new one.
+ * Returns true if the merge record describes a fast-forward. Such a record has an `after_lsn` but no database name. Its
+ * `after_lsn` is the LSN at which the target's new timeline was fully prepared. A fast-forward also merges the target's
+ * previous timeline into the new one, which separate records with the same `merged_at` describe.
  */
 export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boolean {
   return row.db_name === null && row.after_lsn !== null;
@@ -91,7 +91,10 @@ export function undoableMerges(
 
 export interface FastForward {
   readonly sequence: number;
-  /** The target's state before the fast-forward. Undefined if that timeline was removed. */
+  /**
+   * The target branch's timeline and LSN just before the fast-forward. Undefined if that earlier timeline has since
+   * been removed.
+   */
   readonly previous: BranchPoint | undefined;
   /** The target's state after the fast-forward. */
   readonly end: BranchPoint;
@@ -154,8 +157,8 @@ export function recordFastForward(metadata: Metadata, record: FastForwardRecord)
 }
 
 /**
- * Marks a fast-forward as undone. The timeline that the fast-forward created still has the source's changes, but now
- * belongs to a backup branch.
+ * Records in the metadata that a fast-forward was undone. The undo does not change the timeline that the fast-forward
+ * created: that timeline still has the source's changes, but now belongs to a backup branch.
  */
 export function markUndone(metadata: Metadata, sequence: number, atMs: number): void {
   metadata.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
@@ -194,7 +197,10 @@ export function noteStarted(metadata: Metadata, xid: string, record: MergeRecord
   });
 }
 
-/** Returns the merges into this branch whose outcome has not been recorded. */
+/**
+ * Returns the merges into this branch that began to commit, but whose outcome was never recorded, for example because
+ * of a crash.
+ */
 export function startedMerges(metadata: Metadata, { timeline_id: into }: BranchRow): StartedMergeRow[] {
   return metadata.all(db.selectFrom('started_merges').selectAll().where('into_timeline_id', '=', into));
 }
@@ -203,7 +209,10 @@ export function forgetStarted(metadata: Metadata, { timeline_id: into }: BranchR
   metadata.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', into).where('xid', '=', xid));
 }
 
-/** Records a committed merge or undo. `commits` has the known commit positions, by transaction ID. */
+/**
+ * Records a committed merge or undo in the metadata. `commits` has the WAL positions of the merge's commit records, by
+ * transaction ID, as far as they were found.
+ */
 export function recordMerge(metadata: Metadata, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
   const { from_timeline_id: from, into_timeline_id: into, from_lsn, merged_at, isPartial, undoneLsns } = record;
   if (!isPartial) {
@@ -255,8 +264,8 @@ function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database
 }
 
 /**
- * Drops the row values stored for cherry-picks that a later full merge has superseded. That merge must be older than
- * the maximum retention period, so that no restore or undo can revert it.
+ * Drops the row values that were stored for cherry-picks, once a later full merge of the same branches has made them
+ * unnecessary. That merge must be older than the maximum retention period, so that no restore or undo can revert it.
  */
 function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
@@ -313,9 +322,9 @@ export function reachedTimelines(projectId?: string) {
 }
 
 /**
- * Deletes the merge records of a removed branch, unless merge-graph.ts still needs them to trace changes. That is so if
- * the branch carried changes from one timeline to another, or was merged into several timelines. The records are then
- * retained, and one is added for the branch point.
+ * Deletes the merge records of a removed branch, unless merge-graph.ts still needs them to trace changes between other
+ * branches. They are needed if the branch passed changes on from one timeline to another, or was merged into several
+ * timelines. In that case the records stay, and one more is added to represent the branch point.
  */
 export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
   const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;

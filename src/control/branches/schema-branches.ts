@@ -77,8 +77,8 @@ export class SchemaBranches {
         init_source: 'schema-only',
         protected: options.protected ? 1 : 0,
         copies_subscriptions: 0,
-        // Mark the branch's roles and databases as already read from Postgres, so that the compute's first start
-        // creates none.
+        // Set `catalog_is_seen`, which says that the metadata already mirrors the branch's roles and databases. The
+        // compute's first start then creates no role or database.
         catalog_is_seen: 1,
         annotation: JSON.stringify(options.annotation ?? {}),
         ...expiry,
@@ -105,7 +105,8 @@ export class SchemaBranches {
   }
 
   /**
-   * Copies the schema and closes the operation. `isAgain` means that an earlier attempt may have left a partial schema.
+   * Copies the source's schema into the new schema-only branch, and marks the create operation as finished. `isAgain`
+   * is true if an earlier attempt may have left a partial schema.
    */
   async finish(operationId: string, branchId: string, isAgain: boolean): Promise<void> {
     const { metadata, operations, now } = this.#context;

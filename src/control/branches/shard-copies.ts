@@ -1,7 +1,7 @@
 /**
- * Creates the shards of a new branch, snapshot or restore. Their metadata rows and the layout are written with the row
- * of the home branch, and become ready with it. The operation that creates the branch therefore also resumes the shards
- * after a crash.
+ * Creates the shards of a new branch, snapshot or restore. The shards' metadata rows and the shard layout are written
+ * together with the row of the branch itself, and become ready together with it. After a crash, the operation that
+ * resumes the branch's creation therefore resumes that of its shards too.
  */
 import { allDone } from '../../base/concurrency/all-done.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -76,9 +76,9 @@ export class ShardCopies {
   }
 
   /**
-   * Gives the shards of two branches new endpoints, so that a router with a stale layout cannot reach them through the
-   * old ones. Call it in the transaction that swaps the branches' data. Each new endpoint gets the options of the other
-   * branch's shard of the same name.
+   * Replaces the endpoints of two branches' shards with new ones, so that a router with a stale layout cannot reach the
+   * shards through the old endpoints. Call it in the metadata transaction that swaps the two branches' data. Each new
+   * endpoint copies its options from the endpoint of the other branch's shard with the same name.
    */
   afterExchange(firstId: string, secondId: string): void {
     const { metadata } = this.#context;

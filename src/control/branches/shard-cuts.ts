@@ -33,14 +33,15 @@ export interface ShardPoint {
 export interface ShardCut {
   readonly layout: Layout;
   readonly timeUs: number;
-  /** One point for each shard of the layout except the home shard. */
+  /** The position in the history of each shard of `layout`, except the home shard. */
   readonly points: readonly ShardPoint[];
   readonly isHead: boolean;
 }
 
 /**
- * The point in the home shard's history. `cut`, which has the other shards' points, is absent unless the branch had
- * been sharded by then.
+ * The position in a branch's history from which a copy of the branch is made. For a sharded branch, the inherited
+ * fields describe the home shard, and `cut` has the matching position in each other shard. `cut` is absent if the
+ * branch was not sharded at that time.
  */
 export interface CopyPoint extends PointInHistory {
   readonly cut?: ShardCut;
@@ -69,7 +70,7 @@ export class ShardCuts {
     if (isHead && lastLayout(metadata, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);
     if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
-    // Check for a layout again, because the branch may have been sharded during the `await`.
+    // Check again whether the branch has a shard layout, because it may have been sharded during the `await`.
     return isHead && lastLayout(metadata, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
   }
 
@@ -105,12 +106,13 @@ export class ShardCuts {
   }
 
   /**
-   * Runs `work` while these branches can neither change their shard layouts nor decide a two-phase commit. A suspended
-   * home shard is not woken for this. Instead, `work` runs again if that shard wrote WAL meanwhile. Throws if a branch
-   * was restored meanwhile.
+   * Runs `work` while these sharded branches can neither change their shard layouts nor decide a two-phase commit. If a
+   * home shard is suspended, it is not woken just to block its commits. Instead, `work` is repeated if that shard wrote
+   * WAL while `work` ran. Throws if a branch was restored meanwhile.
    */
   holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {
-    const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1)); // A fixed lock order prevents deadlock.
+    // Lock the branches in the order of their IDs, to prevent deadlock.
+    const inOrder = homes.toSorted((a, b) => (a.id < b.id ? -1 : 1));
     const attempts = async (): Promise<T> => {
       for (let attempt = 0; attempt < HOLD_ATTEMPTS; attempt++) {
         const done = await this.#tryHoldingCommits(inOrder, work);

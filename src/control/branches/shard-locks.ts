@@ -13,7 +13,10 @@ export class ShardLocks {
   /** The names of the running and queued shard operations, such as a split, by branch ID. */
   readonly #operations = new Map<string, string[]>();
 
-  /** Runs a shard operation. `name` is the command, such as `split`. */
+  /**
+   * Runs a long shard operation, after any other operation or monitor step on the branch's shards has ended. `name` is
+   * the operation's command, such as `split`.
+   */
   async operation<T>(branchId: string, name: string, work: () => Promise<T>): Promise<T> {
     const names = this.#operations.get(branchId) ?? [];
     this.#operations.set(branchId, names);
@@ -27,8 +30,8 @@ export class ShardLocks {
   }
 
   /**
-   * Runs short work on a branch's shards, such as a step of the shard monitor. It does not overlap with a shard
-   * operation, such as a split.
+   * Runs a short task on a branch's shards, such as a step of the shard monitor. The task first waits for any running
+   * shard operation of the branch, such as a split.
    */
   step<T>(branchId: string, work: () => Promise<T>): Promise<T> {
     return this.#steps.run(branchId, work);

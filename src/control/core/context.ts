@@ -22,7 +22,10 @@ export interface ControlConfig {
   readonly proxyPort: number;
   /** The port on which all sessions are pooled. If undefined, clients select the pool through the endpoint name. */
   readonly pooledPort: number | undefined;
-  /** An endpoint's host name is `<endpoint id>.<domain>`. It serves clients that are routed by TLS server name. */
+  /**
+   * The DNS suffix of endpoint host names, which have the form `<endpoint id>.<domain>`. The proxy can identify an
+   * endpoint from such a name in the TLS handshake (SNI).
+   */
   readonly domain: string;
   /** True if the endpoints' host names resolve to the proxies. Connection strings then use those names. */
   readonly hasEndpointNames?: boolean;

@@ -87,7 +87,9 @@ export class Operations {
         const delayMs = outcome.retry && errorTable[error.code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
         if (delayMs !== undefined) {
           if (await this.#waitToRetry(id, error, delayMs)) continue;
-          throw error; // The platform is stopping. The operation stays open, and the next start recovers it.
+          // The retry was cancelled because the platform is stopping. The operation stays unfinished, and the next
+          // start recovers it.
+          throw error;
         }
         this.#metadata.transaction(() => {
           this.fail(id, error.message);

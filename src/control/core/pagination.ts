@@ -31,7 +31,10 @@ export function decodeCursor(cursor: string): CursorKey {
   throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(cursor)}`);
 }
 
-/** Cursor parts become query parameters, and Postgres rejects a zero byte in text and a fraction for an integer. */
+/**
+ * Returns true if the value is valid as a part of a pagination cursor. The parts become SQL parameters, so this rejects
+ * what Postgres would: text with a zero byte, and numbers that are not integers.
+ */
 function isKeyPart(part: unknown): part is string | number {
   return typeof part === 'string' ? !part.includes('\0') : Number.isSafeInteger(part);
 }

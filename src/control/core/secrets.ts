@@ -105,7 +105,10 @@ export function hashApiKey(key: string): string {
   return createHash('sha256').update(key).digest('hex');
 }
 
-/** `SCRAM-SHA-256$4096:<salt>$<StoredKey>:<ServerKey>`. RFC 5802, RFC 7677. */
+/**
+ * Computes a password's SCRAM verifier (RFC 5802, RFC 7677), in Postgres' format:
+ * `SCRAM-SHA-256$4096:<salt>$<StoredKey>:<ServerKey>`.
+ */
 export async function scramVerifier(password: string, salt: Buffer = randomBytes(SCRAM_SALT_SIZE)): Promise<string> {
   const salted = await pbkdf2Async(saslprep(password), salt, SCRAM_ITERATIONS, 32, 'sha256');
   const clientKey = createHmac('sha256', salted).update('Client Key').digest();

@@ -94,14 +94,15 @@ async function windowOf(
   const pointOf = async (lsn: string | undefined, timestamp: string | undefined, otherwise: Lsn): Promise<Lsn> => {
     if (lsn === undefined && timestamp === undefined) return otherwise;
     if (timestamp === undefined) {
-      // A bound of the list of changes may be any LSN in the retained history, even one that is not a record boundary.
+      // The start or end of the requested change window may be any LSN in the retained history, even one inside a WAL
+      // record.
       const point = await branches.points.readLsn(branch, lsn!, head);
       const status = await storage.status(branch.timeline_id);
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // Round a timestamp down to the last commit at or before it. The writes of a transaction that was still open are
-    // then listed in the same window as its commit.
+    // Round a timestamp down to the last commit at or before it. Uncommitted writes made between that commit and the
+    // timestamp then fall into the later change window, together with their own commit.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

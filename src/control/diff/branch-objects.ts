@@ -7,7 +7,7 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { type ComparedPoints, type DiffParts, withComputes, withPoints } from './branch-rows.ts';
 
-/** Compares all databases if `database` is undefined. */
+/** Compares the schema objects of two branch states, in one database or, if `database` is undefined, in all. */
 export function compareObjects(
   parts: DiffParts,
   projectId: string,

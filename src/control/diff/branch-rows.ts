@@ -26,7 +26,10 @@ export interface DiffParts {
 }
 
 export interface ComparedPoints {
-  /** The point in history that `changed` is compared with. If undefined, it is the branch point of `changed`. */
+  /**
+   * The earlier state or other branch that `changed` is compared with. If undefined, `changed` is compared with its own
+   * branch point.
+   */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
 }

@@ -68,7 +68,10 @@ export async function compareSchemas(
   );
 }
 
-/** Calls `read` with the endpoint of a running compute that has the database at the requested point. */
+/**
+ * Starts a compute that shows the requested database, at the branch's head or at the requested LSN or time, and calls
+ * `read` with its endpoint ID.
+ */
 async function withDatabase<T>(
   { branches, pastBranches, endpoints, catalog }: SchemaParts,
   projectId: string,

@@ -43,8 +43,8 @@ const ITEMS_MAX = 2048;
 type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 
 /**
- * Caches the changed pages of a pair of branches while both row objects are referenced, because a merge often follows
- * its preview.
+ * Caches the changed pages of each pair of compared branches, because a merge often follows its preview. An entry lasts
+ * until either `BranchRow` object is garbage-collected.
  */
 const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>();
 
@@ -79,8 +79,8 @@ async function findChangedPages(storage: Storage, before: BranchRow, after: Bran
 
 async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn): Promise<ChangedFile[]> {
   const { timelineId, lsn } = point;
-  // Start the search at the oldest transaction that was open when the branches diverged. Such a transaction may have
-  // committed later, although its rows are on pages that were written earlier.
+  // Search for changed pages from the start of the oldest transaction that was open when the branches diverged. Such a
+  // transaction may have written its rows before the branches diverged, and committed them afterwards.
   const openLsn = await storage.openSince({ timelineId, lsn: commonLsn });
   const withOpen = openLsn < commonLsn;
   const files = new Map<string, ChangedFile>();
@@ -103,8 +103,8 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
       after = page.next;
     }
   };
-  // Query the changes before and after the branches diverged as two windows. In one window, blocks that were added
-  // before that LSN and truncated after it would be missed.
+  // Ask storage separately for the changes before the LSN at which the branches diverged, and for those after it. A
+  // single request over both ranges would miss blocks that were added before that LSN and truncated after it.
   if (withOpen) await add(openLsn, commonLsn);
   await add(commonLsn, lsn);
   return [...files.values()];
@@ -179,8 +179,8 @@ class Changed implements ChangedPages {
 }
 
 /**
- * Joins block ranges until `most` remain. To amortize the cost, this happens only once there are more than twice as
- * many.
+ * Limits the number of block ranges by joining them until at most `most` remain. To amortize the cost, it does nothing
+ * until there are more than twice that many.
  */
 function limited(ranges: Range[], most: number): Range[] {
   return ranges.length > 2 * most ? joinRanges(ranges, most) : ranges;

@@ -1,12 +1,13 @@
 /**
- * SQL that prevents a patch (row-patch.ts) from changing more than its own rows.
+ * Guard SQL for a patch, the script that makes one branch's rows match another's (row-patch.ts). The guards prevent the
+ * script from changing any rows besides those that it lists.
  *
- * The patch already includes the effects of triggers, rules and foreign key actions in the source branch. If its tables
- * have any of these, it sets `session_replication_role` to `replica`, as a merge does. Postgres then enforces neither
- * foreign keys nor deferrable constraints, so the patch checks them itself. Both steps use the catalogs of the database
- * to which the patch is applied.
+ * The script already includes the effects that triggers, rules and foreign key actions had in the source branch. If its
+ * tables have any of these, it sets `session_replication_role` to `replica`, as a merge does. Postgres then enforces
+ * neither foreign keys nor deferrable constraints, so the script checks them itself. Both steps use the catalogs of the
+ * database on which the script runs.
  *
- * `tables` lists the tables that the patch writes, as quoted SQL names.
+ * `tables` lists the tables that the script writes, as quoted SQL names.
  */
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
@@ -36,8 +37,8 @@ END`)
 }
 
 /**
- * Returns the SQL that checks the constraints after the patch's last row. Its locks block writes to the checked tables
- * until the commit.
+ * Returns the SQL that a patch script runs after its last row change, to check foreign keys and deferrable constraints.
+ * The check locks the tables against writes until the script commits.
  */
 export function constraintsChecked(tables: readonly string[]): string {
   return block(`${declared(tables)} rule record; is_broken bool;
@@ -77,7 +78,10 @@ const IS_PERIOD = `to_json(k) ->> 'conperiod' = 'true' AND place = cardinality(c
 const ARE_PAIRED =
   '(c.attrelid, c.attnum, p.attrelid, p.attnum) = (conrelid, conkey[place], confrelid, confkey[place])';
 
-/** For a temporal foreign key (PERIOD), the union of the parent's ranges must cover the child's range. */
+/**
+ * SQL that generates a violation check for each foreign key of the written tables. For a temporal foreign key (PERIOD),
+ * the check requires that the referenced rows' ranges together cover the referencing row's range.
+ */
 const FOREIGN_KEYS = `SELECT conname, child || ', ' || parent AS locked,
       format('${ORPHANS}', child, refers, parent, matches, covers) AS breaking
     FROM pg_constraint k, LATERAL (

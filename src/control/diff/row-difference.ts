@@ -9,7 +9,7 @@ import { type ComparedPoints, type DiffParts, withComparedBranches } from './bra
 export const SHOWN_ROWS_MAX = 1000;
 
 export interface DifferenceAsked {
-  /** The database and table to compare. Undefined means all. */
+  /** Limits the comparison to this database, and `table` limits it to one table. If undefined, all are compared. */
   readonly database?: string | undefined;
   readonly table?: string | undefined;
   /** The number of differing rows to return per table. */

@@ -18,7 +18,7 @@ import { homeOf } from '../metadata/shard-layouts.ts';
 const NAMES_SHOWN = 10;
 
 export interface QuestionParts extends SchemaParts {
-  /** Serializes the requests of each project. */
+  /** Runs the requests of the SQL diff functions one at a time per project. */
   readonly questions: KeyedMutex;
 }
 
@@ -35,8 +35,8 @@ export async function answerQuestion(
     .where('endpoints.id', '=', endpointId);
   const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
   if (own.kept_for !== null) {
-    // Prevents recursion: a comparison reads internal branches and may run user code there, which could start another
-    // comparison.
+    // Reject a request that comes from an internal branch, to prevent recursion. A comparison reads internal branches
+    // and may run user code there, which could start another comparison.
     throw new StrataError(
       'bad-request',
       'cannot compare branches from a point-in-time connection: connect to the current state of a branch',

@@ -1,11 +1,14 @@
-/** Adds the notes from an imported cluster's first start (its adoption) to the import's metadata row (imports.ts). */
+/**
+ * Finishes an import in the metadata (imports.ts) once the imported Postgres cluster has started for the first time.
+ * That start is called its adoption, and can produce notes for the user.
+ */
 import type { AdoptionReport } from '../../api/control.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';
 
 /**
- * Marks the import as finished and adds the report's notes. Call it in the transaction that completes the compute's
- * start.
+ * Marks the import as finished, and adds the notes that the imported cluster's first start produced. Call it in the
+ * metadata transaction that records that start.
  */
 export function noteAdoption(context: ControlContext, branchId: string, report: AdoptionReport): void {
   const { metadata, now } = context;

@@ -8,7 +8,7 @@ import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 export class CatalogLocks {
-  /** One mutex per branch ID. */
+  /** Runs the role and database changes of each branch one at a time. Keyed by branch ID. */
   readonly #locks = new KeyedMutex();
   readonly #restored = new Set<string>();
 

@@ -43,8 +43,8 @@ export class CatalogObserver {
   }
 
   /**
-   * Stores the cluster's roles and databases. Call it in a transaction. `applied` is the change that the compute has
-   * just applied.
+   * Stores in the metadata the roles and databases that were read from the branch's Postgres (`found`). `applied` has
+   * the pending changes that the compute has just applied. Call it in a metadata transaction.
    */
   store(branchId: string, found: ClusterCatalog, applied?: CatalogSpec): void {
     const branch = this.#context.metadata.byId('branches', branchId);

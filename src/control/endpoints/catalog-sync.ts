@@ -55,9 +55,9 @@ export class CatalogSync {
   }
 
   /**
-   * Wakes the compute, runs `change`, and stores the resulting roles and databases. `also` runs first in the same
-   * metadata transaction. Clients can connect meanwhile, because creating a database can be slow. Resolves to the
-   * operation's ID.
+   * Wakes the compute and runs `change`, which alters its roles or databases. Then, in one metadata transaction, runs
+   * `also` and stores the resulting roles and databases. Clients are not blocked meanwhile, because creating a database
+   * can be slow. Resolves to the operation's ID.
    */
   changeCatalog(
     branch: BranchRow,
@@ -82,7 +82,8 @@ export class CatalogSync {
    * to their roles and databases are rejected meanwhile.
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
-    // Stop the other shards before their home shard, because a shard's start may wait for the home shard.
+    // Stop a branch's other shards before its home shard. A shard that is starting may be waiting for the home shard,
+    // and could not finish if that were held stopped.
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
@@ -102,7 +103,10 @@ export class CatalogSync {
     return this.#lifecycle.withCompute(branch, () => Promise.resolve());
   }
 
-  /** Like `refreshOrFail()`, but only logs a failure. For callers that can use the stored roles and databases. */
+  /**
+   * Refreshes the branch's stored roles and databases like `refreshOrFail()`, but logs a failure instead of rejecting.
+   * For callers that can continue with the previously stored ones.
+   */
   refreshOrWake(branch: BranchRow): Promise<void> {
     return this.refreshOrFail(branch).catch((error: unknown) =>
       this.#context.log.warn({ branchId: branch.id, err: error }, 'could not read the roles and databases of a branch'),

@@ -1,8 +1,8 @@
 /**
- * The metadata's copy of a branch's roles and databases, as last read from its cluster (`store`). The cluster is the
- * source of truth: every change made with SQL is followed, and nothing that was dropped there is recreated.
+ * The metadata's copy of a branch's roles and databases, as last read from the branch's Postgres (`store`). Postgres is
+ * the source of truth: the copy follows every change made with SQL, and nothing that was dropped with SQL is recreated.
  *
- * Only pending changes flow from the metadata to the cluster: a project's initial role, database and password, and new
+ * Only pending changes flow from the metadata to Postgres: a project's initial role, database and password, and new
  * passwords (`password_is_asked`). A starting compute applies them (`spec`). This is idempotent, so a crash between
  * storing and applying a change loses nothing.
  *
@@ -199,7 +199,8 @@ export class Catalog {
   }
 
   /**
-   * Stores a generated password. Call it before setting the password in the cluster, so that a crash cannot lose it.
+   * Stores a generated password in the metadata. Call it before setting the password in Postgres, so that a crash
+   * cannot lose it.
    */
   keepPassword({ id, project_id: projectId }: BranchRow, { name, password, verifier }: NewRole): void {
     if (!this.storesPasswords(projectId)) return;
@@ -221,7 +222,10 @@ export class Catalog {
     );
   }
 
-  /** Inserts a role for a project's first branch. The compute's first start creates the role in the cluster. */
+  /**
+   * Inserts the metadata row of a role for a project's first branch. The compute's first start creates the role in
+   * Postgres.
+   */
   insertRole(branch: BranchRow, role: NewRole): void {
     const now = this.#context.now();
     this.keepPassword(branch, role);
@@ -257,8 +261,9 @@ export class Catalog {
   }
 
   /**
-   * Copies the parent's roles and databases to a child branch. A password that has not been applied to Postgres yet
-   * stays pending in the child only if the child starts at the parent's head.
+   * Copies the metadata rows of the parent's roles and databases to a child branch. `isHead` is true if the child
+   * starts at the parent's head. Only then does the child also inherit the password changes that are still waiting to
+   * be applied to Postgres.
    */
   copy(parentId: string, childId: string, isHead: boolean): void {
     const { metadata, now } = this.#context;
@@ -267,8 +272,8 @@ export class Catalog {
   }
 
   /**
-   * Marks the current passwords as pending, for a branch whose data is replaced. The next start reapplies them, so
-   * connection strings stay valid.
+   * Marks the passwords of the branch's login roles as not yet applied to Postgres. Call it when the branch's data is
+   * replaced. The next compute start then sets the passwords again, so connection strings stay valid.
    */
   markPasswordsPending(branchId: string): void {
     this.#context.metadata.run(
@@ -331,8 +336,8 @@ export class Catalog {
   }
 
   /**
-   * Stores the cluster's roles and databases. `applied` is the change that the compute has just applied. Call it in a
-   * transaction.
+   * Stores in the metadata the roles and databases that were read from the branch's Postgres (`found`). `applied` has
+   * the pending changes that the compute has just applied. Call it in a metadata transaction.
    */
   store(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
     const { metadata, now } = this.#context;
@@ -399,8 +404,8 @@ export class Catalog {
   }
 
   /**
-   * Returns the databases that users see. A database that no user role owns, such as `postgres`, is included only if
-   * the project was imported or has no other database.
+   * Selects, from the databases found in Postgres, those that the API lists. A database that no user's role owns, such
+   * as `postgres`, is listed only if the project was imported or has no other database.
    */
   #ofUsers(branch: BranchRow, { databases }: ClusterCatalog): ClusterCatalog['databases'] {
     const owned = databases.filter(({ ownerName }) => ownerName !== undefined);

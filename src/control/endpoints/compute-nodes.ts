@@ -57,7 +57,10 @@ export class ComputeNodes {
    * list is published every few seconds.
    */
   readonly #known = new Map<string, Known>();
-  /** The cached lists of computes of large projects, by project ID. They may be stale. */
+  /**
+   * For each large project, by project ID, a recent list of its computes. Unlike `#known`, it is not cleared when the
+   * metadata changes, so it may be stale.
+   */
   readonly #recent = new Map<string, Known>();
 
   constructor(context: ControlContext) {
@@ -79,8 +82,8 @@ export class ComputeNodes {
   }
 
   /**
-   * Sends the list of the project's computes to a compute that has just started. The other computes learn of the start
-   * at the next `show`.
+   * Sends the list of the project's computes to a compute that has just started. The project's other computes get the
+   * updated list at the next call of `show`.
    */
   showTo(projectId: string, endpointId: string): void {
     const { metadata, now } = this.#context;

@@ -23,9 +23,9 @@ export interface SizeLimits {
 }
 
 /**
- * Returns the compute size limits after applying the requested ones (`asked`) to the current ones (`known`), or
- * undefined for no limits. An omitted limit keeps its value, but is moved if the minimum would otherwise exceed the
- * maximum. If both are given and conflict, the maximum wins.
+ * Applies the requested compute size limits (`asked`) to the current ones (`known`). Returns the new minimum and
+ * maximum, or undefined for no limits. A limit that the request omits keeps its value, unless it must be adjusted to
+ * keep the minimum at or below the maximum. If the request's minimum exceeds its maximum, the minimum is lowered.
  */
 export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLimits | undefined {
   const least = toStep(asked.autoscaling_limit_min_cu);
@@ -79,7 +79,10 @@ export function changedDefaults<T extends SizeOptions>(known: T, change: T): Omi
   return { ...others, ...sizeLimits(change, known) };
 }
 
-/** Returns the metric of compute sizes. `active` lists the endpoints with a running compute. */
+/**
+ * Returns a gauge with the size, in compute units, of each endpoint that has one. `active` lists the endpoints with a
+ * running compute.
+ */
 export function sizeMetric(active: readonly EndpointRow[]): Metric {
   const samples = active.flatMap(({ id, size_cu: size }) =>
     size === null ? [] : [{ labels: { endpoint: id }, value: size }],

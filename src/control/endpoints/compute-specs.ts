@@ -20,7 +20,10 @@ export class ComputeSpecs {
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
   readonly #shards: ShardEndpoints;
-  /** The branches whose computes must roll back a merge's prepared transactions at startup (`withoutJointCommits`). */
+  /**
+   * The IDs of the internal branches that must show the state just before a merge. Their computes roll back that
+   * merge's prepared transactions at startup (`withoutJointCommits`).
+   */
   readonly #beforeCommits = new Set<string>();
 
   constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords, shards: ShardEndpoints) {
@@ -64,9 +67,12 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns true if the endpoint's running compute, which is on `timelineId`, can be used without a restart. Returns
-   * false if the endpoint cannot start now, has another timeline or serves no clients, or if a start would have changes
-   * to apply.
+   * Returns true if the endpoint's running compute, which runs on `timelineId`, can stay in use without a restart.
+   * Returns false in these cases:
+   * - The endpoint could not be started now.
+   * - The endpoint has moved to another timeline.
+   * - The endpoint is not meant to serve clients.
+   * - A restart would apply pending changes, such as to roles, subscriptions, sequences or shards.
    */
   matchesRunning(endpointId: string, timelineId: string): boolean {
     try {
@@ -80,7 +86,10 @@ export class ComputeSpecs {
     }
   }
 
-  /** The specification of a read-write compute, without the address and settings of an endpoint. */
+  /**
+   * Returns the specification for starting a read-write compute on the branch. It lacks the fields that depend on the
+   * endpoint, such as its address and settings.
+   */
   specOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
     return {
       ...commonSpecOf(project, branch, endpointId),
@@ -100,8 +109,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * Runs `use` for a branch that must show the state just before a merge. A merge of several databases has prepared
-   * transactions at that point. A compute that starts on the branch during `use` rolls them back.
+   * Runs `use` on an internal branch that must show the state just before a merge. A merge of several databases uses
+   * two-phase commit, so that state includes the merge's prepared transactions. A compute that starts on the branch
+   * during `use` rolls them back.
    */
   async withoutJointCommits<T>({ id }: BranchRow, use: () => Promise<T>): Promise<T> {
     this.#beforeCommits.add(id);
@@ -113,8 +123,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns the sharding fields of a compute's specification. They remove the job scheduler from the preloaded
-   * libraries, because its jobs would see only one shard. A restore can bring shards into a project that preloads it.
+   * Returns the sharding fields of a compute's specification. For a sharded branch, the job scheduler extension is
+   * removed from the preloaded libraries, because its jobs would see only one shard. A project that preloads the
+   * scheduler can get a sharded branch through a restore.
    */
   #shardOf(
     project: ProjectRow,
@@ -134,8 +145,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns what a compute needs to adopt an imported cluster, if the project was imported. A branch whose roles have
-   * never been read may start from a point before the project's adoption, and must then repeat it.
+   * For an imported project, returns what a compute needs for adoption: the first start of the imported cluster, which
+   * makes Strata's role the only superuser. A branch can start from an LSN before that first start, and must then
+   * repeat the adoption. This can apply to any branch whose roles have never been read from Postgres.
    */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.metadata.get(

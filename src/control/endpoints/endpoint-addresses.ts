@@ -7,8 +7,8 @@
 import { db, lit } from '../metadata/query.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 
-const FIRST = 0x7f_10_00_00; // 127.16.0.0
-const END = 0x7f_ff_ff_ff; // 127.255.255.255, a broadcast address
+const FIRST = 0x7f_10_00_00; // 127.16.0.0, where endpoint addresses begin
+const END = 0x7f_ff_ff_ff; // the limit for endpoint addresses: 127.255.255.255 is a broadcast address
 
 /**
  * Allocates the next endpoint address. Call it in a transaction. Returns null once all 16 million are used; such an

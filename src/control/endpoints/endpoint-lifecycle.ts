@@ -147,7 +147,8 @@ export class EndpointLifecycle {
       return computes.configure(endpointId, this.#specs.pgSettings(project, row));
     });
     const endpoint = this.#records.find(endpointId);
-    if (endpoint === undefined) return []; // The endpoint was deleted meanwhile, which is normal for a temporary one.
+    // The endpoint was deleted meanwhile, which is normal for a temporary endpoint.
+    if (endpoint === undefined) return [];
     const operationIds = needsRestart ? this.restart(projectId, endpointId).operationIds : [];
     // Reconfigure the read replicas too: limits such as `max_connections` must be at least as high as the primary's.
     const followers =
@@ -158,7 +159,7 @@ export class EndpointLifecycle {
     return [...operationIds, ...others.flat()];
   }
 
-  /** Applies the stored size to a running compute. */
+  /** Applies the compute size that is stored in the endpoint's metadata to its running compute. */
   async resize(endpointId: string, reason?: string): Promise<void> {
     await this.#locks.run(endpointId, () => this.#applySize(endpointId, reason));
   }
@@ -208,8 +209,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Suspends the endpoints of a deleted project or branch in the background. If it is recovered, they are ordinary idle
-   * endpoints.
+   * Suspends the endpoints of a deleted project or branch in the background. If the project or branch is later
+   * recovered, they are ordinary idle endpoints.
    */
   suspendAll(endpoints: readonly EndpointRow[]): void {
     for (const { id, state } of endpoints) {
@@ -243,7 +244,10 @@ export class EndpointLifecycle {
    */
   changeStopped(branchIds: readonly string[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     const stopped = new Set<string>();
-    /** The endpoints of the branches that remain to be suspended. The list is reloaded when it is empty. */
+    /**
+     * The IDs of the endpoints that still have to be suspended. When the list is empty, it is read again from the
+     * metadata, to catch endpoints that were added meanwhile.
+     */
     let left: string[] = [];
     const next = () => {
       if (left.length === 0) {
@@ -280,7 +284,8 @@ export class EndpointLifecycle {
       return await (this.#starting.get(endpointId) ?? this.#beginStart(row, 'wake')).wait(signal);
     } catch (error) {
       if (!(error instanceof WakeAbandoned)) throw error;
-      // A suspend, a restore or a deletion cancelled the queued wake, so try again.
+      // A suspend, a restore or a deletion cancelled the wake while it was waiting for memory. This caller still needs
+      // the compute, so request a new wake.
       return this.wake(endpointId, signal);
     }
   }
@@ -327,8 +332,8 @@ export class EndpointLifecycle {
       retry: true,
       onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', id)),
     });
-    // The branch's next primary waits for this removal, whether or not it fails. The caller gets any error through
-    // `done`.
+    // Make the start of the branch's next primary wait until this endpoint's removal has ended, even in failure. The
+    // error is ignored here, because the caller gets it through `done`.
     const ended = done.catch(() => {});
     if (type === 'read_write') void this.#removals.run(branchId, () => ended);
     return done;
@@ -366,9 +371,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Starts the branch's primary if a read replica cannot follow the branch yet, for example because roles or passwords
-   * are pending. A replica can only replay what a primary has written. Must not run under the replica's mutex, because
-   * the holder of the primary's mutex may be waiting for it.
+   * Prepares a branch for a read replica. A replica can only replay WAL that a primary has written, so this starts the
+   * primary if the branch needs such WAL first, for example to apply pending roles or passwords. Do not call it while
+   * holding the mutex of the replica's endpoint: the holder of the primary's mutex may be waiting for that mutex.
    */
   async makeFollowable(branchId: string): Promise<void> {
     const { metadata, storage, log } = this.#context;
@@ -460,8 +465,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns true if the endpoint may be suspended to free memory. An endpoint with no suspend timeout qualifies only if
-   * it serves no clients, such as one that is cached for the next diff.
+   * Returns true if the endpoint may be suspended before its timeout, to free memory. An endpoint that is set to never
+   * suspend qualifies only if it is internal and takes no client connections, such as one that is cached for the next
+   * diff.
    */
   #maySuspendEarly(row: EndpointRow): boolean {
     if (this.#locks.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
@@ -505,8 +511,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns what a compute start must await before it takes the endpoint's mutex. A replica waits until it can follow
-   * the branch. A primary waits for any deleted primary of the branch to stop.
+   * Returns what a compute start must await before it takes the endpoint's mutex. A read replica waits until a primary
+   * has written any WAL that it needs in order to start. A primary waits for any deleted primary of the branch to stop.
    */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
@@ -583,7 +589,8 @@ export class EndpointLifecycle {
     const { operations, computes, metadata, now } = this.#context;
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
-      // Read the final roles and databases before the suspend, now that no new client can connect.
+      // Copy the branch's roles and databases from Postgres to the metadata one last time before the suspend. No new
+      // client can connect and change them now.
       if (endpoint?.type === 'read_write') await this.#observer.refresh(endpoint.branch_id);
       await computes.suspend(endpointId);
     };
@@ -619,7 +626,7 @@ export class EndpointLifecycle {
     try {
       this.noteStopped(endpointId);
     } catch (error) {
-      // If this metadata write fails, the idle monitor later retries marking the endpoint as idle.
+      // Only log the failure to mark the endpoint as idle in the metadata. The idle monitor retries it later.
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }

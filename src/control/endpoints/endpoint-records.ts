@@ -182,8 +182,9 @@ export class EndpointRecords {
   }
 
   /**
-   * Creates an endpoint, or converts the branch's temporary endpoint into a regular one. That compute may be running,
-   * so the caller must call `configure` and `resize`.
+   * Creates an endpoint. If a read-write endpoint is requested and the branch already has a temporary one, converts
+   * that into a regular endpoint instead. Its compute may be running, so the caller must then apply the options with
+   * `configure` and `resize`.
    */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
     const { metadata, now } = this.#context;
@@ -197,7 +198,9 @@ export class EndpointRecords {
   }
 
   /**
-   * Stores an autoscaling decision that was based on the row `seen`. Returns false if the endpoint has changed since.
+   * Stores the compute size that autoscaling chose. `seen` is the endpoint's row on which the choice was based. Stores
+   * nothing and returns false if the endpoint has since been stopped, restarted or resized, or if the size is outside
+   * its limits.
    */
   setSize(seen: EndpointRow, sizeCu: number, reason: string): boolean {
     const { metadata, now } = this.#context;

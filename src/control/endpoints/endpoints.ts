@@ -16,7 +16,7 @@ export interface Endpoints {
   readonly specs: ComputeSpecs;
   /** Starts and stops computes. */
   readonly lifecycle: EndpointLifecycle;
-  /** Reads and changes the roles and databases of a branch's cluster. */
+  /** Reads and changes the roles and databases in a branch's Postgres. */
   readonly catalogSync: CatalogSync;
   /** Tells each compute about the other computes of its project. */
   readonly nodes: ComputeNodes;

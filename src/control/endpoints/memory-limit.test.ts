@@ -52,7 +52,8 @@ test('a wake fails for lack of memory rather than suspend a busy or always-on en
   world.computes.samples.set(ids[1]!, { ...quietSample, subscriptionNames: ['orders'] });
   world.computes.samples.set(ids[2]!, { ...quietSample, autovacuumWorkerCount: 1 });
   lifecycle.update(project.id, ids[3]!, { suspend_timeout_seconds: -1 });
-  await lifecycle.admit(ids[4]!); // This endpoint's client is still authenticating.
+  // Admit a client that has not finished authenticating, which also prevents its endpoint from being suspended.
+  await lifecycle.admit(ids[4]!);
   const failed = assert.rejects(visit(5), {
     code: 'out-of-memory',
     message: /after waiting 30 s \(it needs 100 MB, and 500 MB of the limit of 500 MB is reserved; 5 computes.*: close/,

@@ -90,7 +90,10 @@ function isSetting(name: string): boolean {
   return ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name);
 }
 
-/** A hot standby stops replaying WAL if any of these settings is lower than on its primary. */
+/**
+ * Settings that must be at least as high on a read replica as on its primary. Otherwise the replica stops replaying
+ * WAL.
+ */
 const STANDBY_MINIMUM_SETTINGS = ['max_connections', 'max_locks_per_transaction', 'max_worker_processes'];
 
 /**

@@ -56,8 +56,8 @@ export function acceptsNewClients({
 let turn = 0;
 
 /**
- * Chooses the compute for a connection to a read-only endpoint. `lastId` is the client's previous compute, which is
- * preferred because it cannot show older data than the client has seen.
+ * Chooses which of a read-only endpoint's replicas serves a connection. `lastId` is the replica that a pooled client
+ * used last. It is preferred, because another replica could show older data than the client has already seen.
  */
 export function chooseReplica(metadata: Metadata, endpoint: EndpointRow, lastId: string | undefined): EndpointRow {
   const all = [endpoint, ...replicasOf(metadata, endpoint)];

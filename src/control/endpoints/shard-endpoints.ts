@@ -22,8 +22,8 @@ import { replicaOf } from './replicas.ts';
 type EndpointType = EndpointRow['type'];
 
 /**
- * Returns the endpoint whose options a shard's new endpoint copies. If it returns undefined, the home shard's endpoint
- * is used.
+ * A callback that returns the existing endpoint from which a shard's new endpoint copies its options. If it returns
+ * undefined, the options of the home shard's endpoint are copied.
  */
 export type EndpointModel = (shard: BranchRow, type: EndpointType) => EndpointRow | undefined;
 
@@ -101,7 +101,10 @@ export class ShardEndpoints {
     });
   }
 
-  /** Returns the shard endpoints that correspond to a deleted endpoint of their home branch. */
+  /**
+   * Returns the shards' endpoints that are no longer needed, because the user has deleted the endpoints of the sharded
+   * branch that required them.
+   */
   unneeded(home: BranchRow): EndpointRow[] {
     const types = this.#neededTypes(home);
     return servingShards(this.#context.metadata, home)
@@ -109,7 +112,10 @@ export class ShardEndpoints {
       .filter(({ type }) => !types.includes(type));
   }
 
-  /** Throws if the endpoint is one that a shard needs. Call it before a user deletes an endpoint. */
+  /**
+   * Throws `conflict` if the endpoint serves a shard, unless it is only an extra replica. Call it before a user deletes
+   * an endpoint.
+   */
   rejectNeeded(endpoint: EndpointRow): void {
     const { metadata } = this.#context;
     const shard = metadata.byId('branches', endpoint.branch_id)!;

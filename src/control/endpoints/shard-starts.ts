@@ -92,8 +92,8 @@ export class ShardStarts {
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
     const { metadata, computeShards, log } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
-    // Send the current shard assignment if it has changed since this compute began to start. A change of the shard
-    // layout is not sent to computes that are still starting.
+    // Changes of the shard layout are not sent to computes that are still starting. So if this compute's shard
+    // configuration has changed since its start began, send the current one now.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
     // A shard that a split is still creating needs no further startup steps, because it starts from a state without

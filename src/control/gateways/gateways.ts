@@ -96,8 +96,8 @@ export class Gateways implements RemoteGateways {
       this.#agents.set(name, agent);
       this.#sendAdmissionRules(agent, { isComplete: true, gates: admissionRules, removedEndpointIds: [] });
       this.#broadcast({ agents: [contact] });
-      // When the agent disconnects, have the proxies forget its address only if no route refers to it. They may still
-      // be able to reach the agent.
+      // When the agent loses its connection to the control plane, the proxies may still be able to reach it. So tell
+      // them to forget its address only if no route refers to it.
       peer.signal.addEventListener('abort', () => {
         if (this.#agents.get(name) !== agent) return;
         this.#agents.delete(name);
@@ -129,7 +129,7 @@ export class Gateways implements RemoteGateways {
     this.#track(add());
   }
 
-  /** Sends new tokens and certificates to the proxies. */
+  /** Issues new access tokens and TLS certificates for the proxies, and sends them in the background. */
   renew(): void {
     this.#track(this.#renew());
   }
@@ -180,8 +180,8 @@ export class Gateways implements RemoteGateways {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      // Do not wait for the client to connect. If the compute is suspended before the proxy reaches it through the
-      // gateway, the proxy requests another wake.
+      // Release the client's admission now, without waiting for it to connect. If the compute is suspended before the
+      // proxy reaches it through the gateway, the proxy requests another wake.
       admission.settled();
     }
   }
@@ -260,8 +260,8 @@ export class Gateways implements RemoteGateways {
   }
 
   /**
-   * Calls an RPC method of an agent or proxy, and never rejects. A call that times out is still delivered, in order,
-   * unless the connection is lost and the node reconnects.
+   * Calls an RPC method of an agent or proxy. On failure, resolves to undefined instead of rejecting. A timeout ends
+   * only the wait for the response: the node still receives the call, in order, unless its connection is lost.
    */
   async #call(peer: Peer, method: string, params: unknown): Promise<unknown> {
     try {

@@ -1,7 +1,7 @@
 /**
- * Provides internal branches that show a branch at a given point. Each is hidden from users and lent to one caller at a
- * time. Its compute then stays active for a while, in case the same point is requested again. The platform's next start
- * removes any that remain.
+ * Provides internal branches that show a branch's state at a given LSN or time. Each is hidden from users and used by
+ * one caller at a time. Afterwards its compute stays active for a while, in case the same state is requested again. The
+ * platform's next start removes any such branches that remain.
  */
 import { parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
@@ -24,11 +24,14 @@ export interface PointOfBranch extends PointOptions {
    */
   readonly timelineId?: string;
   /**
-   * Set if the internal branch must show the state before the merge that commits at this point. The transactions that
-   * the merge has already prepared are then rolled back.
+   * Set if a merge commits at this LSN, and the internal branch must show the state just before that merge. The merge's
+   * prepared transactions are then rolled back in the internal branch.
    */
   readonly isBeforeMerge?: true;
-  /** Set if the caller writes to the internal branch. Other callers must not see those writes. */
+  /**
+   * Set if the caller will write to the internal branch that is created at this LSN. That branch must then not be
+   * reused for callers that only read.
+   */
   readonly isWritten?: true;
 }
 
@@ -56,8 +59,8 @@ export class PastBranches {
   }
 
   /**
-   * Calls `use` with an internal branch at `point`. Afterwards, the branch is cached for reuse if `isAsBefore`, given
-   * the result of `use`, confirms that its data is unchanged.
+   * Calls `use` with an internal branch that shows the state at `point`. `isAsBefore` receives the result of `use`, and
+   * returns true if the branch's data is still unchanged. Only then is the branch cached for reuse.
    */
   async use<T>(
     projectId: string,
@@ -129,7 +132,10 @@ export class PastBranches {
     return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH)).branch;
   }
 
-  /** Returns false if the internal branch was removed meanwhile, for example with its project. */
+  /**
+   * Returns true if the internal branch still exists. It may have been deleted since its row was read, for example with
+   * its project.
+   */
   #isThere({ id }: BranchRow): boolean {
     return this.#parts.context.metadata.byId('branches', id)?.deleted_at === null;
   }

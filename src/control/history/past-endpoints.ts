@@ -51,8 +51,9 @@ export class PastEndpoints {
   }
 
   /**
-   * Returns the ID of the endpoint that shows the branch at `point`, creating it if necessary. `lastId` is the endpoint
-   * with which a pooled client has already authenticated.
+   * Returns the ID of the point-in-time endpoint that shows the branch at the LSN or time `point`, creating it if
+   * necessary. `lastId` is the endpoint with which a pooled client has already authenticated, and is reused if it still
+   * exists.
    */
   async find(
     { project_id: projectId, branch_id: branchId }: EndpointRow,
@@ -67,7 +68,8 @@ export class PastEndpoints {
       'connect to a past state of',
       'create a branch at that time instead',
     );
-    // The call above has refreshed the branch's roles, which are part of the key.
+    // Refresh the branch's stored roles first, because their login data is part of the key under which clients share a
+    // point-in-time endpoint.
     await this.#parts.endpoints.catalogSync.look(branchId);
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
@@ -93,9 +95,10 @@ export class PastEndpoints {
   }
 
   /**
-   * Returns the key under which clients share a point-in-time endpoint. The requested point can be part of the key,
-   * because relative times are rejected. The key includes the timeline, because a restore changes what an LSN refers
-   * to. It includes the roles' login data, because passwords can change.
+   * Returns a cache key. Clients whose requests have the same key share one point-in-time endpoint. The key includes:
+   * - The requested LSN or time. Relative times are rejected, so its meaning does not drift.
+   * - The branch's timeline, because a restore changes what an LSN refers to.
+   * - The roles' login data, because passwords can change.
    */
   #keyOf(projectId: string, branchId: string, point: HistoryPoint): string {
     const { branches, catalog } = this.#parts;
@@ -125,8 +128,8 @@ export class PastEndpoints {
   }
 
   /**
-   * Removes the internal branches of point-in-time connections whose endpoints are suspended. The internal branches
-   * that diffs use never match, because their computes stay active (past-branches.ts).
+   * Removes the internal branches that were created for point-in-time connections, once their endpoints are suspended.
+   * This does not affect the internal branches that diffs use, because their computes stay active (past-branches.ts).
    */
   removeIdle(): void {
     const { context, branches, endpoints } = this.#parts;

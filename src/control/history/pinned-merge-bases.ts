@@ -16,9 +16,10 @@ interface Base {
 }
 
 /**
- * Selects the merge bases to pin. For each pair of branches and each database, two merges qualify: the last one older
- * than half the retention period, and the last one too old to be undone. The subquery `used` gives, for each timeline,
- * the LSN up to which users' branches depend on it.
+ * Selects the merge bases to pin, so that storage keeps them past the retention period. For each pair of branches and
+ * each database, it takes the source states of two merges: the newest merge older than half the retention period, and
+ * the newest one too old to be undone. The subquery `used` gives, for each timeline, the LSN up to which users'
+ * branches depend on it.
  */
 function wantedBases(nowMs: number): Query<Base> {
   const shares = db.selectNoFrom(lit<number>(500).as('ms')).union(db.selectNoFrom(lit<number>(1000).as('ms')));

@@ -200,7 +200,9 @@ test('a restore that a crash interrupts at any step is finished at the next star
     (world: World, lost: Promise<never>) => (world.computes.suspend = () => lost),
     (world: World, lost: Promise<never>) => {
       const headLsn = world.storage.headLsn.bind(world.storage);
-      let calls = 0; // Let the first two `headLsn` calls succeed, because they only resolve the restore point.
+      // Let the first two `headLsn` calls succeed, because they only find the LSN to restore to. Later calls never
+      // return, which simulates a crash at that step.
+      let calls = 0;
       world.storage.headLsn = (timelineId) => (++calls > 2 ? lost : headLsn(timelineId));
     },
   ];

@@ -134,8 +134,8 @@ export class Restores {
   }
 
   /**
-   * Swaps the branch's timeline with that of an internal branch, which becomes the backup. Call it in a transaction,
-   * while both are stopped.
+   * Swaps the branch's timeline with that of the internal branch `id`, which thereby becomes the backup branch that has
+   * the previous data. Call it in a metadata transaction, while the computes of both branches are stopped.
    */
   exchangeHidden(branch: BranchRow, id: string, name: string | undefined, sharedUntilUs: number): void {
     const { metadata } = this.#context;
@@ -193,8 +193,8 @@ export class Restores {
         // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
         // replaces those files.
         () => this.#branches.shardCopies.endWrites(row(branchId)),
-        // Swap the timelines of the restored branch and its backup here rather than in `onFinished`, so that no client
-        // can wake the branch in between.
+        // Swap the timelines of the restored branch and its backup branch while the computes are still held stopped. If
+        // the swap ran later, in `onFinished`, a client could wake the branch before it.
         () =>
           metadata.transaction(() => {
             this.#branches.shardCopies.setReady(backup);
@@ -210,7 +210,10 @@ export class Restores {
     await operations.run(operationId, work, { onFailed });
   }
 
-  /** Builds the row of a backup branch. The caller sets its ID and its history columns. */
+  /**
+   * Builds the metadata row of the backup branch in which a restore preserves `branch`'s previous data. The caller sets
+   * the row's ID and the columns that identify its timeline and branch point.
+   */
   #backupRow(branch: BranchRow, name: string | undefined): BranchRow {
     const at = this.#context.now();
     return {
@@ -246,11 +249,12 @@ export class Restores {
       ids_ahead: row.ids_ahead,
       state_changed_at: at,
       updated_at: at,
-      // Disable the subscriptions of both the restored branch and its backup. Neither is at the position that a
-      // publisher expects, so changes would be lost or duplicated.
+      // Disable the logical replication subscriptions of both the restored branch and its backup branch. Neither is at
+      // the position that a publisher expects, so changes would be lost or duplicated.
       copies_subscriptions: 1,
     });
-    // Clear the backup's timeline ID first, because two branch rows must not have the same ID at any step of the swap.
+    // Clear the backup branch's timeline ID first, because two branch rows must never have the same timeline ID, even
+    // in the middle of the swap.
     metadata.update('branches', backup.id, { timeline_id: '' });
     metadata.update('branches', branch.id, {
       ...historyOf(backup),
@@ -280,8 +284,9 @@ export class Restores {
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // For a point in another sharded branch, equal LSNs do not prove a shared history. The LSNs are those of the home
-    // shards, and the other shards can still differ.
+    // Decide whether the state to restore is part of this branch's own history. If it comes from another branch that is
+    // sharded, equal LSNs do not prove this. They are only the home shards' LSNs, and the other shards can still
+    // differ.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;
@@ -302,8 +307,9 @@ export function backupName({ metadata, now }: ControlContext, { project_id: proj
 }
 
 /**
- * Returns the restored branch's branch point in its parent. A restore from the branch's own history leaves that point
- * unchanged.
+ * Returns the LSN and time at which a restored branch is recorded as branching off its parent. A restore from the
+ * branch's own history leaves them unchanged. A restore from the parent sets them to the restored state. A restore from
+ * any other branch clears them.
  */
 function parentPoint(
   branch: BranchRow,

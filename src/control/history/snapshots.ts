@@ -152,8 +152,8 @@ export class Snapshots {
     const snapshot = this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
     const targetId = options.target_branch_id ?? this.#currentBranchOf(snapshot);
-    // A snapshot restore that only creates a new branch needs no existing target branch, so the snapshot of a deleted
-    // branch can still be inspected.
+    // Require the target branch to exist only if it is to be replaced or was named explicitly. The snapshot of a
+    // deleted branch can therefore still be restored into a new branch.
     if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
     if (isFinal) {
       const target = this.#branches.get(project.id, targetId);
@@ -217,8 +217,8 @@ export class Snapshots {
     let operationId = '';
     await this.#endpoints.catalogSync.restoreStopped(
       [replaced, restored],
-      // Send any WAL that only a stopped compute's disk has to the safekeepers, because each branch gets the other's
-      // endpoints.
+      // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
+      // safekeepers any WAL that exists only in those directories.
       async () => {
         for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
       },
@@ -333,7 +333,10 @@ export class Snapshots {
     throw new StrataError('conflict', `snapshot name ${JSON.stringify(name)} is already in use by ${holder.kept_for}`);
   }
 
-  /** Makes `restored` take the place of `replaced`. Call it in a transaction. */
+  /**
+   * Finalizes a snapshot restore in the metadata: the branch `restored` takes over the name, settings and endpoints of
+   * `replaced`, which is renamed to `oldName`. Call it in a transaction.
+   */
   #exchange(project: ProjectRow, restored: BranchRow, replaced: BranchRow, oldName: string): void {
     const { metadata, now } = this.#context;
     const at = now();
@@ -385,15 +388,15 @@ export class Snapshots {
       metadata.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
     this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
-    // Replace the restored branch's role and database rows with those of the replaced branch, so that the snapshot's
-    // roles get the current passwords.
+    // Overwrite the restored branch's role and database metadata with that of the branch that it replaces. The roles in
+    // the snapshot then get their current passwords, not those of the snapshot's time.
     for (const table of ['roles', 'databases'] as const) {
       metadata.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
     }
     this.#catalog.copy(replaced.id, restored.id, true);
     this.#catalog.markPasswordsPending(restored.id);
-    // Record the restore. A request for the branch's state at a time between `sharedUntilUs` and now then reads the
-    // replaced branch.
+    // Record the restore in the metadata. A later request for this branch's state at a time between `sharedUntilUs` and
+    // the restore is then served from the replaced branch, which has that data.
     const earlier = metadata.all(
       db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id),
     );

@@ -9,7 +9,10 @@ import { findRoute } from '../../api/v2/routes.ts';
 import { errorResponse, text } from '../../api/v2/values.ts';
 import { serve } from '../routes/serve.ts';
 
-/** Must be registered before all other routes, because it collects them through the `onRoute` hook. */
+/**
+ * Registers the route that serves the OpenAPI document. Call it before registering any other route, because it collects
+ * the others through Fastify's `onRoute` hook.
+ */
 export function registerOpenApi(api: FastifyInstance): void {
   const paths: Record<string, Record<string, object>> = {};
   api.addHook('onRoute', ({ method, url }) => {

@@ -6,7 +6,10 @@ import type { FastifyRequest } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 
 const DEPTH_MAX = 64;
-/** Annotations may contain any character, because they are stored as JSON, which escapes it. */
+/**
+ * The request fields that hold annotations. They are exempt from the check for invalid characters, because they are
+ * stored as JSON, which escapes them.
+ */
 const ANNOTATIONS = new Set(['annotation_value', 'annotations']);
 const NAME_LENGTH_MAX = 100;
 
@@ -17,7 +20,10 @@ export function assertShallow(value: unknown, depth = 1): void {
   for (const member of Object.values(value)) assertShallow(member, depth + 1);
 }
 
-/** Throws `bad-request` for text that Postgres cannot represent, and for a number that JavaScript cannot. */
+/**
+ * Throws `bad-request` if the request has text that Postgres cannot store (a zero byte or an unpaired surrogate), or a
+ * number that is too large for JavaScript.
+ */
 export function assertRepresentable({ params, query, body }: FastifyRequest): void {
   for (const part of [params, query, body]) check(part, 'the body');
 }

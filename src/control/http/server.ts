@@ -73,7 +73,7 @@ export interface ApiServerOptions {
   readonly logs?: LogSource;
   /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
-  /** Gives the CLI's tools access to a cluster's storage. Absent on a single machine. */
+  /** Gives CLI commands access to the storage services of a multi-host cluster. Absent on a single machine. */
   readonly tools?: StorageTools;
   /** The console's one-time sign-in links. If absent, the web console is not served. */
   readonly consoleLinks?: ConsoleLinks;

@@ -265,8 +265,9 @@ async function merge(
 }
 
 /**
- * Returns true if a merge preview has certainly left its copy of the target branch unchanged. A preview with schema
- * changes may not have, because Postgres requires some of them to be committed before the rest can run.
+ * Returns true if a merge preview was certainly rolled back in full, so that its copy of the target branch is
+ * unchanged. A preview with schema changes can leave the copy modified, because Postgres requires some such changes to
+ * be committed before the rest can run.
  */
 function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   return outcomes.every(
@@ -293,7 +294,8 @@ function withGroups<T>(
 ): Promise<T> {
   if (group === undefined) return use(before);
   const { base, changed } = group[0]!.points;
-  // Use the same source LSN for every database of the merge. That LSN becomes the base of their next merge.
+  // Read every database of the merge at the same LSN of the source branch. That LSN becomes the merge base the next
+  // time these two branches are merged.
   const lsn = changed.lsn ?? (before[0] && formatLsn(before[0].compared.lsn));
   const points = { base, changed: { ...changed, lsn } };
   return withComparedBranches(parts, projectId, points, (compared) =>

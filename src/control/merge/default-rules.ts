@@ -36,7 +36,7 @@ export function notesOnDefaultRules(
   });
 }
 
-/** Returns true if the two names are equal, ignoring a schema that only the first has. */
+/** Returns true if `name` equals `end`, or is `end` with a qualifier in front, such as `public.orders` for `orders`. */
 function endsWith(name: string, end: string): boolean {
   return `.${unquoted(name)}`.endsWith(`.${unquoted(end)}`);
 }

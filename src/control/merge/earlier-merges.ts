@@ -38,8 +38,9 @@ export function earlierMerges(
 }
 
 /**
- * Returns the ID mappings that an undo of the merge `undone` needs. Earlier merges may have given the target's rows new
- * IDs in the source, and `undone` then copied those IDs into the target. The undo must restore the original IDs.
+ * Returns the row ID mappings that are needed to undo the merge `undone`. An earlier merge in the opposite direction
+ * may have copied the target's rows into the source under new IDs. The merge `undone` then brought those new IDs back
+ * into the target. Its undo must give the rows their original IDs again.
  */
 export function renumberedAgain(
   metadata: Metadata,
@@ -53,8 +54,9 @@ export function renumberedAgain(
 }
 
 /**
- * Returns the cherry-picks from one branch's history into the other's, except those that were undone. A branch's
- * history includes its ancestor timelines, from before a restore or its branch point.
+ * Returns the cherry-picks between the source and the target of a merge, in either direction, except those that were
+ * undone. A cherry-pick also counts if it involved an ancestor timeline of either branch, from before a restore or
+ * before the branch point.
  */
 function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): EarlierMerge[] {
   const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
@@ -66,10 +68,11 @@ function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): Earli
 }
 
 /**
- * Returns the merges that gave rows new IDs, and that only one of the two branches contains. That branch has the new
- * IDs, and the other has the old ones. If a merge's source state is not in the other branch's history, the merge counts
- * only if both that state and that history include `base`. Merges with a sequence number of `until` or higher are
- * ignored.
+ * Returns the earlier merges that gave rows new IDs, and that only one of the source and the target contains. The
+ * branch that contains such a merge has the new IDs, and the other branch has the old ones.
+ *
+ * A merge may have come from a state outside that other branch's history. It then counts only if that state and the
+ * other branch's history both include `base`. Merges with a sequence number of `until` or higher are ignored.
  */
 export function renumberingsOf(
   graph: MergeGraph,
@@ -103,12 +106,13 @@ function tablesOf(metadata: Metadata, merges: readonly EarlierMerge[], part: 'pi
 }
 
 /**
- * Returns true if both branches contain more of some timeline than the merge base does. The merges in `known` are
- * ignored. Possible causes are:
+ * Returns true if the source and the target share changes that the merge base lacks. Changes that came through the
+ * merges in `known` are ignored. Possible causes are:
  *
  * - criss-cross merges
  * - a cherry-pick from a third branch
- * - a merge that cannot be a base, because its state is no longer retained or includes changes that were undone later
+ * - an earlier merge that cannot serve as the merge base, because its state is no longer retained or includes changes
+ *   that were undone later
  */
 function haveMoreInCommon(
   graph: MergeGraph,

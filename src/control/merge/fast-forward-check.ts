@@ -15,8 +15,8 @@ export interface Replacement {
   /** The point in history whose data replaces the branch's contents in a fast-forward or its undo. */
   readonly contents: BranchPoint;
   /**
-   * The point against which the branch's roles, databases and settings are compared. Any change to them since then
-   * blocks a fast-forward: merges do not copy such changes, so they would be lost.
+   * The earlier state with which the branch's current roles, databases and settings are compared. Any difference blocks
+   * a fast-forward: merges do not copy such changes, so they would be lost.
    */
   readonly origin: BranchPoint;
   /**
@@ -46,8 +46,9 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   const { storage, computeAdmin } = parts.context;
   const { branch, contents, origin } = replacement;
   const { timeline_id: timelineId } = branch;
-  // Ask the branch's own compute, because only it knows the replication slots and open transactions. Read the head LSN
-  // first, so that the final check before the fast-forward detects any later commit.
+  // Inspect the branch's own compute instead of a copy, because only that compute knows the replication slots and open
+  // transactions. Read the head LSN before inspecting. The last check before the fast-forward compares against that
+  // LSN, and so detects any commit made during or after the inspection.
   const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
     { timelineId, lsn: await storage.headLsn(timelineId) },
     await computeAdmin.inventory(id),
@@ -94,8 +95,9 @@ function findObstacle(
 export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
   const { timelineId, lsn: fromLsn } = point;
   if (fromLsn === toLsn) return false;
-  // If the last commit times at the two LSNs differ, a transaction ended between them. Equal times prove nothing,
-  // because commit times can be out of order.
+  // Shortcut: if the time of the last commit differs between the two LSNs, a transaction ended between them. Equal
+  // times prove nothing, because commit times can be out of order. In that case, the loop below looks for changed SLRU
+  // pages.
   const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
   if (first !== last) return true;
   for (let after: BlockPosition | undefined; ;) {
@@ -105,7 +107,10 @@ export async function hasTransactionEnded(storage: Storage, point: BranchPoint, 
   }
 }
 
-/** Converts a point in any timeline of the branch's project to a `PointOfBranch`. */
+/**
+ * Combines a timeline and an LSN with the branch's ID, to give a `PointOfBranch`. The timeline may be any timeline of
+ * the branch's project.
+ */
 export function pointOf({ id }: BranchRow, { timelineId, lsn }: BranchPoint): PointOfBranch {
   return { branchId: id, timelineId, lsn: formatLsn(lsn) };
 }

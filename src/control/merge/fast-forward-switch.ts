@@ -22,8 +22,8 @@ import type { MergeParts } from './merge-parts.ts';
 export interface Switch {
   readonly backupName: string | undefined;
   /**
-   * True if the roles in the branch's new contents may keep their passwords. Set for the undo of a fast-forward, which
-   * brings back the branch's own data.
+   * True if the roles in the data that replaces the branch's may keep their passwords. Set for the undo of a
+   * fast-forward, because that brings back the branch's own earlier data.
    */
   readonly trustsPasswords: boolean;
   /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
@@ -32,10 +32,7 @@ export interface Switch {
 
 export interface PreparedTimeline {
   readonly end: BranchPoint;
-  /**
-   * For each database, which schema objects of the branch correspond to which objects in its new contents after the
-   * fast-forward.
-   */
+  /** For each database, the mapping between the branch's schema objects before the fast-forward and those after it. */
   readonly counterparts: readonly (readonly [string, Counterparts | null])[];
 }
 
@@ -96,8 +93,8 @@ async function prepare(
   const { metadata, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = metadata.byId('branches', staged.parent_id)!;
-  // Record which roles have LOGIN before starting the compute of the staged branch. Its first start revokes LOGIN from
-  // roles without a password.
+  // `staged` is the internal branch whose data will replace the target's. Note which of its roles have LOGIN before
+  // starting its compute, because its first start revokes LOGIN from roles without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
@@ -112,8 +109,9 @@ async function prepare(
       metadata.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
-    // Carry the branch's sequence values over to its new contents, by merging the branch into them. The merge copies
-    // nothing else, because the branch has no changes of its own.
+    // Carry the branch's current sequence values over to the timeline that will replace its data. This is done by
+    // merging the branch into that timeline. The merge copies nothing but sequences, because the branch has no changes
+    // of its own.
     const counterparts: [string, Counterparts | null][] = [];
     for (const { name: database } of catalog.databases(branch.id)) {
       if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {

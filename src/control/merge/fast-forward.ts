@@ -1,6 +1,6 @@
 /**
- * A fast-forward gives a branch without changes of its own the contents of the source, by the mechanism of a restore.
- * Its undo is the same operation with the branch's previous contents.
+ * A fast-forward replaces the data of a target branch that has no changes of its own with the data of the source
+ * branch. It works like a restore. Undoing it replaces the data again, with the target's previous data.
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { MergeWarning } from '../../api/row-comparison.ts';
@@ -119,8 +119,8 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
 }
 
 /**
- * Returns an empty merge result if the source has committed nothing since the merge base, and otherwise undefined. The
- * target's compute then needs no restart.
+ * Returns an empty merge result if the source has committed nothing since the merge base. The fast-forward can then be
+ * skipped, which saves a restart of the target's compute. Otherwise returns undefined.
  */
 async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): Promise<BranchMerge | undefined> {
   const { metadata, storage } = parts.context;

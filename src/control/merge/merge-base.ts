@@ -19,7 +19,7 @@ export type History = Pick<RowMerge, 'isTargetOfBase' | 'hasPartlyCome' | 'isBas
 
 interface Candidate {
   readonly point: BranchPoint;
-  /** The branch that owns the point's timeline. */
+  /** The branch whose timeline is `point.timelineId`. */
   readonly owner: BranchRow;
 }
 
@@ -32,8 +32,8 @@ export async function findBase(
   const graph = new MergeGraph(metadata, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // Reject a point as the merge base if a later merge gave its rows new IDs in one of the two branches, and the mapping
-  // from old to new IDs is not available.
+  // A candidate cannot be the merge base if a later merge gave its rows new IDs in one of the two branches, and the
+  // mapping from old to new IDs is not available.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
@@ -85,8 +85,8 @@ async function newestRetained(
 }
 
 /**
- * Returns the point if storage still retains it. Otherwise returns the timeline's latest earlier point at which a child
- * branch starts, because branch points are always retained.
+ * Returns the given timeline and LSN if storage still retains that state. Otherwise returns the latest earlier LSN of
+ * the timeline at which a child branch starts, because storage always retains branch points.
  */
 export async function lastRetained(
   { metadata, storage }: ControlContext,

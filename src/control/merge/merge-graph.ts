@@ -57,7 +57,10 @@ export function isIn(contents: Contents, { timelineId, lsn }: BranchPoint): bool
   return lsn <= (contents.get(timelineId) ?? 0);
 }
 
-/** Returns true if a branch state with these per-timeline LSNs includes the merge, but not the merge's undo. */
+/**
+ * Returns true if a branch state includes the merge, and does not include an undo of it. `contents` describes the
+ * state: for each timeline, the LSN up to which the state has that timeline's writes.
+ */
 export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
   return isIn(contents, into) && (undone === undefined || !isIn(contents, undone));
 }
@@ -69,9 +72,12 @@ export class MergeGraph {
   /** The merges by target timeline, newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
   /**
-   * Merges that cannot provide a merge base, because their result includes an earlier merge that was undone, but not
-   * its undo. Undone changes must count as unmerged again. An undone merge is considered only if it came from the
-   * history of the source or the target, and its undo has reached one of the two.
+   * The merges that cannot provide a merge base, because they carry changes that were undone. Such a merge's result
+   * includes an earlier merge, but not that earlier merge's undo. Using it as a base would make the undone changes
+   * count as already merged.
+   *
+   * An undone merge matters here only if it came from the history of the source or the target, and its undo has reached
+   * one of the two.
    */
   readonly #withUndone = new Set<Merge>();
 
@@ -176,8 +182,9 @@ export class MergeGraph {
   }
 
   /**
-   * Returns the shortest chain of full merges, oldest first, through which `start` contains `point`. The chain is empty
-   * if `point` is in the history of `start`. Returns undefined if `start` does not contain `point`.
+   * Finds how the branch state `start` got the changes of the state `point`. Returns the shortest chain of merges that
+   * carried them, oldest first, using no cherry-picks. The chain is empty if `point` is in the history of `start`.
+   * Returns undefined if `start` does not contain `point`.
    */
   routeTo(point: BranchPoint, start: BranchPoint): readonly Merge[] | undefined {
     for (const [{ timelineId, lsn }, route] of this.#walk(start, this.#unlessUndone(start, this.isWhole))) {

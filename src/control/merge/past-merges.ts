@@ -17,7 +17,8 @@ export function pastMerges({ metadata, now }: ControlContext, project: ProjectRo
       .where('into_timeline_id', 'in', reachedTimelines(project.id))
       .orderBy('sequence', 'desc'),
   );
-  // Skip rows with a `before_lsn` of 0, which only record the branch point of a removed branch.
+  // Skip merge records with a `before_lsn` of 0. They are not merges, and only preserve the branch point of a removed
+  // branch.
   const merges = Map.groupBy(
     rows.filter((row) => row.before_lsn !== 0),
     (row) => `${row.into_timeline_id} ${row.merged_at}`,

@@ -1,9 +1,10 @@
 /**
- * A merge verifies its schema before the commit, while clients wait for its locks. That takes longer than a short
- * `max_wait_ms` allows. Such a merge first runs on a copy of the target, and is verified there.
+ * Rehearses a merge on a copy of the target branch before it runs on the real target. There are two reasons:
  *
- * New enum labels are committed before the rest of a merge, and Postgres cannot drop them. So a merge that may add one
- * also runs on a copy first, and leaves the target unchanged if it has conflicts.
+ * - A merge checks its resulting schema before it commits, while clients wait for its locks. That check takes longer
+ *   than a short `max_wait_ms` allows, so it is done on the copy instead.
+ * - New enum labels are committed before the rest of a merge, and Postgres cannot drop them. If the rehearsal finds
+ *   conflicts, the target stays unchanged.
  */
 import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
@@ -12,8 +13,9 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 const LABELS_FILE = 3501;
 
 /**
- * Commits the merges, after a preview on a copy of the target branch if they may change the schema. `preview` and
- * `commit` each return one outcome per merge.
+ * Commits `merges`, which has one entry per database. If they may change the schema, first previews them on a copy of
+ * the target branch, and commits nothing if that finds conflicts. `preview` and `commit` each return one outcome per
+ * entry.
  */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],
@@ -29,7 +31,8 @@ export async function mergeAfterRehearsal<Merge extends RowMerge>(
 
 /**
  * Guesses whether the merge changes the schema, in which case it should first be tried on a copy of the target. A wrong
- * guess only costs time: a merge that was not tried on a copy is verified in the target itself.
+ * guess only costs time: if the merge was not tried on a copy, its resulting schema is checked in the target before the
+ * commit.
  */
 function mayChangeSchema({ comparison: { changed }, pick }: RowMerge): boolean {
   if (pick !== undefined) return false;

@@ -9,10 +9,11 @@ import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';
 
 /**
- * Returns by how many offset steps (postgres/sequence-steps.ts) the target's sequences are ahead of the source's, or
- * undefined if both generate the same IDs. If the target's sequences are behind, they are first advanced past those of
- * all other branches, so that they never reach the IDs of merged rows. That happens only if `endpointId`, the target's
- * endpoint, is given.
+ * Returns how far the target's sequences are ahead of the source's, in the fixed steps by which disjoint sequences move
+ * them (postgres/sequence-steps.ts). Returns undefined if both branches generate the same IDs.
+ *
+ * If the target's sequences are behind and `endpointId`, the target's endpoint, is given, they are first advanced past
+ * those of all other branches. They then never reach the IDs of merged rows.
  */
 export async function sequenceStepsOf(
   {

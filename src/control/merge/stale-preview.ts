@@ -55,8 +55,8 @@ async function rejectIfChanged(
 }
 
 /**
- * Describes one difference in rows or schemas between two points, or returns undefined if there is none. Any write to
- * the files of `uncompared` counts as a difference.
+ * Compares two branch states and describes one difference in their rows or schemas, or returns undefined if there is
+ * none. `uncompared` lists data whose rows cannot be compared: any write to its files counts as a difference.
  */
 export async function findChange(
   parts: DiffParts,

@@ -21,8 +21,8 @@ export function updateProjectVersion(metadata: Metadata, branchId: string): void
 }
 
 /**
- * Gives each branch without a Postgres version that of its project. Such branches are created during a rolling upgrade,
- * by a control plane of an older Strata release (cluster version 5).
+ * Sets the Postgres version of each branch that has none to the version of its project. During a rolling upgrade of
+ * Strata, a control plane of the older release (cluster version 5) creates branches without a version.
  */
 export function fillBranchVersions(metadata: Metadata): void {
   if (!metadata.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;

@@ -36,8 +36,8 @@ export class CommitCount {
       this.#file ??= openSync(this.#path, constants.O_WRONLY | constants.O_CREAT, 0o600);
       writeSync(this.#file, `${String(count).padStart(DIGIT_COUNT, '0')}\n`, 0);
     } catch {
-      // Ignore the error. The file then has too low a count of metadata commits, which cannot cause an up-to-date
-      // database to be rejected.
+      // Ignore a failed write. The file then has too low a commit count, which is safe: a metadata database is rejected
+      // only if its count is below the file's.
     }
   }
 }

@@ -60,7 +60,10 @@ export const IS_VISIBLE_ENDPOINT: Condition = endpoints.and([
   endpoints('endpoints.creation_source', '<>', lit(TEMPORARY_ENDPOINT)),
 ]);
 
-/** Condition on visible `endpoints`: the endpoint is listed to users. */
+/**
+ * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: the endpoint appears in users' lists, because it
+ * does not belong to an internal branch for a past state.
+ */
 export const IS_LISTED_ENDPOINT: Condition = endpoints.not(
   endpoints.exists(branchOfEndpoint.where('branches.kept_for', '=', lit(PAST_BRANCH))),
 );

@@ -80,8 +80,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
     const [sample] = (await within(QUERY_TIMEOUT_MS, client.query<Sample>(SAMPLE, [platform]))).rows;
     isOurs = sample !== undefined;
     if (sample === undefined) return true;
-    // Store the metadata database's commit count locally, so that this standby can later reject a database that has
-    // lost commits.
+    // Store the metadata database's commit count in a local file. If this standby control plane takes over, it can then
+    // detect and reject a metadata database that has lost commits.
     if (Number(sample.commits) > remembered.read()) remembered.write(Number(sample.commits));
     if (sample.pid === null) return (graceMs -= POLL_MS) < 0;
     if (sample.host !== last?.host) onWaiting(sample.host);
@@ -93,8 +93,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   };
   const afterFailure = (): boolean => {
     disconnect();
-    // After a failed poll, give the leader time to reconnect before taking over, because the Postgres server with the
-    // metadata may have restarted.
+    // After a failed poll of the metadata database, give the leading control plane time to reconnect before taking over
+    // from it. The database server may have restarted, which would have disconnected the leader too.
     [silentMs, graceMs] = [0, silenceMs];
     return last === undefined;
   };
@@ -108,7 +108,10 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
 
 const catalog = queryBuilder<{ pg_stat_activity: { application_name: string } }>();
 
-/** Sends the leader's heartbeat. Returns true if a standby is watching. */
+/**
+ * Sends the leading control plane's heartbeat, which is a query on the metadata database. Returns true if a standby
+ * control plane is connected to that database.
+ */
 export function sendHeartbeat(metadata: Metadata, { platform }: PostgresLocation): boolean {
   const sessions = catalog.selectFrom('pg_stat_activity').select('application_name');
   return metadata.has(sessions.where('application_name', '=', standbyName(platform)));

@@ -19,19 +19,21 @@ export interface BranchTimeline {
   /** True if the branch is ready and not deleted. If false, storage may no longer have its timeline. */
   readonly isReady: boolean;
   /**
-   * The highest LSN of the timeline that a merge record refers to. A backup must reach this LSN, or it would record a
-   * merge without having the merged rows.
+   * The highest LSN of this timeline that any merge record in the metadata refers to. A platform backup must include
+   * the timeline up to this LSN. Otherwise its metadata would list a merge whose rows the backup lacks.
    */
   readonly mergedLsn: number;
   /**
-   * Set if the timeline is a shard in the latest shard layout of a branch, even if that branch is no longer sharded.
+   * Identifies the shard layout that this timeline is a shard of, by the home shard's timeline and the layout's
+   * version. Set only for a branch's latest layout, even if that branch is no longer sharded.
    */
   readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }
 
 /**
- * A backup advances the counter of endpoint addresses by this much. A platform that starts from the backup then reuses
- * no address that the original has allocated since the backup.
+ * In a backup of the metadata, the counter that allocates endpoints' loopback addresses is advanced by this much. A
+ * platform that starts from the backup then does not reuse the addresses that the original platform has allocated
+ * since.
  */
 const SKIPPED_ADDRESSES = 65_536;
 
@@ -130,8 +132,8 @@ function detachFromOriginal(copy: SqliteStatements): void {
 }
 
 /**
- * Removes the cluster's nodes and settings from a backup's metadata. Templates are dropped too: a backup has only the
- * ones that its projects descend from.
+ * Removes the nodes and settings of a multi-host cluster from a backup's copy of the metadata. Also removes the records
+ * of project templates, because the backup contains only those templates that its projects descend from.
  */
 function forgetCluster(copy: SqliteStatements): void {
   for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));

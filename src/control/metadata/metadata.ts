@@ -123,7 +123,10 @@ export class Metadata {
     this.#database.close();
   }
 
-  /** `freeSpace` is called when a write does not fit on the disk. It returns whether it has freed any. */
+  /**
+   * Registers `freeSpace`, which is called when a metadata write fails because the disk is full. It must return true if
+   * it has freed any space.
+   */
   onFullDisk(freeSpace: () => boolean): void {
     this.#database.onFullDisk?.(freeSpace);
   }
@@ -179,7 +182,10 @@ export class Metadata {
     return this.get(query) !== undefined;
   }
 
-  /** The row with that id, even if it is marked as deleted. No row has the id null. */
+  /**
+   * Returns the table's row with this ID, even if it is marked as deleted. Returns undefined if there is none, or if
+   * `id` is null.
+   */
   byId<Table extends TableWithId>(
     table: Table,
     id: Row<Table>['id' & keyof Row<Table>] | null,

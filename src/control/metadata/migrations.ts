@@ -185,7 +185,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches DROP COLUMN catalog_version;
   ALTER TABLE branches DROP COLUMN catalog_applied;
   `,
-  // Each endpoint gets its own loopback address (endpoint-addresses.ts).
+  // This migration gives each endpoint its own loopback address (endpoint-addresses.ts).
   `
   ALTER TABLE endpoints ADD COLUMN address TEXT;
   UPDATE endpoints SET address = printf('127.%d.%d.%d', 16 + (number >> 16), (number >> 8) & 255, number & 255)
@@ -194,7 +194,7 @@ export const MIGRATIONS: readonly string[] = [
   CREATE UNIQUE INDEX endpoints_address ON endpoints (address);
   INSERT INTO settings (name, value) SELECT 'last-endpoint-number', count(*) FROM endpoints HAVING count(*) > 0;
   `,
-  // Recoverable project deletion. Projects that were already being deleted cannot be recovered.
+  // This migration makes deleted projects recoverable. Projects that were already being deleted cannot be recovered.
   `
   ALTER TABLE projects ADD COLUMN recoverable_until INTEGER;
   `,
@@ -204,7 +204,8 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE roles ADD COLUMN can_log_in INTEGER NOT NULL DEFAULT 1;
   `,
-  // In-place restores (restores.ts), after which a branch's ancestor timeline can differ from its parent.
+  // This migration adds in-place restores (restores.ts). After one, a branch's timeline may descend from a timeline
+  // other than that of its parent branch.
   `
   ALTER TABLE branches ADD COLUMN parent_lsn INTEGER;
   ALTER TABLE branches ADD COLUMN last_reset_at INTEGER;
@@ -261,7 +262,8 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX merges_from ON merges (from_timeline_id);
   CREATE INDEX merges_into ON merges (into_timeline_id);
   `,
-  // This migration marks projects whose import has not finished, which `Control.recover` removes.
+  // This migration adds `is_incomplete`, which marks a project whose import has not finished. After a restart,
+  // `Control.recover` removes such projects.
   `
   ALTER TABLE projects ADD COLUMN is_incomplete INTEGER NOT NULL DEFAULT 0;
   `,
@@ -286,13 +288,14 @@ export const MIGRATIONS: readonly string[] = [
     PRIMARY KEY (from_timeline_id, into_timeline_id, conflict_id)
   ) STRICT;
   `,
-  // Databases get a view of the project's computes. This migration marks each branch's catalog as unread, so that its
-  // next compute start creates the view (compute/pgdata/compute-nodes.ts).
+  // This release adds to each database a view that lists the project's computes (compute/pgdata/compute-nodes.ts). The
+  // migration clears `catalog_is_seen` on every branch, which makes the branch's next compute start create the view.
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // This migration adds pending merge records, to store if the merge's transaction committed. The platform may crash
-  // before it learns the outcome (merge-records.ts).
+  // This migration adds `started_merges`, which stores a merge's record before the merge commits. If the platform
+  // crashes before it learns the outcome, it can still record the merge later, provided that the transaction committed
+  // (merge-records.ts).
   `
   CREATE TABLE started_merges (
     into_timeline_id TEXT NOT NULL,
@@ -359,13 +362,14 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE merges ADD COLUMN counterparts TEXT;
   `,
-  // This migration adds a column for the values that a cherry-pick copied and the rows that a merge renumbered in the
-  // target (earlier-merges.ts).
+  // This migration adds the column `remembered`. It stores the values that a cherry-pick copied, and the rows to which
+  // a merge gave new IDs in the target (earlier-merges.ts).
   `
   ALTER TABLE merges ADD COLUMN remembered TEXT;
   `,
-  // This migration adds `undone_lsn`, the LSN at which a merge was undone in its target. For existing undos, it is
-  // estimated as just past the last target state that was merged elsewhere before the undo.
+  // This migration adds `undone_lsn`, the LSN at which a merge was undone in its target branch. Existing undos did not
+  // record that LSN, so it is estimated. If the target was itself merged into another branch between the merge and the
+  // undo, the estimate is just past the last LSN so merged. Otherwise it is the end of the merge.
   `
   ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
   UPDATE merges SET undone_lsn = COALESCE((
