@@ -45,7 +45,7 @@ test('a new project branches from the template, with a role, a database and a ru
   assert.deepEqual(world.computes.calls, [`start ${created.endpoint.id}`]);
 });
 
-test('recovery resends retention periods to storage without blocking the startup', async (context) => {
+test('after a restart, the control plane resends retention periods in the background', async (context) => {
   await using world = new World();
   const { project: stuck } = await world.control.projects.create({ history_retention_seconds: 86_400 });
   const { project: other } = await world.control.projects.create({ history_retention_seconds: 86_400 });
@@ -104,7 +104,7 @@ test("a branch created at its parent's head inherits the parent's roles and pass
   assert.equal(world.computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test("a branch created before its parent's first start creates the first database itself", async () => {
+test("a branch whose parent never started creates the project's initial database itself", async () => {
   await using world = new World();
   world.computes.startFailures.push(new StrataError('unavailable', 'no room'));
   const created = await world.control.projects.create({});
@@ -139,7 +139,7 @@ test('a branch at a timestamp contains the commits at or before that time', asyn
   assert.equal((await at('2026-01-31T12:00:00Z')).ancestor_lsn, TEMPLATE_LSN);
 });
 
-test("a point before a branch's start resolves to an ancestor's history, at any depth", async () => {
+test("branching at a time before the parent was created uses the right ancestor's history", async () => {
   await using world = new World();
   const created = await world.control.projects.create({ branch: { name: 'trunk' } });
   const us = () => world.nowMs * 1000;
@@ -184,7 +184,7 @@ test('a branch can start at an LSN that Postgres has reported but not yet flushe
   assert.equal((await creation).branch.ancestor_lsn, head + 64);
 });
 
-test("listing a branch's changes refetches the head LSN only for an LSN past the known head", async () => {
+test('listing changes asks storage for the head LSN again only if a bound is past the head', async () => {
   await using world = new World();
   const { project, branch } = await world.control.projects.create({});
   const { storage, control } = world;
@@ -568,7 +568,7 @@ test('roles and databases created with SQL are tracked on the branch and on new 
   assert.equal(computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a point-in-time branch is started to read its roles, and has the passwords of that time', async () => {
+test('a branch of a past state starts a compute to read its roles, and has the old passwords', async () => {
   await using world = new World();
   const { control, computes, storage } = world;
   const created = await control.projects.create({});
@@ -593,7 +593,7 @@ test('a point-in-time branch is started to read its roles, and has the passwords
   assert.notEqual(control.knownPassword(created.branch.id, 'stratadb_owner'), password);
 });
 
-test('a release that changes the owner privileges reapplies them once on each branch', async () => {
+test('after a Strata upgrade changes project owner privileges, a branch reapplies them once', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();

@@ -29,7 +29,7 @@ test('wakes are admitted up to the memory limit, and a starting compute is count
   });
 });
 
-test('memory that other programs use delays wakes, but one compute can always run', () => {
+test("wakes wait while other programs use the host's memory, unless no compute is running", () => {
   const waiting = wakes('a', 'a');
   assert.deepEqual(decide({ running: [100], waiting, availableBytes: 130 }), { admitted: [0], missingBytes: 70 });
   assert.deepEqual(decide({ running: [], waiting, availableBytes: -5 }).admitted, [0]);
@@ -47,7 +47,7 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
-test("a wake for an operation or a replica may exceed the limit, but not the host's memory", () => {
+test('a wake for a merge, diff or replica may exceed the memory limit, but not free memory', () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
   assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);

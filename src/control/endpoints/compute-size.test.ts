@@ -106,7 +106,7 @@ test('an invalid size limit is rejected with the field name and the valid range'
   }
 });
 
-test("migration drops a project's default size limits, which earlier releases ignored", (context) => {
+test("a metadata migration drops a project's default compute size limits from older releases", (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const path = join(directory, 'state');

@@ -78,7 +78,7 @@ test('a new password reaches running read replicas while the primary is suspende
   assert.equal(world.computes.catalogs.get(writer.id)?.passwords.length, 1);
 });
 
-test("stopping a branch's computes for a change also stops its read replicas", async () => {
+test("changeStopped suspends a branch's read replicas before it runs the change", async () => {
   await using world = new World();
   const { endpoints } = world.control;
   const { branch, replica } = await withReplica(world);

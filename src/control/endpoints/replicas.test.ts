@@ -97,7 +97,7 @@ test('a surplus replica gets no new clients, and suspends when its last client l
   assert.deepEqual(await readers.connect(1, replica), new Set([readers.endpoint.id]));
 });
 
-test("an endpoint's replicas follow its minimum count and settings, and extra ones are removed", async () => {
+test("a read-only endpoint's extra computes follow changes to its settings and minimum count", async () => {
   await using readers = await Readers.with('2');
   const { endpoints } = readers.world.control;
   assert.equal((await readers.connect(4)).size, 2);

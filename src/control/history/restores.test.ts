@@ -75,7 +75,7 @@ test("a restore preserves the branch's ID, endpoint and passwords, and creates a
   assert.match(again.backup.name, /Z_2$/);
 });
 
-test('after a restore, timestamps refer to the pre-restore history and LSNs to the new one', async () => {
+test('after a restore, an earlier time resolves to the old data, but an LSN to the new history', async () => {
   await using world = new World();
   const { control } = world;
   const { project, main, commit, row, restore } = await shop(world);

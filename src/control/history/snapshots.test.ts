@@ -20,7 +20,7 @@ async function worldWithSnapshot() {
   return { world, project, main, endpoint, lsn, snapshot, id: snapshot.kept_for!, branches };
 }
 
-test('a snapshot retains a point of a branch, without appearing as a branch, until deleted', async () => {
+test("a snapshot preserves a branch's state until deleted, and is not listed as a branch", async () => {
   const { world, project, main, lsn, snapshot, id, branches } = await worldWithSnapshot();
   await using _ = world;
   const { snapshots, operations } = world.control;

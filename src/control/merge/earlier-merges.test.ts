@@ -42,7 +42,7 @@ function upgraded(context: TestContext, column: string, merges: string) {
   return { metadata, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
 }
 
-test('a cherry-pick recorded by an older Strata release makes the merge base uncertain', (context) => {
+test('the merge base is flagged as unreliable after a cherry-pick by an older Strata release', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'remembered',
@@ -67,7 +67,7 @@ test('a cherry-pick recorded by an older Strata release makes the merge base unc
   metadata.close();
 });
 
-test('after migration, a merge back into the source is a merge base only if made after an undo', (context) => {
+test('in migrated records, a reverse merge can be a merge base only if it followed the undo', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'undone_lsn',

@@ -10,7 +10,7 @@ import { Settings } from './settings.ts';
 import { copyMetadata } from './metadata-copy.ts';
 import { Metadata, STATE_FILE_NAME, type BranchRow } from './metadata.ts';
 
-test("a backup's metadata drops the original's object store, safekeepers and subscriptions", async () => {
+test('a metadata backup omits the object store and safekeepers, and disables subscriptions', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-copy-'));
   await using world = new World();
   const { branch, endpoint } = await world.control.projects.create({});
