@@ -75,7 +75,10 @@ async function send({ method, path, body }: EncodedRequest, signal: AbortSignal 
   throw new ApiError(response.status, answer.message ?? response.statusText, answer);
 }
 
-/** The response of a route, refetched after each change. Sends no request while `input` is undefined. */
+/**
+ * A hook that fetches a GET route of the API, and fetches it again whenever the platform reports a change. Sends no
+ * request while `input` is undefined.
+ */
 export function useApi<Name extends JsonRouteName & `GET ${string}`>(
   name: Name,
   input: NoInfer<RequestInput<Name>> | undefined,

@@ -35,7 +35,10 @@ export const BRANCH_ACTIONS = {
 
 export type BranchAction = keyof typeof BRANCH_ACTIONS;
 
-/** Formats the selected point as a CLI argument. */
+/**
+ * Formats the point in history that the user selected, an LSN or a time, as a CLI argument. Returns undefined if none
+ * is selected.
+ */
 function pointOf({ momentMs, lsn }: ActionProps): string | undefined {
   return momentMs === undefined ? undefined : (lsn ?? new Date(momentMs).toISOString());
 }
@@ -199,8 +202,8 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
   const [isAgreed, setIsAgreed] = useState(below.length === 0);
   const remove = async () => {
     const doomed = new Set([branch, ...below].map(({ id }) => id));
-    // Check a fresh list before deleting anything. With stale data, a later deletion could be rejected after earlier
-    // ones had succeeded.
+    // Fetch the branch list again, and check that every branch can be deleted before deleting any. With a stale list, a
+    // later deletion could be rejected after earlier ones had succeeded.
     const found = await api.request('GET /projects/:project/branches', {
       project: project.id,
       query: { limit: 10000 },

@@ -200,8 +200,8 @@ function TreeLine({ row, topPx, axis, momentMs, isSelected, onSelect, onToggle, 
           title={isAwake ? 'Active' : 'Suspended: starts on the next connection'}
         />
       </div>
-      {/* This track responds only to the pointer. Keyboard users select a time with the date field in the
-          branch's panel. */}
+      {/* The branch's line on the time axis responds only to the pointer. Keyboard users select a time with the
+          date field in the branch's panel. */}
       <div
         class="track"
         onClick={(event) => onSelect(branch, momentAt(event))}

@@ -9,7 +9,7 @@ const DRAWN_MAX = 200;
 export interface MergeArrow {
   readonly merge: PastMerge;
   readonly timeMs: number;
-  /** Row of the source branch, or undefined if it is deleted or hidden. */
+  /** The source branch's line number in the displayed tree, or undefined if that branch is deleted or hidden. */
   readonly sourceRow: number | undefined;
   readonly targetRow: number;
 }

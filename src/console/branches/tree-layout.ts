@@ -13,7 +13,7 @@ export interface TreeRow {
   readonly beginMs: number;
   /** End of the branch's line: now if the branch is active, and otherwise its last activity. */
   readonly endMs: number;
-  /** Number of rows between the branch and its parent above it, or 0 without a parent. */
+  /** How many lines of the displayed tree the branch is below its parent, or 0 if it has no parent. */
   readonly rowsToParent: number;
 }
 

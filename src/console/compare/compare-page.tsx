@@ -24,7 +24,10 @@ const HOUR_MS = 3_600_000;
 interface ComparePageProps {
   readonly project: Project;
   readonly branchId: string | undefined;
-  /** The base to compare with: a branch ID, or a time in milliseconds. Defaults to the parent branch. */
+  /**
+   * What to compare the branch with: another branch's ID, or a past time of the same branch in milliseconds. Defaults
+   * to the parent branch.
+   */
   readonly baseText: string | undefined;
 }
 

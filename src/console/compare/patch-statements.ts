@@ -12,8 +12,8 @@ export interface Wanted {
 }
 
 /**
- * Returns the patch's SET statements and the selected kinds of row changes. Sequence changes are omitted, so that no
- * value is generated twice.
+ * Takes the SQL script that makes one branch's rows match another's. Returns its SET statements, and its row changes of
+ * the selected kinds. Sequence changes are omitted, so that no sequence value is generated twice.
  */
 export function chooseStatements(patch: string, wanted: Wanted): string[] {
   return statementsOf(patch).filter((statement) => {

@@ -81,8 +81,8 @@ function ResetPassword({ project, branch, role, onPassword, onClose }: ActionPro
       ...branchParams(branch),
       role: name,
     });
-    // The new password works only once the operation has finished. Show it even after a failure, because it cannot be
-    // retrieved later.
+    // Wait for the operation before showing the new password, because the password works only afterwards. Show it even
+    // if the wait fails, because it cannot be retrieved later.
     await waitForOperations(project, changed.operations).finally(() => onPassword(name, changed.role.password!));
   };
   return (

@@ -114,7 +114,10 @@ export function Conflict(props: ConflictProps) {
   );
 }
 
-/** Shows one version of a conflict. For a whole row, shows only the differing columns, if there are any. */
+/**
+ * Shows the base, source or target version of a conflict. If the conflict concerns an entire row and not one column,
+ * shows only the columns in which the versions differ, if there are any.
+ */
 function Version({ conflict, side }: { readonly conflict: ConflictAnswer; readonly side: 'base' | MergeSide }) {
   const text = conflict[side];
   if (text === undefined) return <i class="quiet">{isAboutSchema(conflict) ? 'not present' : 'no row'}</i>;

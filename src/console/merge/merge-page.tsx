@@ -60,8 +60,8 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
             : `Select the branch that receives the changes of ${source.name}.`}
         </Empty>
       ) : (
-        // The key includes the time of the source's last restore. A restore gives its LSNs another meaning, so the
-        // merge review must start again.
+        // The component's `key` includes the time of the source branch's last restore, so that a restore resets the
+        // merge review. After a restore, the source's LSNs refer to other data.
         <MergeReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
           review={{ projectId: project.id, source, target, isUndo }}

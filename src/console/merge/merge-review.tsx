@@ -88,7 +88,7 @@ function describeEmpty({ source, target, isUndo }: Review, { notes }: MergeAnswe
     : `${target.name} already has all changes from ${source.name}.`;
 }
 
-/** Returns true if the merge result has statements or rows to show. That of a fast-forward never has. */
+/** Returns true if the merge result has statements or rows to show. A fast-forward's result never has any. */
 function hasDetails(answer: MergeAnswer): boolean {
   return answer.fast_forward !== true && !isEmpty(answer);
 }

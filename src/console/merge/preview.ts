@@ -34,8 +34,8 @@ export interface Preview {
   readonly answer: MergeAnswer | undefined;
   readonly error: unknown;
   /**
-   * The error of a failed merge attempt. It is shown until the reviewer changes an option or a resolution, or refreshes
-   * the preview, unless a change of the source branch explains it.
+   * The error of a failed attempt to merge. It stays until the reviewer changes an option or a resolution, or refreshes
+   * the preview. It is not shown if the attempt failed because the source branch had changed.
    */
   readonly failure: unknown;
   readonly isLoading: boolean;

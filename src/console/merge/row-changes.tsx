@@ -49,7 +49,8 @@ function TableChanges({ table, name }: TableProps) {
 function Rows({ table, name }: TableProps) {
   const { rows = [], key = [] } = table;
   if (rows.length === 0) return <p class="quiet">The rows of this table cannot be displayed.</p>;
-  // An update lists only some columns, so take the column order from the row with the most columns.
+  // An updated row lists only some of the table's columns, so take the displayed column order from the row that lists
+  // the most.
   const names = rows.map(({ before, after }) => Object.keys({ ...before, ...after }));
   const columns = [...new Set([key, ...names.toSorted((a, b) => b.length - a.length)].flat())];
   return (

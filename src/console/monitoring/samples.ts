@@ -28,7 +28,10 @@ export interface Samples {
   readonly stepMs: number;
   /** End of the charted period, by the platform's clock. */
   readonly toMs: number;
-  /** Samples by process name. An endpoint's samples use the empty name. */
+  /**
+   * The samples of each service process, by process name. An endpoint has only one series, whose key is the empty
+   * string.
+   */
   readonly series: ReadonlyMap<string, readonly Sample[]>;
 }
 

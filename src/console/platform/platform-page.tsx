@@ -89,7 +89,8 @@ function Findings() {
     queryFn: async ({ signal }) => {
       const [{ findings }, { object_store: store }] = await Promise.all([
         api.request('GET /doctor', { signal }),
-        // Ignore errors, because an unresponsive pageserver is already among the findings.
+        // Ignore a failure to get the object store's status. It comes from the pageserver, and `GET /doctor` already
+        // reports an unresponsive pageserver.
         api.request('GET /object_store', { signal }).catch(() => ({
           object_store: null,
         })),

@@ -5,7 +5,9 @@
 import type { Branch } from '../../api/v2/branches.ts';
 import { api } from '../api.ts';
 
-/** Expiration of the temporary branch, in case the browser closes before deleting it. */
+/**
+ * The temporary branch expires after this long, so that it is removed even if the browser closes before deleting it.
+ */
 const LIFETIME_MS = 60 * 60 * 1000;
 
 export class PastBranch {

@@ -13,7 +13,7 @@ function write(name: string, value: unknown): void {
   try {
     localStorage.setItem(name, JSON.stringify(value));
   } catch {
-    // `localStorage` is full, so the previous value remains.
+    // Ignore the error, which means that `localStorage` is full. The previously stored value remains.
   }
 }
 
