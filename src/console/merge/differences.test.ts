@@ -15,7 +15,7 @@ test('only a JSON object of strings and nulls is parsed as a row', () => {
   for (const text of ['{1,2}', '{"a":1}', 'text', '', null, undefined]) assert.equal(parseRow(text), undefined);
 });
 
-test('a row has no cell for a missing column, even one named like an Object property', () => {
+test('cellOf returns undefined for a missing column, even one named like an Object property', () => {
   const row = parseRow('{"id":"1","valueOf":null}');
   assert.deepEqual(
     ['id', 'valueOf', 'constructor'].map((column) => cellOf(row, column)),
@@ -23,7 +23,7 @@ test('a row has no cell for a missing column, even one named like an Object prop
   );
 });
 
-test('a column of a conflict differs if any version of the row has another value or lacks it', () => {
+test('differingColumns lists columns that differ or are missing in any version of a row', () => {
   const rows: Record<string, string | null>[] = [
     { id: '1', name: 'a', note: null },
     { id: '1', name: 'a', note: '' },

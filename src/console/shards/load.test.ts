@@ -10,7 +10,7 @@ function ratesOf(...readings: (readonly [atMs: number, transactions?: number])[]
   });
 }
 
-test("a shard's transaction rate needs two counter readings that are far enough apart", () => {
+test("a shard's transaction rate is computed only from readings far enough apart in time", () => {
   assert.deepEqual(ratesOf([0, 100], [5000, 150], [5100, 190], [10_000, 250]), [undefined, 10, 10, 20]);
 });
 
