@@ -106,7 +106,7 @@ interface Running {
   readonly client: Client;
 }
 
-/** Starts a compute whose pages are all absent. */
+/** Starts a compute with no cached pages, so that it must fetch each page from the test pageserver. */
 async function startCold(extra: Record<string, string> = {}, filesOnFirstUse = true): Promise<Running> {
   const cluster = makeColdCluster(full, join(root, `cold-${coldCount++}`), filesOnFirstUse);
   const postgres = await startCluster(cluster, environmentOf(cluster, extra));
@@ -507,8 +507,8 @@ test("without the shim, Postgres rejects a compute's data directory and changes 
 });
 
 /**
- * Returns the name, size and modification time of every file except the lock file, which a failed single-user start
- * leaves behind.
+ * Returns the name, size and modification time of every file in the directory. Skips postmaster.pid, which a failed
+ * single-user start of Postgres leaves behind.
  */
 function stateOf(directory: string): readonly string[] {
   const names = readdirSync(directory, { recursive: true, encoding: 'utf8' });

@@ -120,8 +120,9 @@ bool installed_is_main_control(const char *path)
 }
 
 /*
- * The call of the real dlopen must remain a tail call. For a name without a slash, glibc searches the run path of the
- * caller, which must not appear to be the shim.
+ * Wraps dlopen to find the libraries of installed extension packages. The call of the real dlopen must remain a tail
+ * call. For a name without a slash, glibc searches the run path of the calling object, and that must be the original
+ * caller, not the shim.
  */
 EXPORT void *dlopen(const char *path, int flags)
 {

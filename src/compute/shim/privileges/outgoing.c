@@ -63,7 +63,10 @@ static bool is_platforms_socket(const struct sockaddr_un *address)
 	       (real_path[length] == '/' || real_path[length] == '\0');
 }
 
-/* The platform's services listen on 127.0.0.1. A connection to 0.0.0.0 reaches that address too. */
+/*
+ * Returns true for a loopback address, where the platform's services listen, and for 0.0.0.0, because a connection to
+ * it reaches 127.0.0.1 too.
+ */
 static bool is_this_machine(const struct in_addr *address)
 {
 	uint32_t value = ntohl(address->s_addr);

@@ -25,7 +25,8 @@
 #include "../server.h"
 #include "privileges.h"
 
-#define OWNER_GROUP "strata_owner" /* OWNER_GROUP must match compute/admin/admin.ts. */
+/* OWNER_GROUP, the role to which all project owners belong, must match the name in compute/admin/admin.ts. */
+#define OWNER_GROUP "strata_owner"
 
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load,
@@ -249,7 +250,7 @@ static bool change_owner(Oid catalog, const AlterOwnerStmt *statement, Oid user,
 	    errstart(ERROR, NULL)) {
 		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 		errmsg("the owner of an event trigger must be an owner of the project");
-		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
+		errfinish(__FILE__, __LINE__, __func__);
 	}
 	if (object == 0 || owner == 0 || !is_owner(owner) || !owns(user, catalog, object) ||
 	    !has_privs_of_role(user, owner))
@@ -282,8 +283,8 @@ static void reassign_wrappers(Oid role, Oid owner)
 }
 
 /*
- * Reassigns event triggers and publications, which REASSIGN OWNED would reject. If Postgres then rejects the statement
- * for another reason, these changes roll back too.
+ * Runs before REASSIGN OWNED, and transfers the roles' event triggers and publications itself, because Postgres would
+ * refuse to transfer them. If the statement then fails for another reason, these transfers roll back with it.
  */
 static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 {
@@ -406,8 +407,9 @@ static uintptr_t pass_over(void *call)
 }
 
 /*
- * Returns true if the session belongs to Strata's own superuser, or is temporarily a superuser. The session of any
- * other superuser, which only a test platform has, does not count, so event triggers fire for it as in stock Postgres.
+ * Returns true if the session belongs to Strata's own superuser, or if a normal user's session is temporarily running
+ * as a superuser. Event triggers are skipped in such sessions. A session of any other superuser does not count, so its
+ * event triggers fire as in stock Postgres. Only test installations have such a role.
  */
 static bool has_platform_rights(void)
 {
@@ -438,8 +440,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	(void)part;
 	ObjectAccessNamespaceSearch *search = argument;
 	/*
-	 * Hide users' schemas and `public` from the search path of a library that runs as the superuser.
-	 * `ereport_on_violation` is false when Postgres searches that path for an unqualified name.
+	 * While a library's code runs as the superuser, skip users' schemas and `public` when Postgres resolves an
+	 * unqualified name. Such a lookup is recognized by `ereport_on_violation` being false.
 	 */
 	if (access == OAT_NAMESPACE_SEARCH && !search->ereport_on_violation &&
 	    (object >= FirstNormalObjectId || object == PG_PUBLIC_NAMESPACE) && is_librarys_superuser())

@@ -46,8 +46,8 @@ bool extension_refusal(const char *message, char *reason, size_t size);
 
 void installed_load(void);
 /*
- * Returns the file of an installed extension package that stands in for `path`, or else `path`. The result is valid
- * until the next call.
+ * Redirects a path in Postgres' library or extension directory to the matching file of an installed extension package.
+ * Returns `path` itself if no redirection applies. The result is valid until the next call.
  */
 const char *installed_path(const char *path);
 /* Whether `path` is the control file of the extension that a package is named after. */

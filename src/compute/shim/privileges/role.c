@@ -46,7 +46,7 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 		errcode(ERRCODE_E_R_E_PROHIBITED_SQL_STATEMENT_ATTEMPTED);
 		errmsg("%s() would run with the privileges of all roles: apply this change to this branch manually first",
 		       get_func_name(object));
-		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
+		errfinish(__FILE__, __LINE__, __func__);
 	}
 }
 
@@ -92,7 +92,7 @@ static void check(void *planned, const char *query, int context)
 		errcode(ERRCODE_INSUFFICIENT_PRIVILEGE);
 		errmsg("functions can only read and write rows during a branch comparison or merge: %.*s",
 		       pg_mbcliplen(query, (int)strlen(query), SHOWN_BYTES), query);
-		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
+		errfinish(__FILE__, __LINE__, __func__);
 	}
 }
 

@@ -27,7 +27,7 @@ EXPORT int mkdir(const char *path, mode_t mode)
 		errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
 		errmsg("tablespaces are not supported: all tables of a branch share one store");
 		errhint("Omit the tablespace.");
-		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
+		errfinish(__FILE__, __LINE__, __func__);
 	}
 	return ((__typeof__(&mkdir))dlsym(RTLD_NEXT, "mkdir"))(path, mode);
 }

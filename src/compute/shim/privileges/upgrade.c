@@ -39,7 +39,10 @@ static void on_call(int event, void *function, uintptr_t *argument)
 		SetUserIdAndSecContext(ROLE_PG_READ_ALL_DATA,
 		                       security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_RESTRICTED_OPERATION);
 	} else if (--depth == 0 && user == ROLE_PG_READ_ALL_DATA) {
-		/* Restore the caller's user, unless Postgres has already done so at the end of a SECURITY DEFINER function. */
+		/*
+		 * Switch back to the role that called the function. If the function is SECURITY DEFINER, Postgres has already
+		 * switched back.
+		 */
 		SetUserIdAndSecContext(outer_user, outer_security);
 	}
 }
@@ -76,8 +79,9 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 }
 
 /*
- * Looks up a relation in the file of column versions that Strata writes for pg_upgrade
- * (orchestration/upgrade/column-versions.ts). Returns the text after the relation's OID, or NULL if it is not listed.
+ * Looks up a relation in the file `column-versions-<database OID>`, which Strata writes before it runs pg_upgrade (see
+ * orchestration/upgrade/column-versions.ts). Returns the text that follows the relation's OID, or NULL if the relation
+ * is not listed.
  */
 static const char *column_versions_of(Oid relation)
 {

@@ -139,8 +139,9 @@ static void on_start(void)
 	if (next_start != NULL)
 		next_start();
 	/*
-	 * After a backend crash, Postgres restarts with the file that it shares with the connection pool still mapped.
-	 * Clear the file's requests for exclusive use of databases, which are then stale.
+	 * After a backend crash, Postgres reinitializes itself, but the file that it shares with the connection pool stays
+	 * mapped. The file lists the databases that statements need for themselves. Those statements have ended with the
+	 * crash, so clear the list.
 	 */
 	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);

@@ -157,8 +157,9 @@ static bool on_read_only(bool *value, void **extra, int source)
 	int level = GetCurrentTransactionNestLevel();
 	if (!check_read_only(value, extra, source)) {
 		/*
-		 * Postgres has rejected READ WRITE. Treat that as a standby-only error unless a primary would reject it too. A
-		 * primary does so only in a read-only transaction that has taken a snapshot or entered a subtransaction.
+		 * Postgres has rejected an attempt to make the transaction READ WRITE. If a primary would have accepted it,
+		 * mark the error as one that only a standby raises, so that the pool can forward the statement. A primary
+		 * rejects it only in a read-only transaction that has taken a snapshot or entered a subtransaction.
 		 */
 		expects_refusal = !is_read_only() || (level == 1 && !FirstSnapshotSet);
 		return false;
@@ -173,7 +174,11 @@ static bool on_read_only(bool *value, void **extra, int source)
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
-	/* Prevent the commit if an exception handler has ignored the cancel and swallowed a standby-only error. */
+	/*
+	 * Abort the commit if the transaction hit an error that only a standby raises, and that error never reached the
+	 * client. This happens if an exception handler caught both the error and the query cancel that the shim sent after
+	 * it.
+	 */
 	if (event == XACT_EVENT_PRE_COMMIT && refusal.code != 0)
 		raise_error(ERROR, refusal.code, refusal.message);
 	if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_ABORT)
@@ -198,7 +203,10 @@ static void on_executor(void *query, int flags)
 
 static void prepare_chain(void)
 {
-	/* Treat the transaction's modes as unknown if it has failed, because an error reverts some of them. */
+	/*
+	 * If the transaction has failed, treat its characteristics, such as READ ONLY, as unknown. The error has reverted
+	 * some of them.
+	 */
 	bool is_failed = IsAbortedTransactionBlockState();
 	bool is_unknown = is_failed || transaction.is_mode_unknown, was_read_only = !is_failed && is_read_only();
 	chained = (struct transaction){.is_started = true,
@@ -225,8 +233,8 @@ static void add_statement(void *planned, const char *query, bool begins)
 		return;
 	}
 	/*
-	 * Start the recorded statements with BEGIN if the first is something else. In "SET ...; BEGIN", the SET belongs to
-	 * the transaction block too.
+	 * The pool replays the recorded statements on the primary, so they must start with BEGIN. Add one if the first
+	 * statement is something else: in "SET ...; BEGIN", the SET is part of the transaction too.
 	 */
 	if (statements.length == 0 && !begins)
 		bytes_add(&statements, "BEGIN", sizeof "BEGIN");

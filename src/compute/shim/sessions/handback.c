@@ -228,7 +228,7 @@ static bool answer(struct tunnel *tunnel)
  */
 static _Noreturn void run_tunnel(struct tunnel *tunnel)
 {
-	sigset_t timeouts; /* the signals that enforce Postgres' authentication_timeout */
+	sigset_t timeouts; /* Block SIGALRM, so that Postgres' authentication_timeout does not end the tunnel. */
 	sigemptyset(&timeouts);
 	sigaddset(&timeouts, SIGALRM);
 	sigprocmask(SIG_BLOCK, &timeouts, NULL);

@@ -47,7 +47,10 @@
 
 #define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 #define MOST_BYTES 16384 /* the most bytes that the proxy sends with a handoff */
-/* The handoff message immediately follows the connection, unless the proxy dies in between. */
+/*
+ * How long to wait for the proxy's handoff message after accepting its connection. The message normally follows at
+ * once, but never arrives if the proxy dies in between.
+ */
 #define MESSAGE_TIMEOUT_MS 1000
 #define MOST_NAME 100
 #define HAS_ORIGIN 0x80000000u
@@ -264,8 +267,9 @@ static const char *known_name(const char *argument, const char *before)
 }
 
 /*
- * From 19 on, Postgres does not call getopt, so the shim rewrites the client's startup options before Postgres parses
- * them.
+ * Rewrites the client's startup `options` string before Postgres parses it, to replace the options that are meant for
+ * the proxy. This is for Postgres 19 and later, which does not call getopt, so the shim cannot intercept the options
+ * there.
  */
 static void rewrite_options(char **options)
 {

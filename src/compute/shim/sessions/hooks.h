@@ -9,7 +9,10 @@
 void handoff_load(void);
 /* Reads the bytes that the proxy had already received from this client. Returns 0 when none are left. */
 ssize_t handoff_read(int fd, void *bytes, size_t length, int flags);
-/* Returns true if the bytes to send are a response that the proxy has already sent to the client. */
+/*
+ * Returns true if Postgres is about to send its response to an SSLRequest that the proxy has already answered. The
+ * caller must then not send it.
+ */
 bool handoff_is_sent(int fd, size_t length);
 /*
  * Returns true if this backend's client uses TLS and is not authenticated yet. It then stores the client's socket in

@@ -14,8 +14,8 @@
 
 static enum {
 	/*
-	 * The current client made all of the backend's cached plans and compiled functions, under the same settings. The
-	 * shim has recorded those settings.
+	 * All of the backend's cached plans and compiled functions were made for the current client, which did not change
+	 * its settings in between. The shim has recorded those settings.
 	 */
 	OWN,
 	/*

@@ -166,8 +166,8 @@ void sequences_open(void)
 		return;
 
 	/*
-	 * Block signals, so that no handler sees a word of Postgres' memory while the search for its sequence variables has
-	 * overwritten it.
+	 * The search below temporarily overwrites words of Postgres' memory to find its sequence variables. Block signals,
+	 * so that no signal handler sees an overwritten word.
 	 */
 	sigset_t all, before;
 	sigfillset(&all);

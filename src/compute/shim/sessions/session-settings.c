@@ -31,8 +31,8 @@ enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define REMOVALS_MAX 1000
 
 /*
- * Settings that are not saved with a pooled client, because they describe one transaction or tie the client to its
- * backend instead.
+ * Settings that are left out when a pooled client's settings are saved for its next backend. The transaction_… settings
+ * apply to one transaction only. Setting `seed` pins the client to its backend instead.
  */
 static const char *const not_carried_names[] = {"seed", "transaction_isolation", "transaction_read_only",
                                                 "transaction_deferrable"};
@@ -190,13 +190,14 @@ bool settings_save(struct bytes *to)
 			header[0] = is_placeholder(setting) ? PLACEHOLDER : DEFINED;
 			header[1] = (char)setting->scontext;
 			memcpy(header + 2, &setting->srole, sizeof(Oid));
-			if (setting->vartype == PGC_REAL) /* GetConfigOption would round the value to six digits */
+			if (setting->vartype == PGC_REAL) /* format it here, because GetConfigOption would round it to six digits */
 				snprintf(number, sizeof number, "%.17g", **config_real_variable(setting));
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/*
-		 * A library's superuser-only setting cannot move to another pooled backend. If that backend has not loaded the
-		 * library, it would become a custom setting, which every role can read.
+		 * Fail if the session has set a superuser-only setting of a library, which pins the client to this backend.
+		 * Another backend may not have loaded the library. The value would then be restored as a custom setting, which
+		 * every role can read.
 		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;

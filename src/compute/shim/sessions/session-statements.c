@@ -116,8 +116,8 @@ static Datum list_own_statements(void *call)
 			values[RESULTS_COLUMN] = OidInputFunctionCall(F_ARRAY_IN, result_types, REGTYPEOID, -1);
 		values[TEXT_COLUMN] = client_text(take_string(&at));
 		/*
-		 * Copy the counts of generic and custom plans from Postgres' own row for this statement, which is under the
-		 * pool's name for it.
+		 * Postgres knows this prepared statement under the name that the pool gave it. Copy the counts of generic and
+		 * custom plans from that name's row of pg_prepared_statements.
 		 */
 		for (const struct row *row = rows; row != NULL; row = row->next)
 			if (strcmp(row->name, pool_name) == 0)
@@ -162,7 +162,8 @@ void statements_filter_view(void)
 	static bool is_replaced;
 	if (is_replaced)
 		return;
-	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT); /* never NULL: probe.c checks this at startup */
+	/* never NULL: probe.c checks at startup that this built-in function exists */
+	const FmgrBuiltin *builtin = find_builtin(F_PG_PREPARED_STATEMENT);
 	struct protection protection = {(uintptr_t)&builtin->func, PROT_READ};
 	dl_iterate_phdr(find_protection, &protection);
 	size_t page_size = (size_t)getpagesize();

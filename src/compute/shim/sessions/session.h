@@ -66,8 +66,8 @@ GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check
 void caches_open(void);
 void caches_before_message(char type);
 /*
- * Tells the plan and function caches that the client has changed. Called after the next client's settings have been
- * restored.
+ * Call when the pooled backend switches to another client, after restoring that client's settings. It lets the shim
+ * decide whether the cached plans and compiled functions can be reused.
  */
 void caches_change_client(void);
 
@@ -95,7 +95,8 @@ enum pin {
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
 	/*
-	 * The pin reasons from PIN_LOAD on are permanent: a backend that has had one of them never serves another client.
+	 * PIN_LOAD and the reasons after it are state that cannot be cleared. A backend that has been pinned to a client
+	 * for one of them never serves another client.
 	 */
 	PIN_LOAD,
 	PIN_LIBRARY,
@@ -126,7 +127,10 @@ bool pins_clear(void);
 
 bool statements_exist_from_sql(void);
 void statements_drop_from_sql(void);
-/* Executes a DEALLOCATE if it names a statement that the client has prepared with a Parse message. */
+/*
+ * Handles a DEALLOCATE of a statement that the client prepared with a Parse message. The connection pool holds such
+ * statements, so the request is passed to the pool.
+ */
 bool statements_deallocate_in_pool(void *planned);
 /* Makes pg_prepared_statements show the client's own statements from now on. */
 void statements_filter_view(void);

@@ -44,8 +44,8 @@ static bool is_foreign_key_query;
 /* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
 /*
- * The access mode to restore when guard_confine()'s restriction of a trigger ends. ONE_KEY means that there is nothing
- * to restore.
+ * The access mode that applied before guard_confine() restricted the running trigger's queries. It is restored when
+ * that restriction ends. The value ONE_KEY is a sentinel: it means that no restriction is in effect.
  */
 static enum access unconfined = ONE_KEY;
 /*
@@ -142,7 +142,10 @@ static struct classified classify(Oid relation)
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
 		return *known;
-	/* Read the table cache's invalidation counter before the catalog lookup, which can itself process invalidations. */
+	/*
+	 * Record `generation` before the catalog lookups below. They can process invalidations and advance it, and the new
+	 * cache entry must then count as stale.
+	 */
 	struct classified found = {.relation = relation, .generation = generation};
 	found.class = find_class(relation);
 	found.key_column = found.class == SHARDED ? find_key_column(relation) : 0;
@@ -165,7 +168,10 @@ static bool has_home_data(void)
 	return is_home && allowed != ONE_KEY && allowed != OWN_KEYS && unconfined != OWN_KEYS;
 }
 
-/* If a relation is given, `format` receives the relation's schema and name as arguments. */
+/*
+ * Raises an error that rejects the statement. `format` is a printf format for the message. If `relation` is given, the
+ * format's arguments are the relation's schema and name.
+ */
 static void reject(const char *format, Oid relation, const char *hint)
 {
 	/*
@@ -204,8 +210,9 @@ static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",
 		       relation, "Shard the table, or use it in a statement of its own.");
 	/*
-	 * Allow a write to a reference table outside triggers, because it may be the client's statement, which the router
-	 * repeats on each shard.
+	 * Reject a function's write to a reference table if it may reach only this shard's copy: inside a trigger, or in a
+	 * statement for one shard key. Any other write may be the client's own statement, which the router repeats on each
+	 * shard.
 	 */
 	if (class == REFERENCE && writes && (allowed == ONE_KEY || (int)pg_trigger_depth(NULL) > 0))
 		reject("ST-S007: a function writes reference table %s.%s on only one shard", relation,

@@ -190,8 +190,9 @@ static bool is_check_key(Oid function)
 }
 
 /*
- * Postgres does not inline a function for which the function manager hook is requested. An inlined function's query
- * would be mistaken for the client's own, and escape the shard key check.
+ * Tells Postgres which functions must be called through the function manager hook: trigger functions,
+ * strata_shards.check_key and set-returning functions. The last are included because Postgres then does not inline
+ * them. An inlined function's query would be mistaken for the client's own, and escape the shard key check.
  */
 static bool needs_call(Oid function)
 {

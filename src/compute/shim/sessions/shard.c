@@ -35,7 +35,7 @@
 #define SCHEMA 'C'
 #define IS_READ 1
 #define AHEAD 2
-/* The startup parameter with which the pool marks a session of the router. */
+/* The startup parameter that the connection pool sets on sessions that it opens for the shard router. */
 #define ROUTES "strata.pool_routes"
 /* Commands to the shim, in the form of LOAD statements. The SQL functions in sharding/database/ run them. */
 #define BECOME "LOAD 'strata: become "
@@ -112,8 +112,8 @@ static void enter(const char *payload)
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
 	/*
-	 * Publish the requested buckets in this backend's slot. Replacing the earlier range is safe, because the router
-	 * only widens the range of a transaction that has already used rows.
+	 * Publish the range of buckets that the router requested in this backend's slot of the fence file. Overwriting the
+	 * slot's earlier range is safe: once a transaction has used rows, the router only ever widens its range.
 	 */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
@@ -224,8 +224,8 @@ static void on_executor(void *query, int flags)
 }
 
 /*
- * Switches back to the client's role before a replicated DELETE on a reference table fires its AFTER triggers. They ran
- * as that role on the home shard too.
+ * A DELETE on a reference table is repeated on each shard. Before the repeated DELETE fires its AFTER triggers, this
+ * hook switches back to the client's role, because the triggers ran as that role on the home shard too.
  */
 static void on_finish(void *query)
 {
@@ -305,8 +305,9 @@ static void on_authentication(void *port, int status)
 }
 
 /*
- * Switches from the superuser to the role whose OID begins `arguments`. Code that runs as that role cannot switch back.
- * The previous user is restored only when the calling SECURITY DEFINER function returns.
+ * Switches the current user from the superuser to another role. `arguments` starts with that role's OID. Code that runs
+ * as that role cannot switch back. The previous user is restored only when the calling SECURITY DEFINER function
+ * returns.
  */
 static void become(const char *arguments)
 {
@@ -340,8 +341,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		return;
 	}
 	/*
-	 * Finish a prepared transaction as the superuser, because it may have been prepared under SET LOCAL ROLE. After an
-	 * error, Postgres restores the current user itself.
+	 * Run the router's COMMIT PREPARED or ROLLBACK PREPARED as the superuser. The transaction may have been prepared
+	 * under SET LOCAL ROLE, and so belong to another role. If the statement fails, Postgres itself switches back to the
+	 * previous user.
 	 */
 	bool ends_prepared =
 	    was_privileged && (begins_with(query, "COMMIT PREPARED ") || begins_with(query, "ROLLBACK PREPARED "));

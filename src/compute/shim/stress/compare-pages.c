@@ -1,5 +1,6 @@
 /*
- * Runs hints_only on files, for hints.integration.test.ts.
+ * A test program for hints.integration.test.ts. It runs `hints_only`, the shim's check for whether two versions of a
+ * page differ only in hint bits, on the pages of files.
  *
  *   compare-pages FORK STORED WRITTEN   prints one character per page: = equal, h only hints added, X a real change
  *   compare-pages FORK STORED           flips each bit of the first page, and prints the bits that count as hints

@@ -58,7 +58,7 @@ for (const reader of READERS) {
       const base = await filledBase();
       change(join(base.directory, 'pages'), corruption);
       assert((await createCompute(base).read(reader)).equals(original), name);
-      // Before stdio reads a file, the shim fetches all of the file's pages.
+      // Skip this check for the stdio reader, for which the shim fetches all of a file's pages up front.
       if (reader !== 'stdio') assert.equal(isBaseOpen(base.directory), false, name);
     }
   });

@@ -1,7 +1,7 @@
 /*
- * A test library, loaded after the shim, that occasionally delays a read until another process has read the whole file
- * twice. By then, the page that the shim saw as present has been evicted. preadv is never delayed, because the shim
- * calls it while holding a checksum lock.
+ * A test library, loaded after the shim, that provokes a race between reading a page and evicting it. It occasionally
+ * delays a read until another process has read the whole file twice. By then, the page that the shim had found to be
+ * cached has been evicted. preadv is never delayed, because the shim calls it while holding a checksum lock.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -13,8 +13,8 @@
 #include <unistd.h>
 
 /*
- * Reads the whole relation file, to force evictions. Opens it by path, because the read that this test library is
- * delaying may be on the base's descriptor.
+ * Reads the whole relation file twice, to force the shim to evict pages. It opens the file by path instead of reusing
+ * the descriptor of the delayed read, which may belong to the shared base's file.
  */
 static void read_all(void)
 {

@@ -37,7 +37,7 @@
 
 struct shared {
 	pthread_rwlock_t file; /* write-locked to truncate or replace the file */
-	uint32_t replaced;     /* incremented when the file is replaced */
+	uint32_t replaced;     /* how many times the relation file has been replaced by a new file */
 	uint32_t size;         /* file size in pages */
 	uint64_t operations;
 	struct {
@@ -155,7 +155,10 @@ static void read_nothing(void)
 		fail("read of nothing", max_blocks);
 }
 
-/* Writes the page to storage before the local file has it, as WAL would. */
+/*
+ * Writes the page to the file from which the test pageserver serves pages. Call it before the local write, because real
+ * storage also gets a change first, through WAL.
+ */
 static void put_into_storage(uint32_t block, const uint8_t *page)
 {
 	if (storage >= 0 && pwrite(storage, page, PAGE, (off_t)block * PAGE) != PAGE)

@@ -68,7 +68,7 @@ before(async () => {
 
 after(() => rmSync(root, { recursive: true, force: true }));
 
-/** Returns the pages' initial contents, as stress.c expects them. */
+/** Returns the contents that the requested pages have before any write, in the pattern that stress.c verifies. */
 function originalPages(range: PageRange): Buffer {
   assert.deepEqual(
     { spc: range.spc, db: range.db, rel: range.rel, fork: range.fork, lsn: range.lsn },
@@ -87,7 +87,10 @@ function originalPages(range: PageRange): Buffer {
 /** Whether the block changed between the base's LSN and the LSN at which the computes under test start. */
 const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 500;
 
-/** Wraps a page source so that changed blocks have different bytes at the base's LSN. */
+/**
+ * Wraps the function that supplies the test pageserver's pages. For requests at `BASE_LSN`, the blocks that `isChanged`
+ * selects get different bytes than at the compute's start LSN.
+ */
 function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange) => Buffer {
   return (range) => {
     if (range.lsn !== BASE_LSN) return atStart(range);
@@ -102,8 +105,8 @@ function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange
 interface TestBase {
   readonly directory: string;
   /**
-   * The relation forks for the page map of a test compute. `unchanged` is for one that starts at the base's LSN, and
-   * `changed` for one that starts later.
+   * The lists of relation forks from which a test compute's page map is built. Use `unchanged` for a compute that
+   * starts at the LSN of the base (the shared page cache). Use `changed` for a compute that starts at a later LSN.
    */
   readonly unchanged: readonly RelationFork[];
   readonly changed: readonly RelationFork[];
@@ -150,8 +153,8 @@ function startReader(base: TestBase, relations: readonly RelationFork[], port: n
 }
 
 /**
- * Starts further computes and kills each at a random time. They run at the base's LSN, so they also store the base's
- * versions of the blocks that changed later.
+ * Starts four extra computes, one after another, and kills each at a random time while it fills the shared base. They
+ * run at the base's LSN, so they also store in the base the old versions of blocks that changed later.
  */
 async function killFillers(base: TestBase, port: number): Promise<void> {
   for (let count = 0; count < 4; count++) {
@@ -177,11 +180,14 @@ interface StressOptions {
   readonly rounds: number;
   readonly fault: () => Fault;
   readonly restartEveryMs?: number;
-  /** The cache limit, in pages. With a limit, written pages go to storage and can be evicted too. */
+  /**
+   * The limit of the compute's page cache, in pages. If it is set, written pages are also copied to the test
+   * pageserver, so that they can be evicted too.
+   */
   readonly limit?: number;
   /**
-   * If true, the relation file starts smaller than the cache limit and grows. In half of the rounds, the page map also
-   * has no entry for the file at first.
+   * If true, the relation file starts smaller than the cache limit and grows during the test. In half of the test's
+   * rounds, the page map also has no entry for the file at first.
    */
   readonly grows?: boolean;
   /** The base's limit in pages, or 0 for unlimited. If undefined, there is no base. */
@@ -351,7 +357,10 @@ describe('computes that share a base of cached pages', () => {
   before(() => server.start());
   after(() => server.stop());
 
-  /** Reads the whole file, and returns the number of pages that the compute then has in its own file. */
+  /**
+   * Reads the whole relation file in a new compute. Returns how many pages that compute stored in its own cache instead
+   * of the shared base.
+   */
   async function readAll(base: TestBase, extra = {}): Promise<number> {
     const { output, pageMap } = startReader(base, base.changed, server.port, extra);
     assert((await output).equals(expected), 'the file has the pages of the start LSN');

@@ -89,7 +89,10 @@ static uint64_t log_file(const char *path, const void *bytes, size_t length)
 	return XLogInsert(RM_LOGICALMSG_ID, XLOG_LOGICAL_MESSAGE);
 }
 
-/* Returns whether the state file describes a logical slot with this persistency. Only logical slots have a database. */
+/*
+ * Returns whether `bytes`, the state file of a replication slot, describes a logical slot whose
+ * ReplicationSlotPersistency is `wanted_persistency`. A logical slot is recognized by its nonzero database OID.
+ */
 static bool is_logical_slot(const unsigned char *bytes, size_t length, uint32_t wanted_persistency)
 {
 	uint32_t database, persistency;
@@ -196,8 +199,8 @@ int decoding_opened(const char *path, int flags, int fd)
 {
 	uint64_t start;
 	/*
-	 * The file may be an SLRU file that has not been fetched yet, because logical decoding also looks up the status of
-	 * old transactions.
+	 * If the file is an SLRU segment, such as one of pg_xact, fetch it if necessary. Logical decoding looks up the
+	 * status of old transactions, whose segments the compute may not have yet.
 	 */
 	fd = slru_opened(path, fd);
 	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))

@@ -91,7 +91,7 @@ static void reject_unless_allowed(bool frees_space)
 		errmsg("cannot write because the disk is full");
 		errhint("Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume "
 		        "automatically.");
-		errfinish(__FILE__, __LINE__, __func__); /* errfinish does not return */
+		errfinish(__FILE__, __LINE__, __func__);
 	}
 }
 

@@ -46,8 +46,8 @@ int quorum_await(uint64_t end)
 	if (quorum_lsn() >= end)
 		return 0;
 	/*
-	 * The flush above goes to the end of the WAL, because `end` may lie inside a record and a quorum acknowledges only
-	 * whole records.
+	 * Flush to the end of the WAL, and not only to `end`. That LSN may lie inside a record, and the safekeepers
+	 * acknowledge only complete records.
 	 */
 	XLogFlush(wal_end());
 	if (config.own_wal)

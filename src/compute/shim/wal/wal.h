@@ -51,8 +51,8 @@ int decoding_before_rename(const char *from, const char *to);
 void decoding_renamed(const char *from, const char *to);
 void decoding_unlinked(const char *path);
 /*
- * Call with the result of `open`. Returns the descriptor to use, which may be that of a WAL segment that was just
- * fetched.
+ * Call after `open`, with its result in `fd`. If logical decoding needs the file and it is missing, this fetches and
+ * opens it. Returns the descriptor that the caller must use.
  */
 int decoding_opened(const char *path, int flags, int fd);
 void decoding_forget(int fd);

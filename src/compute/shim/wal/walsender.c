@@ -35,8 +35,9 @@
 #include "wal.h"
 
 /*
- * The walsender delays its messages for batching only while its recent traffic is below this many bytes. More means a
- * bulk write. In the sum, each message counts half as much as the one after it.
+ * The walsender delays messages for batching only while its recent traffic is below this many bytes. More traffic
+ * indicates a bulk write, which is not delayed. Recent traffic is a weighted sum of message sizes, in which each
+ * message counts half as much as the next newer one.
  */
 #define MOST_RECENT_BYTES 32768
 #define MOST_WAIT_MS 2
