@@ -159,7 +159,7 @@ for (const { mode, filesOnFirstUse } of MODES) {
   });
 }
 
-test('the platform can prefetch pages, and other roles cannot', async () => {
+test("only Strata's own Postgres role can ask the shim to prefetch pages", async () => {
   const running = await startCold();
   const { client } = running;
   const file = (await one(client, `select pg_relation_filepath('accounts')`)).slice('base/'.length);
@@ -185,7 +185,7 @@ test('the platform can prefetch pages, and other roles cannot', async () => {
   await stop(running);
 });
 
-test('frequent random reads in a block range prefetch the range, if the cache has room', async () => {
+test('repeated random reads near each other prefetch the nearby pages, if the cache has room', async () => {
   for (const [extra, densePages] of [
     [{}, 128],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],
@@ -457,7 +457,7 @@ test("programs that the server starts inherit neither the shim nor the token's p
   await stop(running);
 });
 
-test('the shim stops Postgres, but not other programs, on a corrupt or foreign page map', async () => {
+test("a corrupt page map, or another timeline's, stops Postgres but not other programs", async () => {
   const cluster = makeColdCluster(full, join(root, 'refused'));
   const env = environmentOf(cluster);
   await assert.rejects(
@@ -541,7 +541,7 @@ test('the shim can make Postgres exit with its parent and run only on the given 
   await until(() => !existsSync(`/proc/${pid}`) || readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z '));
 });
 
-test('a walsender batches WAL until its last small message is acknowledged or times out', async () => {
+test('a walsender holds back WAL until its previous small message is acknowledged or times out', async () => {
   const running = await startCold();
   const { client, cluster } = running;
   const flushLsn = async (): Promise<Lsn> => parseLsn(await one(client, 'select pg_current_wal_flush_lsn()'));

@@ -75,7 +75,7 @@ for (const reader of READERS) {
   });
 }
 
-test('a base with corrupt states, checksums or header returns no wrong page', async () => {
+test('the shim returns no wrong page from a base whose header or page metadata is corrupt', async () => {
   const checksums = BASE_HEADER_BYTES + BLOCKS;
   const unfilled = createBase();
   change(join(unfilled.directory, 'states'), (bytes) => bytes.fill(2, BASE_HEADER_BYTES, checksums));
@@ -139,7 +139,7 @@ test('a corrupt page of an unlogged relation fails its read', async () => {
   await assert.rejects(compute.read(), /unlogged relation/);
 });
 
-test('the zero pages left by a write past the end of a file pass verification', async () => {
+test("zero pages left by a write past the end of a file pass the shim's checksum check", async () => {
   const compute = createCompute();
   const page = blocksOf(changed, 0, 1);
   await compute.write(page, BLOCKS + 600);

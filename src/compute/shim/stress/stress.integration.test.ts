@@ -298,7 +298,7 @@ test(`a fetched page never overwrites a written page or undoes a truncation (see
   t.diagnostic(await stress({ name: 'plain', blocks: 6000, rounds: 7, fault: () => 'none' }));
 });
 
-test(`pages stay correct under constant eviction (seed ${seed})`, async (t) => {
+test(`pages stay correct while the shim constantly evicts cached pages (seed ${seed})`, async (t) => {
   t.diagnostic(await stress({ name: 'limit', blocks: 3000, rounds: 4, fault: () => 'none', limit: 1000 }));
 });
 
@@ -310,7 +310,7 @@ test(`pages stay correct when computes that fill a shared base are killed (seed 
   t.diagnostic(await stress({ name: 'base', blocks: 3000, rounds: 2, fault: () => 'none', baseLimit: 0 }));
 });
 
-test(`pages stay correct under eviction from both the base and the compute's file (seed ${seed})`, async (t) => {
+test(`pages stay correct while the base and the compute's own cache evict (seed ${seed})`, async (t) => {
   const limits = { limit: 100, baseLimit: 300 };
   t.diagnostic(await stress({ name: 'base-limit', blocks: 3000, rounds: 2, fault: () => 'none', ...limits }));
 });
@@ -340,7 +340,7 @@ test(`AddressSanitizer and UBSan find no error in the shim under stress (seed ${
   t.diagnostic(await stress({ ...common, name: 'sanitized-base', limit: 100, baseLimit: 300 }));
 });
 
-describe('computes that share a base of cached pages', () => {
+describe('computes that share a base of cached pages each read correct pages', () => {
   const blocks = 600;
   const expected = originalPages({ ...RELATION, lsn: 100, blk: 0, count: blocks });
   const privateBlocks = Array.from({ length: blocks }, (_, at) => at).filter(
@@ -367,7 +367,7 @@ describe('computes that share a base of cached pages', () => {
     return readCacheUse(pageMap)!.pages;
   }
 
-  test('a compute fetches only the changed pages once the base is filled', async () => {
+  test('once the shared base is filled, a compute fetches only the pages changed since its LSN', async () => {
     const base = createBase(blocks);
     await startReader(base, base.unchanged, server.port).output;
     const fetched = server.pageCount;
@@ -375,7 +375,7 @@ describe('computes that share a base of cached pages', () => {
     assert.equal(server.pageCount - fetched, privateBlocks.length);
   });
 
-  test('fetching the end of a file that outgrew the base corrupts no other file in the base', async () => {
+  test("fetching blocks past a file's size in the shared base corrupts no other file there", async () => {
     const baseBlocks = 450;
     const directory = join(root, randomBytes(16).toString('hex'));
     const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
