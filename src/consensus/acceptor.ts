@@ -40,8 +40,8 @@ export interface AcceptorState {
   readonly term: number;
   readonly history: TermHistory;
   /**
-   * The persisted commit LSN may lag behind the announced one. It only tells recovery where to start scanning for the
-   * end of the log.
+   * The commit LSN as last persisted, which may lag behind the one that the leader has announced. It only tells crash
+   * recovery where to start scanning for the end of the acceptor's WAL.
    */
   readonly commitLsn: Lsn;
   /** Incremented each time an acceptor of this log returns after losing its disk. */
@@ -81,7 +81,7 @@ export type AcceptorAction<Sender> =
   /** An I/O action: atomically replace the acceptor's state on disk. */
   | { readonly kind: 'persist'; readonly state: AcceptorState }
   | { readonly kind: 'send'; readonly to: Sender; readonly message: AcceptorMessage }
-  /** The acceptor's flushLsn or commitLsn has changed. */
+  /** Tells the caller that the acceptor's flushLsn or commitLsn has changed. */
   | { readonly kind: 'progress' }
   /** Notify every connected proposer of the new term, except the proposer that raised it. */
   | { readonly kind: 'term-raised'; readonly by: Sender; readonly term: number };
@@ -107,7 +107,7 @@ export class Acceptor<Sender> {
   /** The end of the received WAL, durable or not. May lie inside a record. */
   #writeLsn: Lsn;
   #tracker: BoundaryTracker;
-  /** The end of the last complete record received. */
+  /** The LSN at which the last completely received WAL record ends. */
   #boundaryLsn: Lsn;
   /**
    * True once the acceptor has processed the current leader's `elected` message, so that the leader's WAL appends
@@ -200,7 +200,7 @@ export class Acceptor<Sender> {
     return last.term === this.#term && this.lastLogTerm === this.#term ? this.#term : undefined;
   }
 
-  /** True if the acceptor accepts appends of the current term. */
+  /** True if the acceptor follows the leader of the current term, and so accepts its WAL. */
   get isFollowing(): boolean {
     return this.#following;
   }
@@ -384,8 +384,9 @@ export class Acceptor<Sender> {
     const [flushLsn, commitLsn] = [this.#flushLsn, this.#commitLsn];
     const commonLsn = highestCommonPoint(history, { history: this.#history, flushLsn, commitLsn });
     if (commonLsn !== startLsn) {
-      // The leader's start LSN is out of date: since the vote, this log has changed through an older connection of the
-      // same leader. Reject the message, so that the leader reconnects and asks for the log's position again.
+      // The leader chose the LSN from which to send WAL based on this acceptor's vote reply. Since then, an older
+      // connection of the same leader has changed this acceptor's log. Reject the message, so that the leader
+      // reconnects and asks for the log's position again.
       const logs = `${formatLsn(commonLsn)}, not ${formatLsn(startLsn)}`;
       this.#refuse(sender, `the logs match up to ${logs}`, actions);
       return;

@@ -40,7 +40,8 @@ test('the quorums of consecutive configurations intersect', () => {
       const joint = jointConfiguration(from, after);
       const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);
       const some = new Set(nodesOf(joint).filter(() => coin.next().value));
-      // If `some` is a quorum of one configuration, the remaining nodes must not be a quorum of the other.
+      // Quorums of consecutive configurations must intersect. So if the random set `some` is a quorum of one, the
+      // remaining nodes must not be a quorum of the other.
       for (const [one, other] of [
         [from, joint],
         [joint, to],

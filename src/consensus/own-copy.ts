@@ -21,7 +21,7 @@
 import type { Lsn } from '../postgres/lsn.ts';
 import type { TermHistory } from './messages.ts';
 
-/** The elected leader of the log. `startLsn` is where the log ended at the election. */
+/** A proposer that has won an election. `startLsn` is where the timeline's WAL ended at the election. */
 export interface Leader {
   readonly term: number;
   readonly startLsn: Lsn;

@@ -129,11 +129,13 @@ test('term histories determine which log is more advanced and where two logs div
   assert.deepEqual(historyUpTo(history, 299), history.slice(0, 2));
   assert.equal(lastLogTerm(history, 300), 5);
   assert(compareLogs({ lastLogTerm: 5, flushLsn: 1 }, { lastLogTerm: 4, flushLsn: 9 }) > 0);
-  // With equal histories, the shorter log is a prefix of the longer one.
+  // If two logs have the same term history, the shorter is a prefix of the longer, so they match up to the end of the
+  // shorter.
   assert.equal(highestCommonPoint(history, log(history, 400)), 400);
   // The acceptor lags, so history entries beyond the end of its log are ignored.
   assert.equal(highestCommonPoint(history, log(history, 200)), 200);
-  // The acceptor has more WAL of term 2 than the leader of term 5 had.
+  // The acceptor's WAL of term 2 continues past LSN 300, where the leader's term 5 starts, so the logs match only up to
+  // 300.
   assert.equal(highestCommonPoint(history, log(history.slice(0, 2), 500)), 300);
   // The acceptor has WAL of term 3, which the leader's history lacks, so the logs match only up to the end of term 0.
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
@@ -148,18 +150,19 @@ test("pruning a leader's term history truncates only stale logs, and only to the
   assert.deepEqual(prunedHistory(terms, 100), terms);
   for (const leader of [terms, pruned]) {
     for (const history of [terms, pruned]) assert.equal(highestCommonPoint(leader, log(history, 330, 250)), 330);
-    // The acceptor has more WAL of term 4 than the leader of term 5 had.
+    // The acceptor's WAL of term 4 continues past LSN 300, where the leader's term 5 starts, so the logs match only up
+    // to 300.
     assert.equal(highestCommonPoint(leader, log([terms[0]!, terms[4]!], 340, 200)), 300);
     assert.equal(contradiction(leader, pruned), undefined);
     assert.match(contradiction(leader, [terms[0]!, { term: 5, startLsn: 310 }])!, /term 5 starts/);
   }
-  // A stale log without WAL of term 4 matches an unpruned history up to its end, but a pruned history only up to its
-  // commit LSN.
+  // The acceptor's log is stale: it has no WAL of term 4. It matches a leader with a full term history up to the log's
+  // end. It matches a leader with a pruned history only up to the acceptor's commit LSN.
   assert.equal(highestCommonPoint(terms, log(terms.slice(0, 3), 180, 160)), 180);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 180, 160)), 160);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 400, 160)), 160);
-  // A leader with a pruned term history has partly caught this acceptor up. The acceptor's log must then also match
-  // that of a leader with an unpruned history.
+  // This acceptor has a pruned term history, which it got from a leader that caught it up partway. Its log must still
+  // match that of a later leader with a full history.
   assert.equal(highestCommonPoint(pruned, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
@@ -173,7 +176,8 @@ test('hasReached compares only LSNs if a log ends where its term history has bee
   assert(hasReached(START, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(hasReached(pruned, 320, { lastLogTerm: 5, flushLsn: 320 }));
   assert(!hasReached(pruned, 310, { lastLogTerm: 5, flushLsn: 320 }));
-  // A log that is long enough has still not reached the position if its last term is older than the position's.
+  // Terms are compared before lengths: a log whose last term is older than the target position's has not reached that
+  // position, however long it is.
   assert(!hasReached(START, 100, { lastLogTerm: 1, flushLsn: 100 }));
   assert(!hasReached([...START, { term: 1, startLsn: 100 }], 120, { lastLogTerm: 2, flushLsn: 110 }));
 });
@@ -215,8 +219,8 @@ function ackOf(version: number, flushLsn: number): AcceptorMessage {
 }
 
 /**
- * Returns a leader whose start LSN a quorum has reached, under configuration version 1, with nodes 1 and 2 as
- * followers.
+ * Returns an established leader of configuration version 1. Nodes 1 and 2 follow it, and have acknowledged the WAL up
+ * to the start of its term.
  */
 function leaderOf1(): ProposerState {
   const proposer = new ProposerState(FROM_1, ORIGIN);

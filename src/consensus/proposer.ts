@@ -88,7 +88,10 @@ export type ProposerAction =
 /** Where a timeline's WAL begins. A proposer needs this to create the timeline's log on an acceptor. */
 export interface LogOrigin {
   readonly startLsn: Lsn;
-  /** True if the caller knows from another source that nothing was ever committed to the log. */
+  /**
+   * True if the proposer may create the timeline's log on acceptors that lack it. Set it only if it is known,
+   * independently of the acceptors, that no WAL was ever committed to the timeline.
+   */
   readonly mayCreate: boolean;
 }
 
@@ -120,7 +123,10 @@ interface Peer {
   generation: number;
   configurationVersion: number;
   isBlank: boolean;
-  /** The ID of the safekeeper process that reported that it lacks the timeline's log. */
+  /**
+   * If the safekeeper has reported that it lacks this timeline's log, the ID of the safekeeper process that sent the
+   * report.
+   */
   incarnation: string;
   /**
    * Set if this safekeeper has lost its log. It gets a new log only after a majority of the other safekeepers has
@@ -261,7 +267,10 @@ export class ProposerState {
     return this.#candidateVersion;
   }
 
-  /** The version of the newest configuration that this leader has seen a quorum persist and catch up with, or 0. */
+  /**
+   * The version of the newest safekeeper configuration that this leader knows to be settled: a quorum has persisted it
+   * and has all committed WAL. 0 if there is none.
+   */
   get settledVersion(): number {
     return this.#settledVersion;
   }
@@ -276,16 +285,17 @@ export class ProposerState {
   }
 
   /**
-   * Returns true if the peer is only in the new set of a joint configuration. If such a peer lacks the log, the code
-   * that changes the membership creates it.
+   * Returns true if the safekeeper is being added: it is only in the new member set of a joint configuration. If it
+   * lacks the timeline's log, the code that runs the membership change creates the log, not this state machine.
    */
   isNewcomer(index: number): boolean {
     return !this.#configuration.members.includes(this.#peers[index]!.nodeId);
   }
 
   /**
-   * Returns true if the safekeeper follows this leader but has not confirmed the newest generation (a counter of disk
-   * losses) or configuration. The caller reconnects if this lasts too long.
+   * Returns true if the safekeeper follows this leader, but has not yet confirmed the newest configuration or the
+   * newest `generation`, which counts the safekeepers' disk losses. If this stays true for too long, the caller
+   * reconnects to the safekeeper.
    */
   isUnconfirmed(index: number): boolean {
     const { state, generation, configurationVersion } = this.#peers[index]!;
@@ -406,8 +416,9 @@ export class ProposerState {
   }
 
   /**
-   * Returns a peer from which to read the WAL that peer `index` needs next. The source has acknowledged that WAL in
-   * this term, and is not in `without`.
+   * Returns the index of a safekeeper from which to read the WAL that the lagging safekeeper `index` needs next, or
+   * undefined if there is none. The chosen safekeeper has acknowledged that WAL in this term, and is not in the set
+   * `without`.
    */
   recoverySource(index: number, without: Pick<ReadonlySet<number>, 'has'> = new Set()): number | undefined {
     const { sendLsn } = this.#peers[index]!;
