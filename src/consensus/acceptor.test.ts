@@ -118,7 +118,7 @@ test('WAL appends that arrive during a disk write share the next write and ackno
   ]);
 });
 
-test('appends queued behind other I/O count as unwritten bytes and share one write', () => {
+test('an acceptor counts queued appends as unwritten bytes, then writes them together', () => {
   const acceptor = follower();
   assert.deepEqual(kinds(acceptor.receive('a', append(1, 100, 10))), ['write']);
   assert.deepEqual(acceptor.receive('a', renew(1, 1)), []);
@@ -230,7 +230,7 @@ test("an acceptor truncates divergent WAL before it persists the new leader's te
   assert.equal(acceptor.leaderTerm, 3);
 });
 
-test('a leader is rejected if its start LSN is wrong or would truncate committed WAL', () => {
+test('an acceptor rejects a leader whose start LSN is inconsistent or below the commit LSN', () => {
   const history = [...START, { term: 1, startLsn: 100 }];
   const acceptor = acceptorAt(200, { term: 3, history, commitLsn: 160 });
   assert.deepEqual(kinds(acceptor.receive('a', elected(3, 200, [...history, { term: 3, startLsn: 180 }]))), [
@@ -266,7 +266,7 @@ test("an acceptor denies its vote to a candidate that is unaware of a safekeeper
   assert(late?.kind === 'refusal', 'only the leader whose log it is renews');
 });
 
-test('an acceptor that lost its disk votes only once its new log has caught up to votesFrom', () => {
+test('an acceptor that lost its disk votes only after it has caught up on the WAL again', () => {
   const acceptor = acceptorAt(100, { term: 4, generation: 1, votesFrom: { lastLogTerm: 4, flushLsn: 120 } });
   assert(!acceptor.isVoter && !acceptor.isBlank);
   acceptor.receive('a', vote(5, 1));

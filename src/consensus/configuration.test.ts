@@ -65,7 +65,7 @@ test('quorumLsn returns the highest LSN that a quorum has reached', () => {
   );
 });
 
-test('every safekeeper counts as a member until the first configuration exists', () => {
+test('isMember accepts any safekeeper while the configuration has version 0', () => {
   assert(isMember({ version: 0, members: [] }, 9));
   assert(!isMember({ version: 1, members: [1, 2] }, 9));
 });

@@ -141,7 +141,7 @@ test('term histories determine which log is more advanced and where two logs div
   assert.equal(highestCommonPoint(history, log([...START, { term: 3, startLsn: 100 }], 500)), 100);
 });
 
-test("pruning a leader's term history truncates only stale logs, and only to their commit LSN", () => {
+test('a pruned term history forces only stale acceptors to truncate, and only uncommitted WAL', () => {
   const terms = [100, 100, 150, 200, 200, 300, 350].map((startLsn, term) => ({ term, startLsn }));
   // The log is committed up to 300. Term 4 wrote the last committed bytes, and no WAL of term 5 is committed.
   const pruned = prunedHistory(terms, 300);
@@ -168,7 +168,7 @@ test("pruning a leader's term history truncates only stale logs, and only to the
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
 });
 
-test('hasReached compares only LSNs if a log ends where its term history has been pruned', () => {
+test('hasReached ignores terms if the log ends in the pruned part of its term history', () => {
   const pruned = [...START, { term: 4, startLsn: 200 }, { term: 5, startLsn: 300 }];
   assert(hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 150 }));
   assert(!hasReached(pruned, 150, { lastLogTerm: 2, flushLsn: 151 }));
@@ -199,7 +199,7 @@ test('a lost log is recreated once a majority of the other acceptors has recorde
   assert.deepEqual(actions, [{ kind: 'create', peer: 2, incarnation: 'aa', state }]);
 });
 
-test("a candidate creates a timeline's first logs only if no acceptor has used one before", () => {
+test('a candidate creates a timeline on the acceptors only if none reports having used it', () => {
   const origin = { startLsn: 100, mayCreate: true };
   const fresh = new ProposerState(THREE, origin);
   assert.deepEqual(fresh.absent(0, 'aa'), []);
