@@ -137,8 +137,8 @@ export class EarlierWal {
   }
 
   /**
-   * Fills in the WAL segment that contains the last checkpoint, from the first page that a replication slot needs up to
-   * `endLsn`.
+   * Fetches earlier WAL and writes it into the compute's pg_wal segment that contains the last checkpoint. The range
+   * starts at the first page in that segment that a replication slot needs, and ends at `endLsn`.
    */
   async #fillUp(neededLsn: Lsn, endLsn: Lsn, signal: AbortSignal): Promise<void> {
     const { instanceDir, timeline, user } = this.#options;

@@ -54,7 +54,10 @@ class Host {
     return { safekeepers: fixedSafekeepers([address]), token };
   }
 
-  /** Returns a new OwnWal, as after a restart of the platform. */
+  /**
+   * Returns a new `OwnWal`, the object that recovers a compute's unsent WAL. It has no state in memory, as after a
+   * restart of the platform.
+   */
   ownWal(): OwnWal {
     const pageserver = { withToken: () => ({ timelineIdentity: async () => ({ ...this.timeline, hasWal: true }) }) };
     const issuer = new Issuer({ secret: SECRET });
@@ -68,8 +71,8 @@ class Host {
   }
 
   /**
-   * Leaves the state of a crashed compute that has unsent WAL. Its pg_wal has the bytes `local`, its marker file
-   * exists, and the safekeeper has the WAL only up to `broughtLsn`.
+   * Simulates a compute that crashed before it had sent all its WAL. Afterwards, its pg_wal has the bytes `local`, the
+   * marker file for unsent WAL exists, and the safekeeper has the WAL only up to `broughtLsn`.
    */
   async crash(wal: SyntheticWal, local: Buffer, broughtLsn: Lsn, mayCreate = false): Promise<void> {
     const proposer = await this.lead(mayCreate);
@@ -132,8 +135,9 @@ test('after any crash, the safekeeper gets all flushed WAL and no torn record', 
         await proposer.close();
         const disk = Buffer.concat([local, Buffer.alloc(wal.bytes.length)]).subarray(0, wal.bytes.length);
         const firstWrong = disk.findIndex((byte, at) => byte !== wal.bytes[at]);
-        // Recovery may return WAL up to the first wrong byte, which can be past the flushed LSN because unflushed bytes
-        // may be correct by chance. Round up to eight bytes, because wrong padding does not invalidate a record.
+        // Compute the highest LSN that recovery may reach: the first byte on disk that differs from the generated WAL.
+        // That can be past the flushed LSN, because unflushed bytes may be correct by chance. Round up to eight bytes,
+        // because wrong padding does not invalidate a record.
         const rightLsn = wal.startLsn + (firstWrong === -1 ? disk.length : maxAlign(firstWrong));
         assert(startLsn >= (wal.ends.findLast((end) => end <= flushedLsn) ?? wal.startLsn));
         assert([wal.startLsn, ...wal.ends].includes(startLsn) && startLsn <= rightLsn);

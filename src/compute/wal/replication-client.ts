@@ -24,9 +24,9 @@ import {
 } from '../../postgres/wire.ts';
 import { ScramClient } from '../../postgres/scram.ts';
 
-const TYPE_COPY_DATA = 0x64; // 'd' (CopyData)
-const KIND_WAL = 0x77; // 'w' (XLogData)
-const KIND_KEEPALIVE = 0x6b; // 'k' (keepalive)
+const TYPE_COPY_DATA = 0x64; // 'd' (CopyData): wraps each streaming message
+const KIND_WAL = 0x77; // 'w' (XLogData): a message with WAL
+const KIND_KEEPALIVE = 0x6b; // 'k': the server's keepalive message
 const KIND_STATUS = 0x72; // 'r' (standby status update)
 const MESSAGE_HEADER_BYTES = 5;
 const WAL_HEADER_BYTES = 25;
@@ -122,11 +122,11 @@ export class ReplicationClient {
     for (;;) {
       const message = await this.#next();
       if (message.type === 'E') throw failure(decodeErrorResponse(message.payload).message);
-      if (message.type === 'W') break; // 'W' is CopyBothResponse
+      if (message.type === 'W') break; // 'W' is CopyBothResponse, which starts the stream
     }
     if (this.#closeReason !== undefined) throw failure(this.#closeReason);
     this.#handlers = handlers;
-    // Process the data that arrived together with the response.
+    // Process any WAL messages that arrived in the same read as the response to START_REPLICATION.
     const early = this.#received.splice(0).map(({ type, payload }) => encodeMessage(type, payload));
     this.#streamBytes(Buffer.concat([...early, this.#reader.takeRest()]));
   }
@@ -171,7 +171,8 @@ export class ReplicationClient {
       const { type, payload } = await this.#next();
       if (type === 'E') throw failure(decodeErrorResponse(payload).message);
       if (type === 'Z') return;
-      if (type === 'K') this.#serverPid = payload.readUInt32BE(0); // 'K' is BackendKeyData
+      // 'K' is BackendKeyData, which starts with the server's PID
+      if (type === 'K') this.#serverPid = payload.readUInt32BE(0);
       if (type !== 'R') continue;
       const kind = payload.readUInt32BE(0);
       const text = payload.toString('utf8', 4);

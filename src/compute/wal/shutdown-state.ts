@@ -67,8 +67,9 @@ export interface ShutdownWal {
 }
 
 /**
- * Encodes a stopped Postgres' non-WAL state, such as statistics, as WAL that starts at `lsn`. Throws if the control
- * file's checkpoint does not end at `lsn`, because the records after that checkpoint are unknown.
+ * Encodes the state that a stopped Postgres has outside its WAL, such as statistics, as new WAL records that start at
+ * `lsn`. Throws unless the checkpoint in the control file ends exactly at `lsn`, because this function does not know
+ * what any WAL after that checkpoint contains.
  */
 export function encodeShutdownState(instanceDir: string, lsn: Lsn, state: ShutdownState): ShutdownWal {
   const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));

@@ -29,8 +29,8 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
    */
   readonly isUnhurried?: boolean;
   /**
-   * Returns whether the branch has read replicas. If so, and Postgres sends WAL in batches (`isUnhurried`), WAL is
-   * requested between the batches too (shim/wal/walsender.c).
+   * Returns whether the branch has read replicas. It matters when Postgres sends WAL in batches (`isUnhurried`): with
+   * replicas, WAL is also requested between batches, so that they do not lag (shim/wal/walsender.c).
    */
   readonly isFollowed?: () => boolean;
 }
@@ -41,14 +41,14 @@ const RECONNECT_DELAY_MS = 50;
 /** The interval of status updates. Postgres drops a standby that is silent for wal_sender_timeout. */
 const STATUS_INTERVAL_MS = 10_000;
 /**
- * When WAL is throttled, a delay shorter than this is skipped, because it is not worth a timer. Only later WAL with a
- * longer delay is then held back.
+ * The shortest pause in reading WAL that backpressure applies. A shorter pause is skipped, because it is not worth a
+ * timer.
  */
 const SLOW_MS_MIN = 1;
 const FOLLOWED_MS = 5;
 /**
- * Must match BATCH_MS in shim/wal/walsender.c. In batch mode, Postgres sends WAL at this interval, and whenever it gets
- * a status update.
+ * When commits do not wait for the safekeepers, Postgres sends WAL in batches: at this interval, and whenever it gets a
+ * status update. Must match BATCH_MS in shim/wal/walsender.c.
  */
 const BATCH_MS = 500;
 /** Pinning the walsender to a CPU is delayed, so that it does not slow down a Postgres that has just started. */
@@ -111,7 +111,8 @@ export class WalPush {
   }
 
   /**
-   * Starts streaming WAL to the proposer after `afterMs`, like `startWalPush`. If this throws, the stream is closed.
+   * Waits `afterMs`, then connects to Postgres and starts streaming its WAL to the proposer. On failure, ends the
+   * stream for good and throws.
    */
   async start(afterMs = 0): Promise<void> {
     try {
