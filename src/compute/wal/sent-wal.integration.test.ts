@@ -303,7 +303,7 @@ class World {
 
 for (let run = 0; run < RUNS; run++) {
   const seed = SEED + run;
-  test('safekeepers get only correct WAL despite link faults and member changes', async (context) => {
+  test('safekeepers receive only correct WAL despite network faults and membership changes', async (context) => {
     context.diagnostic(`STRATA_TEST_SEED=${seed}`);
     const world = new World(seed);
     await world.start(context);

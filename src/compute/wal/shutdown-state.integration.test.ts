@@ -95,7 +95,7 @@ test('oversized Postgres statistics are left out of the WAL appended after a shu
   assert.ok(lengthWith(Buffer.alloc(1000)) > lengthWith(undefined));
 });
 
-test('a page image in a WAL record round-trips, wherever the page has zeros', () => {
+test('a page image survives encoding as a WAL record, wherever its run of zero bytes is', () => {
   const pages = [
     Buffer.alloc(BLOCK_SIZE),
     Buffer.alloc(BLOCK_SIZE, 1),
