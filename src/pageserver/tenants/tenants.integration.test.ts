@@ -118,7 +118,7 @@ describe('a project moves between pageservers without losing data', () => {
     assert.equal(second.timelines.find(TIMELINE)?.timelineId, undefined);
   });
 
-  test("a pageserver that has lost a project cannot release the project's WAL", async () => {
+  test('after a project moves, its old pageserver cannot make safekeepers delete WAL', async () => {
     const [retained, end] = [START_LSN + RECORD_BYTES, START_LSN + 2 * RECORD_BYTES];
     const timeline = first.timelines.get(TIMELINE);
     for (const lsn of [retained, end]) {
