@@ -9,7 +9,7 @@ const ADDRESSES = {
   consoleUrl: 'http://127.0.0.1:55480/#sign-in=code',
 };
 
-test('startup prints secrets only where they are safe: never to a log', () => {
+test('startup output that goes to a log omits the password and the sign-in link', () => {
   const printed = (reader: Reader) => readyOutput(ADDRESSES, reader, false);
   assert.equal(printed('terminal').stderr, `open the console in a browser: ${ADDRESSES.consoleUrl}`);
   assert.equal(printed('program').stdout, `${ADDRESSES.connectionString}\n${ADDRESSES.apiUrl}\nready`);
