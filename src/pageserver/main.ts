@@ -72,15 +72,15 @@ export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
   /** The service that attaches and detaches projects. Defined only in a cluster. */
   readonly tenants: TenantService | undefined;
   metrics(): readonly Metric[];
-  /** Frees caches and large memory layers when the pageserver is idle. */
+  /** Frees the memory of caches and large in-memory layers when the pageserver is idle. */
   readonly resting: IdleHooks;
   /** Stops serving and ingesting, flushes what is in memory and closes. */
   close(): Promise<void>;
 }
 
 /**
- * How long to wait for the data directory lock. A predecessor whose supervisor was just killed uploads what it can
- * before it exits.
+ * How long to wait for the data directory lock. The previous pageserver may still hold it: when its supervisor is
+ * killed, it uploads what it can before it exits.
  */
 const LOCK_WAIT_MS = 20_000;
 const FLUSH_CHECK_MS = 10_000;
@@ -250,8 +250,8 @@ async function openTimelines(
 }
 
 /**
- * Resolves to whether layers may be evicted, after checking the object store for lost objects. In a cluster, that check
- * runs per project instead, when the project is attached.
+ * Checks at startup whether the object store has lost objects, and resolves to true if local layers may now be evicted.
+ * In a Strata cluster, this function skips the check, because each project is checked when it is attached.
  */
 async function checkStore(
   config: PageserverConfig,

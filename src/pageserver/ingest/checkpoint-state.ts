@@ -228,8 +228,8 @@ export class CheckpointTracker {
     Object.assign(to, from, { oldestMulti, oldestMultiDb });
     this.advanceOldestMultixact(from.oldestMulti, from.oldestMultiDb);
     if (shutdown) return;
-    // An online checkpoint records the counters from when it began, and later WAL may have advanced them. Restore the
-    // previous values, and take the checkpoint's only where they are ahead.
+    // An online checkpoint records the counters as of its start, and the WAL since then may have advanced them. Undo
+    // the assignment above, and use a counter from the checkpoint only if it is ahead of the tracked value.
     Object.assign(to, { nextOid, nextMulti, nextMultiOffset, oldestXid, oldestXidDb });
     Object.assign(to, { oldestCommitTsXid, newestCommitTsXid, logicalDecodingEnabled });
     to.nextXid = Math.max(nextXid, from.nextXid);

@@ -65,8 +65,8 @@ export async function prepareCopy(
     return [writer.get(databaseKey(fromSpc, fromDb)) ?? Buffer.alloc(0), found] as const;
   }, repair);
   await writer.putBulk(copiedPages(writer, change, forks, repair), endLsn, signal);
-  // Read the new database's keys now, so that the layers that ingesting the record needs are on disk. They may have
-  // been evicted during the copy. If ingest found one missing, it would repeat the whole copy.
+  // Read the new database's keys now, to download any layers that were evicted during the copy. Ingesting the CREATE
+  // DATABASE record reads the same keys, and a missing layer at that point would make it repeat the whole copy.
   await readWithRepair(() => void directoryOf(writer, change.spc, change.db), repair);
   return { endLsn, map, forks };
 }
@@ -96,8 +96,8 @@ async function* copiedPages(
 }
 
 /**
- * Applies the WAL record of a FILE_COPY database creation: creates the forks, which makes the previously copied pages
- * visible.
+ * Ingests the WAL record of CREATE DATABASE with STRATEGY FILE_COPY. `prepareCopy` has already written the new
+ * database's pages. This stores the sizes of its relation forks, which makes those pages visible.
  */
 export function copyDatabase(
   writer: TimelineWriter,

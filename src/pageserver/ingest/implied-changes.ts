@@ -47,7 +47,10 @@ import { storageChanges } from './storage.ts';
 import { transactionChanges } from './transaction.ts';
 import { standbyChanges, xlogChanges } from './xlog.ts';
 
-/** Returns the record's implied changes. Throws IngestError for a record that cannot be interpreted. */
+/**
+ * Returns the changes that a WAL record implies beyond the blocks that it references. Throws IngestError if the record
+ * cannot be interpreted.
+ */
 export function impliedChanges(record: WalRecord, version: PgVersion): readonly Change[] {
   switch (record.rmid) {
     case RM_HEAP:

@@ -11,7 +11,7 @@ import type { WalRecord } from '../../postgres/wal/record.ts';
 
 export class IngestError extends Error {
   override name = 'IngestError';
-  /** The start LSN of the record. */
+  /** The start LSN of the WAL record that could not be ingested. */
   readonly lsn: Lsn;
 
   constructor(record: WalRecord, reason: string) {

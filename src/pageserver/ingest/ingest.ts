@@ -78,7 +78,8 @@ export class Ingest {
     this.#prepared = new PreparedTransactions(writer);
     this.#origins = new ReplicationOrigins(writer);
     this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state), this.#version);
-    // A previous `Ingest` of this timeline may still hold the tail of the WAL index in memory, so flush it.
+    // A previous `Ingest` of this timeline may still hold the newest entries of the WAL index (record boundaries and
+    // commit times) in memory. Store them before a new index writer starts.
     writer.beforeFlush?.();
     this.#index = new WalIndexWriter(writer);
     writer.beforeFlush = () => this.#index.flush();
@@ -149,7 +150,10 @@ export class Ingest {
     return timeUs;
   }
 
-  /** Applies the record's implied changes. Returns the commit time if the record is a commit. */
+  /**
+   * Applies the changes that a WAL record implies beyond the blocks that it references, such as transaction statuses.
+   * Returns the commit time if the record is a commit.
+   */
   #takeChanges(record: WalRecord): number | undefined {
     const changes = impliedChanges(record, this.#version);
     let commitTimeUs: number | undefined;

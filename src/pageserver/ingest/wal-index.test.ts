@@ -23,7 +23,10 @@ interface TestRecord {
   readonly timeUs?: number | undefined;
 }
 
-/** A timeline of synthetic records, indexed in the same way as by ingest. */
+/**
+ * A timeline of synthetic WAL records. It builds its WAL index (record boundaries and commit times) in the same way as
+ * ingest.
+ */
 class TestTimeline {
   readonly store: MemoryTimeline;
   readonly records: TestRecord[] = [];

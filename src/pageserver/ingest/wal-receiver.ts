@@ -71,8 +71,9 @@ interface Reception {
   /** The currently open WAL stream, if any. */
   stream: Stream | undefined;
   /**
-   * The number of stalled streams since the timeline last fell behind. Each stall doubles the next timeout, because a
-   * safekeeper may be fetching offloaded WAL.
+   * The number of this timeline's WAL streams that have stalled since ingest last fell behind the safekeepers. Each
+   * stall doubles the timeout of the next stream, because a safekeeper may be slow only while it downloads offloaded
+   * WAL.
    */
   stallCount: number;
   /** The safekeeper whose stream was last replaced because it was silent. */
@@ -110,7 +111,10 @@ export class WalReceiver {
    * The channel for reporting ingest progress to each safekeeper, or undefined while that safekeeper is disconnected.
    */
   readonly #told: (FeedbackChannel | undefined)[] = [];
-  /** All safekeepers ever configured. A removed safekeeper keeps its position in this array. */
+  /**
+   * Every safekeeper that this WAL receiver was ever configured with. A removed safekeeper stays in the array, so that
+   * the array indexes of the others do not change.
+   */
   readonly #safekeepers: { readonly address: SafekeeperAddress; readonly gone: AbortController }[] = [];
   readonly #stopped = new AbortController();
   readonly #running = new Set<Promise<void>>();
@@ -182,8 +186,8 @@ export class WalReceiver {
   }
 
   /**
-   * Drops a detached timeline's receive state, except its commit LSNs. The safekeepers do not repeat those when the
-   * timeline is attached again.
+   * Stops receiving WAL for a timeline that was detached from this pageserver. The commit LSNs that the safekeepers
+   * reported for it are retained, because they are not reported again if the timeline is reattached.
    */
   timelineDetached(timelineId: string): void {
     const commitLsns = this.#receptions.get(timelineId)?.commitLsns;
@@ -363,8 +367,8 @@ export class WalReceiver {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
         reception.ingest ??= new Ingest(timeline);
-        // The slow work before a record is ingested, such as copying a database, may take minutes. If the WAL stream is
-        // dropped meanwhile, the WAL after the record is requested again.
+        // Some records need slow preparation before they are ingested, such as copying a database, which may take
+        // minutes. If the WAL stream is dropped in that time, the WAL after the record is requested again.
         const preparing = reception.ingest.prepare(record, { signal: this.#stopped.signal, repair });
         if (preparing !== undefined) await prepared(preparing, timeline);
         reception.ingest.ingest(record);
@@ -374,8 +378,8 @@ export class WalReceiver {
         if (!(error instanceof LayerCorruptError)) {
           throw new IngestStopped(error instanceof Error ? error : new Error(String(error)));
         }
-        // Ingest needs a layer that is evicted or corrupt. Nothing of the record was stored, so after the layer is
-        // restored, the stream restarts at this record.
+        // Ingest tried to read a layer that is evicted or corrupt. Nothing from this WAL record was stored. Restore the
+        // layer, and then restart the WAL stream at this record.
         await this.#options.timelines.repair(error).catch((reason: unknown) => {
           throw isTransient(reason) ? reason : new IngestStopped(error);
         });

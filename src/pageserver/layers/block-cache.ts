@@ -37,7 +37,10 @@ export class BlockCache {
   readonly #scanned: GenerationCache<Buffer>;
   /** Reusable block memory, by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
-  /** The memory of blocks that were evicted since the last `recycle`. */
+  /**
+   * The memory of blocks that were evicted from this cache since the last call of `recycle`. It cannot be reused before
+   * the next call.
+   */
   #left: ArrayBufferLike[] = [];
   /**
    * The total memory allocated by the block cache: cached blocks, reusable memory (`#free`) and recently evicted blocks

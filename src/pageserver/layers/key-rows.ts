@@ -1,10 +1,10 @@
 /**
- * The keys of a memory layer, stored as rows in a typed array. Each row holds the key's newest entry, its entry count,
- * and the changes since its last image.
+ * The key table of an in-memory layer. Each key is one fixed-size row in a typed array. The row holds the location of
+ * the key's newest entry, its entry count, and the number of changes since its last image.
  *
  * A lookup has two steps. First the key's fork (all fields but the block number) is mapped to a small number, through a
  * short cache and then a map. Then that number and the block are looked up in an open-addressing hash table with linear
- * probing. A row is contiguous, so a lookup touches two cache lines. Each key takes 24 bytes, plus 8 to 16 in the
+ * probing. A row is contiguous, so a lookup touches two cache lines. Each key takes 24 bytes, plus 8 to 16 in the hash
  * table.
  */
 
@@ -31,7 +31,7 @@ const ROW_WORDS = 6;
 /** The approximate memory use per key of an in-memory layer. */
 export const KEY_ROW_BYTES = ROW_WORDS * 4 + 12;
 
-/** A key without its block number. */
+/** All fields of a storage key (key.ts) except the block number. */
 export interface ForkKey {
   readonly kind: number;
   readonly spc: number;
@@ -50,7 +50,10 @@ interface Fork extends ForkKey {
 export class KeyRows {
   #count = 0;
   #rows = new Int32Array(ROWS_MIN * ROW_WORDS);
-  /** The hash table. Each slot holds a row number + 1, or 0 if empty. It is at most half full. */
+  /**
+   * The hash table that maps a key to its row in `#rows`. Each slot holds the row number + 1, or 0 if the slot is
+   * empty. The table is at most half full.
+   */
   #table = new Int32Array(ROWS_MIN * 2);
   readonly #expectedCount: number;
   readonly #forkList: Fork[] = [];
@@ -58,8 +61,8 @@ export class KeyRows {
   readonly #forkCache: (Fork | undefined)[] = Array.from({ length: FORK_CACHE_SIZE }, () => undefined);
 
   /**
-   * `expectedCount` is the expected final number of keys. Once the table has `ROWS_EXPECTING` rows, it grows to that
-   * size in one step.
+   * `expectedCount` is the number of keys that the in-memory layer is expected to reach. Once this key table has
+   * `ROWS_EXPECTING` rows, it grows to that size in one step.
    */
   constructor(expectedCount: number) {
     this.#expectedCount = expectedCount;
@@ -140,8 +143,9 @@ export class KeyRows {
     if (forks.length === 0) return new Int32Array(0);
     const ranks = new Int32Array(this.#forkList.length).fill(NONE);
     for (const [rank, fork] of forks.entries()) ranks[fork.number] = rank;
-    // Pack each key's fork (as its position in sort order) and block number into one number, to use the fast native
-    // sort. The keys' rows are looked up again afterwards.
+    // Pack each key into one number, so that the fast native numeric sort can be used. The high part is the rank of the
+    // key's relation fork in sort order, and the low part is its block number. After sorting, each key's row is looked
+    // up again in the hash table.
     const places = new Float64Array(this.#count);
     let count = 0;
     for (let row = 0; row < this.#count; row++) {

@@ -84,7 +84,7 @@ interface OpenLayer {
 export class LayerFile implements ValueSource {
   readonly description: LayerDescription;
   readonly path: string;
-  /** True if the whole file is believed to be on the local disk. */
+  /** True if the whole layer file is on the local disk, as far as the pageserver knows. */
   isLocal = true;
   /** The downloaded pieces of a layer that is only partly on the local disk. */
   partial: PartialLayer | undefined;

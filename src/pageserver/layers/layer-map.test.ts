@@ -141,8 +141,8 @@ describe("the map from keys and LSNs to a timeline's layers", () => {
             }
           }
           assert.deepEqual(chain.values, expected);
-          // If the key has no value that can be read without older ones, the search's end reason (`chain.end`) may be
-          // `floor` or undefined.
+          // If the test expects no particular reason for the end of the search, accept both `floor` and undefined in
+          // `chain.end`. This is the case when the key has no value that can be read without older ones.
           if (end !== undefined || (chain.end !== 'floor' && chain.end !== undefined)) assert.equal(chain.end, end);
         }
         const layers = [...map.all()];

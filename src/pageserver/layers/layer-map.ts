@@ -28,7 +28,10 @@ interface Run {
 }
 
 export class LayerMap {
-  /** The layer runs, sorted by descending end LSN and then by descending start LSN. */
+  /**
+   * The delta layers and the image layers, grouped into runs of layers with the same LSN range. Runs are sorted by
+   * descending end LSN, and then by descending start LSN.
+   */
   readonly #deltas: Run[] = [];
   readonly #images: Run[] = [];
   #minStarts: Float64Array | undefined;

@@ -34,8 +34,9 @@ import type { ForkKey } from './key-rows.ts';
 import type { LayerWriter } from './layer-writer.ts';
 
 /**
- * A new full image of a page is stored after this many changes if they total at least 8 KiB, or after `HOT_CHANGES_MAX`
- * changes of any size. At most 407 index tuples fit on a page, so merely filling a page does not trigger an image.
+ * A new full image of a page is stored after this many changes to it if they total at least 8 KiB, or after
+ * `HOT_CHANGES_MAX` changes of any size. This value is just above 407, the most index tuples that fit on a page, so
+ * that merely filling a page does not trigger an image.
  */
 export const HOT_CHANGES = 408;
 export const HOT_CHANGES_MAX = 512;
@@ -62,8 +63,8 @@ const NONE = -1;
 const BYTES_LOOP_MAX = 16;
 
 /**
- * A key of an in-memory layer and its entries, oldest first. `places[start]` up to but excluding `places[end]` hold the
- * entries' locations in the layer's memory.
+ * A key of an in-memory layer, with its entries, oldest first. The entries' locations in the layer's memory are the
+ * elements `[start, end)` of `places`.
  */
 export interface KeyEntries {
   readonly key: Key;
@@ -263,9 +264,9 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Prefetches the given entries into the CPU cache. They are scattered, and a cache miss costs as much as writing an
-   * entry; this loop overlaps the misses. The result is meaningless, but the caller must keep it, or the compiler would
-   * remove the loads.
+   * Prefetches the given entries of the in-memory layer into the CPU cache. The entries are scattered in memory, and
+   * one cache miss costs as much as writing an entry to a file. Loading them in a tight loop lets the CPU overlap the
+   * misses. The return value is meaningless, but the caller must store it, or the compiler would remove the loads.
    */
   touch(places: Int32Array, start: number, end: number): number {
     let seen = 0;

@@ -477,7 +477,10 @@ function swapPosting(record: WalRecord, newItem: Buffer, page: Buffer, posting: 
   return split;
 }
 
-/** Appends the heap pointers of a tuple to scratchTids at `length`; returns the new length in bytes. */
+/**
+ * Copies a B-tree tuple's heap pointers (TIDs) into the `scratchTids` buffer, at byte offset `length`. Returns the
+ * buffer's new used length, in bytes.
+ */
 function collectTids(page: Buffer, tuple: number, length: number): number {
   const posting = isPosting(page, tuple);
   const from = posting ? tuple + readBlockId(page, tuple) : tuple;

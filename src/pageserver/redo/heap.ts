@@ -133,7 +133,7 @@ function redoInsert(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;
   addTuple(page, record, block.blk, getU16(record.bytes, main), block.dataOffset, end);
   if ((flags & INSERT_ALL_VISIBLE_CLEARED) !== 0) setPageFlag(page, PD_ALL_VISIBLE, false);
-  // No known single-tuple insert sets ALL_FROZEN_SET, but Postgres 15 and 16 handle the flag in redo.
+  // Handle ALL_FROZEN_SET as the redo of Postgres 15 and 16 does, although no known single-tuple insert sets that flag.
   if ((flags & INSERT_ALL_FROZEN_SET) !== 0) setPageFlag(page, PD_ALL_VISIBLE, true);
 }
 

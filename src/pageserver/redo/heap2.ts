@@ -283,8 +283,8 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
     lower += ITEM_ID_SIZE;
     to.setUint32(upper + XMIN, xid, true);
     to.setUint32(upper + CTID, ctidBlock, true);
-    // Write the ctid's offset number with infomask2, and then infomask with hoff. The body overwrites the fourth byte
-    // of the second word.
+    // Fill the header with two 32-bit writes. The first has the ctid's offset number and infomask2. The second has
+    // infomask, hoff and one extra byte, which the copy of the tuple body then overwrites.
     to.setInt32(upper + CTID + 4, item | (from.getUint16(at + 2, true) << 16), true);
     to.setInt32(upper + INFOMASK, (from.getInt32(at + 3, true) >>> 8) & ~COMBOCID, true);
     copyBytes(from, body, to, upper + TUPLE_HEADER_SIZE, bodyLength);

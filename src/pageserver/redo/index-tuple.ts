@@ -76,7 +76,10 @@ export function deleteItems(page: Buffer, bytes: Buffer, start: number, count: n
   pageIndexMultiDelete(page, readOffsets(bytes, start, count));
 }
 
-/** Copies an array of offset numbers out of a record, where it may be unaligned. */
+/**
+ * Copies an array of u16 offset numbers out of a WAL record. A copy is needed because the array may be unaligned in the
+ * record.
+ */
 export function readOffsets(bytes: Buffer, start: number, count: number): Uint16Array {
   const offsets = new Uint16Array(count);
   for (let i = 0; i < count; i++) offsets[i] = bytes.readUInt16LE(start + i * 2);

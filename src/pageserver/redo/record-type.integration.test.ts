@@ -150,8 +150,8 @@ for (const pgBinDir of BIN_DIRS) {
 }
 
 /**
- * Asserts that Strata's description of each WAL record equals Postgres', apart from the parts in `LEFT_OUT`, and that
- * all common record types have one.
+ * Asserts that Strata describes each WAL record in the same words as Postgres, apart from the parts that match
+ * `LEFT_OUT`. Also asserts that every common record type gets a description.
  */
 function assertDescriptions(records: readonly RecordSummary[], theirs: readonly string[], version: PgVersion): void {
   const described = new Set<string>();

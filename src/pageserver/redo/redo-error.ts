@@ -13,7 +13,7 @@ export class RedoError extends Error {
   readonly rmgr: string;
   /** The pg_waldump name of the record's type, or its info bits if the type is unknown. */
   readonly recordType: string;
-  /** The start LSN of the record. */
+  /** The start LSN of the WAL record that could not be replayed. */
   readonly lsn: Lsn;
 
   constructor(rmgr: string, recordType: string, lsn: Lsn, reason: string, options?: ErrorOptions) {

@@ -65,7 +65,7 @@ export function applyRecord(page: Buffer, record: WalRecord, blockId: number, ve
     if (block === undefined) throw new PageError(`the record has no block ${blockId}`);
     if (block.hasImage && block.applyImage) {
       restoreImage(page, record, block);
-      // As in Postgres, an all-zero page does not get an LSN.
+      // The record's LSN is set below only if the restored page is not all zeros, as in Postgres.
       if (record.rmid === RM_GIST) redoGistOnImage(page, record, blockId, version);
       if (!pageIsNew(page)) setPageLsn(page, record.endLsn);
       return;

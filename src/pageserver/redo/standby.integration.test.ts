@@ -242,7 +242,8 @@ class Comparison {
       return;
     }
     const isMap = fork.fork === FORK_VM;
-    // Visibility map bits are cleared without setting the LSN. Every other page must have the LSN of its last record.
+    // Compare the page LSNs, except on visibility map pages, whose bits are cleared without setting the LSN. Every
+    // other page must have the LSN of the last WAL record that changed it.
     if (!isMap && pageLsn(theirs) !== pageLsn(ours)) {
       this.differences.push(`${name} has LSN ${pageLsn(ours)}, the standby's ${pageLsn(theirs)}`);
       return;

@@ -75,8 +75,8 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   function use(disk: string): void {
     disks = [...disks.filter((each) => each !== disk), disk].slice(-3);
-    // After a switch of disks, only uploaded data is expected to survive. WAL that was flushed only to the previous
-    // disk is ingested again.
+    // When the pageserver switches to another disk, only uploaded data is expected to survive. WAL that was flushed
+    // only to the previous disk is ingested again.
     flushedLsn = confirmedLsn;
   }
 

@@ -13,7 +13,7 @@ import type { ObjectStore } from '../../object-store/object-store.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { OnStep } from '../step.ts';
 
-/** Deletes either one object, or all objects under `prefix` other than `except`. */
+/** A request to delete from the object store either one object, or all objects under `prefix` other than `except`. */
 export type Deletion =
   | { readonly kind: 'object'; readonly name: string }
   | { readonly kind: 'prefix'; readonly prefix: string; readonly except: string | undefined };

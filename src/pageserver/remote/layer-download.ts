@@ -1,4 +1,7 @@
-/** Downloads a layer for as long as its bytes keep arriving. */
+/**
+ * Downloads a layer from the object store. The download has no overall time limit, and times out only if its bytes stop
+ * arriving.
+ */
 import { hasChanged, startTimeLimit } from '../../base/time-limit.ts';
 import { type Downloaded, type ObjectStore, ObjectStoreError } from '../../object-store/object-store.ts';
 import { noteRepairProgress } from '../timeline/repair-progress.ts';

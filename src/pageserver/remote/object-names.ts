@@ -21,7 +21,7 @@ export interface IndexName {
 export interface LayerName {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** The result of `layerFileName` (layers/layer-format.ts). */
+  /** The name of the layer's local file, as returned by `layerFileName` (layers/layer-format.ts). */
   readonly fileName: string;
   readonly generation: number;
 }

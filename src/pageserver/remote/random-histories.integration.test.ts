@@ -1,13 +1,13 @@
 /**
- * Runs random histories of several pageservers on one object store.
+ * Runs random sequences of operations and faults on several pageservers that share one object store.
  *
  * The operations are writes, flushes, compaction, garbage collection, eviction, and creating and deleting branches. The
- * faults are crashes at any step, lost or stale disks, stale pageservers that keep running, an unreachable supervisor,
- * and a store that fails, loses responses and applies puts late.
+ * faults are crashes at any step, lost or outdated disks, replaced pageservers that keep running, an unreachable
+ * supervisor, and an object store that fails, loses responses and applies writes late.
  *
- * A timeline's WAL is deleted as soon as any pageserver reports a remoteConsistentLsn beyond it. A starting pageserver
- * must find every acknowledged branch, at or beyond the start of its remaining WAL, and every read must match the
- * model. A stale pageserver must return correct data or fail.
+ * The test deletes a timeline's WAL as soon as any pageserver reports a remoteConsistentLsn beyond it. A starting
+ * pageserver must find every acknowledged branch, at or beyond the start of its remaining WAL. Every read must match
+ * the test's in-memory record of what was written. A replaced pageserver must return correct data or fail.
  *
  * STRATA_TEST_SEED and STRATA_TEST_RUNS set the seed and the number of runs.
  */
@@ -225,7 +225,8 @@ class World {
   }
 
   /**
-   * Writes a record's large set of pages directly to layer files. Returns false if the record cannot be ingested now.
+   * Writes the pages that one WAL record changes in `COPIED_REL` directly to layer files, bypassing memory. Returns
+   * false if the record cannot be ingested now.
    */
   async putBulk(node: TestNode, timeline: Timeline, puts: ModelTimeline['puts'], lsn: number): Promise<boolean> {
     const bulk = puts.filter(({ key }) => key.rel === COPIED_REL).map(({ key, value }): KeyValue => [key, value]);
@@ -294,8 +295,8 @@ class World {
       await node.timelines.create({ tenantId: TENANT, timelineId: id(n), ...at });
       branch.isKnown = true;
     } catch {
-      // The creation failed, but the branch may exist anyway. If the running pageserver does not have it, stop tracking
-      // it, like a real caller that gives up and never uses the branch.
+      // The call failed, but the branch may have been created anyway. If the pageserver is alive and does not have the
+      // branch, remove it from the test's list of branches. A real caller would likewise give up and never use it.
       if (node.timelines.find(id(n)) === undefined && !node.isDead) this.forget(branch);
     }
   }
@@ -453,7 +454,8 @@ class World {
 }
 
 /**
- * Omits the relation size keys. Garbage collection drops unreadable values, and fork sizes do not change in this test.
+ * Removes the relation size keys from entries that are to be compared. Fork sizes never change in this test, and
+ * garbage collection may drop size values that can no longer be read.
  */
 function withoutSizes(entries: readonly (readonly [Key, Buffer])[]): (readonly [Key, Buffer])[] {
   return entries.filter(([{ kind }]) => kind !== KEY_KIND.relationSize);

@@ -43,8 +43,8 @@ export interface ReconcileOptions {
   readonly store: ObjectStore;
   readonly generations: Generations;
   /**
-   * If true, a local layer is reused without checking its CRC32, provided that the local copy of the last uploaded
-   * index lists it too. Reads still verify each block.
+   * If true, a local layer file is reused without checking its CRC32, provided that it is listed in this disk's copy of
+   * the last uploaded timeline index. Reads still verify the checksum of each block.
    */
   readonly trustsKnownLayers?: boolean;
   readonly log: Logger;
@@ -53,7 +53,7 @@ export interface ReconcileOptions {
 
 export interface ReconcileResult {
   readonly generation: number;
-  /** Every pageserver since this generation has used this disk (generation.ts). */
+  /** The first pageserver generation of the unbroken series that has used this disk (generation.ts). */
   readonly since: number;
   /**
    * The timelines whose newest index in the object store is unreadable, with the reason. They must not be served from
@@ -154,8 +154,8 @@ export async function adoptIndexes(
 }
 
 /**
- * Replaces the corrupt local indexes of these timelines with the uploaded ones. If that fails, it logs the error and
- * leaves the timeline unchanged.
+ * Replaces the corrupt local index files of these timelines with their indexes from the object store. If that fails for
+ * a timeline, logs the error and leaves the timeline unchanged.
  */
 export async function replaceCorruptIndexes(
   options: Omit<ReconcileOptions, 'generations'>,
@@ -210,8 +210,8 @@ async function adoptIndex(
   }
   onStep?.('other layers removed');
   const retainedPath = join(directory, CACHED_INDEX_NAME);
-  // Replace an existing local copy of the uploaded index durably. An old copy must not reappear after a power cut,
-  // because the objects that it lists may have been deleted since.
+  // If a local copy of the uploaded timeline index exists, replace it with an fsync. Otherwise the old copy could
+  // reappear after a power cut, and list objects that have since been deleted.
   if (existsSync(retainedPath)) await replaceFile(retainedPath, encodeRemoteIndex(index));
   else await cacheRemoteIndex(directory, encodeRemoteIndex(index));
   await replaceFile(indexPath, encodeTimelineIndex(timeline));

@@ -137,7 +137,7 @@ describe('a pageserver with an object store', () => {
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
     assert.equal(node.timelines.get(id(1)).remoteConsistentLsn, model.lastRecordLsn);
-    write(node, 50); // These records are not flushed, and must be ingested again.
+    write(node, 50); // The last 50 records are never flushed, so the next pageserver must ingest them again.
     await node.abandon();
     const empty = await start('b');
     assert.equal(empty.timelines.get(id(1)).lastRecordLsn, LSN + 500 * RECORD);
@@ -221,8 +221,8 @@ describe('a pageserver with an object store', () => {
     const attempts = new Map<string, number>();
     let indexCount = 0;
     store.plan = ({ operation, name }) => {
-      // Fail object deletions until two timeline indexes have been uploaded, so that the deletions run after both
-      // uploads.
+      // Make object deletions fail until two timeline indexes have been uploaded. The deletions are retried, and so run
+      // after both uploads.
       if (operation === 'deleteMany' && indexCount < 2) return { kind: 'error', errorKind: 'transient' };
       if (operation === 'put') {
         indexCount++;
@@ -536,7 +536,7 @@ describe('a pageserver with an object store', () => {
   test('an upload takes effect even if the local copy of its index cannot be written', async () => {
     const timeline = node.timelines.get(id(1));
     const place = join(timeline.directory, 'remote.partial');
-    mkdirSync(place); // A directory at this path makes the write fail, like a full disk.
+    mkdirSync(place); // The directory created above blocks the write of the index's local copy, as a full disk would.
     write(node, 300);
     await timeline.flush();
     assert(await node.remote.settled());

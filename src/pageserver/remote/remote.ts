@@ -43,12 +43,12 @@ export interface RemoteOptions {
   readonly generations: Pick<Generations, 'isLatest'>;
   readonly generation: number;
   /**
-   * Every pageserver since this generation has used this data directory, so no other disk has newer data
-   * (generation.ts).
+   * The first pageserver generation of the unbroken series that has used this data directory. No pageserver has run on
+   * another disk since then, so no other disk has newer data (generation.ts).
    */
   readonly since: number;
   readonly log: Logger;
-  /** The initial delay before a failed operation is retried. */
+  /** The initial delay before a failed request to the object store or the control plane is retried. */
   readonly retryDelayMs?: number;
   /**
    * The time after which a call of `stored`, which waits for a timeline's upload, is rejected if the upload keeps
@@ -58,7 +58,8 @@ export interface RemoteOptions {
   /** The limits on concurrent layer uploads and downloads, which all projects of a pageserver share. */
   readonly transfers?: Transfers;
   /**
-   * Objects are deleted only after this promise resolves, because the previous pageserver may still be reading them.
+   * The pageserver deletes nothing from the object store until this promise resolves, because the previous pageserver
+   * may still be reading those objects.
    */
   readonly mayDelete?: Promise<unknown> | undefined;
   readonly onStep?: OnStep;
@@ -215,8 +216,9 @@ export class Remote implements Remotes {
   }
 
   /**
-   * Resolves when the timeline's newest index in the object store comes from this pageserver's disk, and uploads one if
-   * necessary. The next pageserver then starts from this disk's history. Rejects in the same cases as `stored`.
+   * Ensures that the timeline's newest index in the object store was written from this pageserver's disk, by uploading
+   * an index if necessary. A later pageserver then continues from this disk's version of the timeline. Rejects in the
+   * same cases as `stored`.
    */
   async owned(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
@@ -250,7 +252,10 @@ export class Remote implements Remotes {
     });
   }
 
-  /** Like `delete`, for a timeline that is not on the local disk. Does nothing if the store lacks it too. */
+  /**
+   * Like `delete`, for a timeline that is not on the local disk. Does nothing if the object store does not have the
+   * timeline either.
+   */
   async deleteUnknown(timeline: Pick<UploadedTimeline, 'tenantId' | 'timelineId' | 'directory'>): Promise<void> {
     const { store, generation } = this.#options;
     const { tenantId, timelineId } = timeline;
@@ -332,8 +337,8 @@ export class Remote implements Remotes {
   }
 
   /**
-   * Downloads a byte range of the layer. Returns undefined if no uploaded index references it. Propagates the store's
-   * errors.
+   * Downloads a byte range of a layer. Returns undefined if no uploaded timeline index references the layer. Propagates
+   * object store errors.
    */
   async fetchRange(
     timeline: UploadedTimeline,
@@ -535,7 +540,8 @@ export class Remote implements Remotes {
       for (const [upload, { lsn, oldestLsn, deletions }] of asked) {
         if (lsn > 0) upload.timeline.setRemoteLsns(lsn, oldestLsn);
         if (deletions.length === 0) continue;
-        // Skip any object that an index references again, although it was unreferenced when its deletion was queued.
+        // Do not delete an object that was unreferenced when its deletion was queued, but that a timeline index now
+        // references again.
         const needed = upload.neededObjects();
         this.#deletions.add(deletions.filter((each) => each.kind === 'prefix' || !needed.has(each.name)));
       }

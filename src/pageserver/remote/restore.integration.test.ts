@@ -36,7 +36,7 @@ describe('an object store that has lost objects', () => {
     return node;
   }
 
-  /** Writes records, flushes them and waits for their upload. */
+  /** Writes `count` WAL records to the timeline, flushes them to a layer and waits for its upload. */
   async function write(count = 300): Promise<void> {
     const timeline = node.timelines.get(ROOT);
     for (let i = 0; i < count; i++) {
@@ -143,7 +143,8 @@ describe('an object store that has lost objects', () => {
     await node.close();
     rmSync(storePath(), { recursive: true });
     cpSync(join(root, 'copy'), storePath(), { recursive: true });
-    generations.latest++; // Another pageserver took a generation in between, but wrote nothing.
+    // Skip a generation number, as if another pageserver had started in between and written nothing.
+    generations.latest++;
     await start('a');
     assert.equal(node.timelines.get(ROOT).lastRecordLsn, model.lastRecordLsn, 'the disk’s state is the newer one');
     await lookAtStart();
@@ -165,7 +166,8 @@ describe('an object store that has lost objects', () => {
     assert.equal(after.indexes.length, 1);
     assert.deepEqual(await restore(), []);
     assert.deepEqual(await objects(), after, 'nothing is done when nothing is lost');
-    // A corrupt layer of the current generation is uploaded again under the same name.
+    // If the corrupt layer object was uploaded by the current pageserver generation, it is uploaded again under the
+    // same name.
     const own = after.layers.find((name) => name.endsWith('-00000002'))!;
     writeFileSync(pathOf(own), Buffer.alloc(readFileSync(pathOf(own)).length));
     assert.deepEqual(await restore([own]), []);

@@ -29,8 +29,8 @@ export interface RestoreOptions {
 const RETRY_MS = 1_000;
 
 /**
- * Queues an upload of the timeline's lost objects, and returns those that cannot be restored. `damaged` names objects
- * that are known to be corrupt. Propagates the store's errors.
+ * Uploads again the timeline's objects that the object store has lost, and returns those that cannot be restored. The
+ * upload is only queued. `damaged` names objects that are known to be corrupt. Propagates object store errors.
  */
 export async function restoreTimeline(
   { remote, repair, log }: RestoreOptions,
@@ -70,7 +70,10 @@ export async function removeUnfinished({ store, log }: Pick<StartupCheckOptions,
 
 export interface StartupCheckOptions extends RestoreOptions {
   readonly store: ObjectStore;
-  /** Limits the check for lost objects to this project, which has just been attached. */
+  /**
+   * If set, only this project is checked for objects that the object store has lost. Used when the project has just
+   * been attached to this pageserver.
+   */
   readonly tenantId?: string;
   readonly timelines: () => Iterable<UploadedTimeline>;
 }

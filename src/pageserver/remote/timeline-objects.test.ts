@@ -168,7 +168,8 @@ test('an unreferenced layer of the latest generation becomes an orphan only afte
   assert.deepEqual(orphansOf(objects, newest, { generation: 3, since: 1 }, Date.now()), []);
   assert.equal(orphansOf(objects, newest, { generation: 3, since: 1 }, Date.now() + ORPHAN_AGE_MS + 60_000).length, 1);
   assert.equal(orphansOf(objects, newest, { generation: 4, since: 1 }, Date.now()).length, 1);
-  // A timeline without any index was never completely created, so its layers of older generations are orphans.
+  // If a timeline has no index in the object store, its creation never finished. Its layer objects from older
+  // pageserver generations are then orphans.
   assert.equal(orphansOf({ ...objects, indexes: [] }, undefined, { generation: 4, since: 1 }, Date.now()).length, 1);
 });
 

@@ -140,7 +140,7 @@ export function orphansOf(
   const named = new Set(newest?.layers.map((layer) => objectNameOf(newest.timeline, layer)));
   const orphans: ListedObject[] = objects.layers.filter((layer) => !named.has(layer.name) && isOver(layer));
   if (newest === undefined) return orphans;
-  // Put the superseded indexes after the layers in the result, so that they are deleted last.
+  // Add the superseded timeline indexes to the orphans after the layers, so that they are deleted last.
   orphans.push(...objects.indexes.filter((index) => compareIndexes(index, newest) < 0));
   if (!newest.timeline.isDeleted || orphans.length > 0 || objects.layers.length > 0) return orphans;
   const tombstone = objects.indexes.find((index) => compareIndexes(index, newest) === 0);

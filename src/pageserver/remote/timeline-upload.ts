@@ -71,15 +71,15 @@ export interface Pass {
    */
   readonly lsn: Lsn;
   /**
-   * The oldest WAL that the uploaded index needs. Older WAL is released only after the control plane confirms the
-   * generation.
+   * The start LSN of the WAL that the uploaded timeline still needs. Older WAL may be deleted only after the control
+   * plane confirms that this pageserver's generation is the latest.
    */
   readonly oldestLsn: Lsn;
   /** The objects that can be deleted once the generation is confirmed. */
   readonly deleted: readonly string[];
 }
 
-/** The objects that the store has lost, out of the newest index and its layers. */
+/** The result of checking whether the object store still has a timeline's newest index and the layers that it lists. */
 export interface Loss {
   /** The number of lost objects that the timeline's next upload will restore. */
   readonly againCount: number;
@@ -135,7 +135,10 @@ export class TimelineUpload {
     return this.#stored === undefined || this.#stored.generation >= this.#options.since;
   }
 
-  /** Returns the names of the objects that the newest index references, or that the next index may reference. */
+  /**
+   * Returns the names of the timeline's objects that must not be deleted: its newest index in the object store, the
+   * layers that this index lists, and uploaded layers that the next index may list.
+   */
   neededObjects(): ReadonlySet<string> {
     const { index } = this.timeline;
     const names = [...(this.#stored?.layers ?? []), ...this.#layers.values()].map((layer) =>
@@ -201,8 +204,9 @@ export class TimelineUpload {
   }
 
   /**
-   * Uploads the timeline's current state. Returns undefined if the store already has it. Safe to retry after any
-   * failure. `onStored` is called as soon as the store has the index, before the local copy is written.
+   * Uploads the timeline's new layers and its current index. Returns undefined if the object store already has that
+   * index. Safe to retry after any failure. `onStored` is called as soon as the object store has the index, before the
+   * index's local copy is written.
    */
   async pass(signal: AbortSignal, onStored: () => void): Promise<Pass | undefined> {
     await this.load();
@@ -264,8 +268,11 @@ export class TimelineUpload {
   }
 
   /**
-   * Returns the result of the timeline's last upload, or undefined if there was none. A timeline that needs no upload
-   * after startup uses it to have its generation confirmed, so that the safekeepers can delete its old WAL.
+   * Returns the result of the timeline's last upload, or undefined if there was none.
+   *
+   * The safekeepers delete old WAL only after the control plane has confirmed this pageserver's generation for an
+   * upload. If a timeline needs no upload after startup, this earlier result is submitted for that confirmation
+   * instead.
    */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);
@@ -345,8 +352,8 @@ export class TimelineUpload {
     for (const [fileName, layer] of this.#layers) {
       const objectName = objectNameOf(index.timeline, layer);
       if (namedObjects.has(objectName)) continue;
-      // Delete a layer that the new index does not reference. It comes from a failed upload pass or from the previous
-      // index.
+      // The new index does not reference this layer object, so queue it for deletion. The object was either left by a
+      // failed upload attempt or listed in the previous index.
       this.#layers.delete(fileName);
       deleted.push(objectName);
     }

@@ -224,7 +224,7 @@ export class FilesReplay {
       case 'drop-origin':
         this.#origins.delete(change.origin);
         return;
-      default: // All other kinds of change affect only relation pages, or no file at all.
+      default: // Ignore all other kinds of change, because they affect only relation pages or no file at all.
     }
   }
 

@@ -51,7 +51,7 @@ export interface Replayed {
   readonly pages: readonly ReplayedPage[];
   /** The sampled pages that could not be replayed, with the reason. */
   readonly refused: readonly { readonly fork: RelationForkKey; readonly blk: number; readonly reason: string }[];
-  /** The end of the last replayed record. */
+  /** The end LSN of the last WAL record that scrub replayed. */
   readonly endLsn: Lsn;
   readonly records: number;
 }
@@ -145,8 +145,8 @@ class PageReplay {
         continue;
       }
       if (picked !== undefined && picked.lsn !== lastLsn) pages.push({ fork, blk, ...picked, isFromWalAlone });
-      // Also compare the page at the end of the replayed WAL range. It must be the same there as after its last record,
-      // or all zeros if it was truncated or dropped.
+      // Also compare the page at the end of the replayed WAL range. At that LSN, it must be unchanged since the last
+      // record that modified it, or all zeros if it was truncated or dropped.
       pages.push({ fork, blk, lsn: endLsn, page: state.isGone ? Buffer.alloc(BLOCK_SIZE) : page, isFromWalAlone });
     }
     return { pages, refused };

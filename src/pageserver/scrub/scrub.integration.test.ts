@@ -100,8 +100,8 @@ for (const [kind, open] of Object.entries(PLACES))
     });
 
     /**
-     * Registers a test that does not use the object store. The suite runs once per kind of store, so such a test is
-     * skipped in the S3 run.
+     * Registers a test that does not use the object store. The suite runs once per kind of object store, and such a
+     * test needs to run only once, so the S3 run omits it.
      */
     const testOnce = kind === 'S3' ? (): void => {} : test;
     const layerNames = (): string[] => timeline.index.layers.map(layerFileName);

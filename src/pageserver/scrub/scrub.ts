@@ -56,7 +56,10 @@ export interface ScrubOptions {
   /** Restricts the scrub to this project's objects, and to the local directories of the timelines listed in `known`. */
   readonly tenantId?: string;
   readonly deleteOrphans: boolean;
-  /** Called between reading an index and deleting its orphans. Rejects if `generation` is no longer the latest. */
+  /**
+   * Called after scrub has read a timeline's index and before it deletes that timeline's orphaned objects. Rejects, and
+   * so prevents the deletion, if `generation` is no longer the latest pageserver generation.
+   */
   readonly confirmDeletion?: () => Promise<void>;
   /** Returns the current time in milliseconds since the Unix epoch. */
   readonly now: () => number;
@@ -245,8 +248,8 @@ class Scrub {
   }
 
   /**
-   * Called for a timeline that has no index in the object store. Reports it as lost, unless it is on the local disk and
-   * so may still be uploaded.
+   * Called for a timeline that has no index in the object store. Reports the timeline as lost, unless it is on the
+   * local disk, from which it may still be uploaded.
    */
   #findLost(timelineId: string): void {
     if (existsSync(join(this.#options.directory, timelineId))) return;
@@ -259,7 +262,10 @@ class Scrub {
     );
   }
 
-  /** Reads the newest index. Call only after listing the layers, as `orphansOf` requires. */
+  /**
+   * Reads the timeline's newest index from the object store. The caller must list the timeline's layer objects first,
+   * because `orphansOf` requires that order.
+   */
   async #newest(
     store: ObjectStore,
     tenantId: string,

@@ -17,8 +17,8 @@ import { ChangedRanges } from './changed-ranges.ts';
 
 const LSN = 0x1000000;
 /**
- * A WAL distance larger than `LOOK_BACK_BYTES` in base-choice.ts. A new base (shared page cache) is never placed this
- * far before a compute's start LSN.
+ * A distance in WAL bytes that exceeds `LOOK_BACK_BYTES` in base-choice.ts. A new base (shared page cache) is never
+ * created at an LSN this far before the compute's start LSN.
  */
 const FAR = 0x1000000;
 const BLOCKS = 20_000;

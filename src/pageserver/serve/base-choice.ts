@@ -32,8 +32,8 @@ const CHANGED_BLOCKS_MIN = 1024;
 /** The most changed blocks (256 MB) to list, which bounds the time that a wake spends on the list. */
 const CHANGED_BLOCKS_MAX = 32_768;
 /**
- * A new base may be placed at a branch point up to this many WAL bytes before the compute's start, so that neighbouring
- * branches can share it.
+ * A new base (shared page cache) may be created at a branch point up to this many WAL bytes before the compute's start
+ * LSN, so that branches that start near that point can share it.
  */
 const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 
@@ -65,9 +65,9 @@ export async function chooseBase(
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-    // A base (shared page cache) has room only for the relation forks that its first compute has. If this branch has
-    // dropped much data since the earlier LSN, other branches would find no room for that data in a base there. In that
-    // case, place the base at this compute's own LSN.
+    // A base (shared page cache) has space only for the relation data of the first compute that uses it. If this branch
+    // has dropped much data since the earlier LSN, a base at that LSN would have no space for the dropped data, which
+    // other branches still need. In that case, create the base at this compute's own LSN instead.
     if (
       changed !== undefined &&
       (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
@@ -79,9 +79,9 @@ export async function chooseBase(
 }
 
 /**
- * Returns the identity of a base (shared page cache) at `lsn`. Its stamp includes a hash of the checkpoint state, which
- * distinguishes two histories that reach the same LSN. Their checkpoint states differ because every compute start
- * writes a checkpoint with the current time.
+ * Returns the identity of a base (shared page cache) at `lsn`. Two different histories can reach the same LSN, so the
+ * identity has a `stamp`, which is a hash that includes the checkpoint state. The checkpoint states of such histories
+ * differ, because every compute start writes a checkpoint with the current time.
  */
 function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   const owner = ownerOf(timeline, lsn);

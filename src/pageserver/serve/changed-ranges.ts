@@ -34,8 +34,8 @@ interface Part {
 
 export class ChangedRanges {
   /**
-   * The cached lists of changed blocks by timeline and start LSN, least recently used first. Each entry's lists are
-   * oldest first.
+   * The cached lists of changed blocks, keyed by timeline and start LSN. The map is ordered least recently used first.
+   * One key can have several lists with different end LSNs, oldest first.
    */
   readonly #parts = new Map<string, readonly Part[]>();
   #bytes = 0;

@@ -23,8 +23,9 @@ import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
 /**
- * A page is listed as a whole if more than this fraction of its rows, and more than `FEW_PLACES`, have changed. The
- * threshold is high because reading an unchanged row costs more than listing a changed one.
+ * The row diff reports a whole page instead of individual rows if more than this fraction of the page's rows have
+ * changed, and more than `FEW_PLACES` rows. The threshold is high because every row of a reported page is read, and
+ * reading an unchanged row costs more than listing a changed one.
  */
 const PLACES_PART = 3 / 4;
 const FEW_PLACES = 4;

@@ -1,8 +1,9 @@
 /**
- * Returns one page of results for the paginated `changes` call (api/pageserver.ts). It runs a scan (changes.ts) until
- * the response size or time limit is reached. The next call resumes after the last returned block.
+ * Returns one batch of results for the paginated `changes` call (api/pageserver.ts). It runs a scan for changed blocks
+ * (changes.ts) until the response size or time limit is reached. The next call resumes after the last returned block.
  *
- * Both ends of the window are leased until the last page, so that garbage collection cannot remove them in between.
+ * Both ends of the scanned LSN range are leased until the last batch, so that garbage collection cannot remove them
+ * between calls.
  */
 
 import type { BlockPosition, ChangedFork, ChangesPage, ChangesRequest } from '../../api/pageserver.ts';

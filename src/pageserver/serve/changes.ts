@@ -1,6 +1,6 @@
 /**
- * Finds what changed between two LSNs of a timeline. For each relation fork, in key order, it lists the ranges of
- * blocks that have a value in the window.
+ * Finds what changed between two LSNs of a timeline. That LSN range is called the *window*. For each relation fork, in
+ * key order, the scan lists the ranges of blocks that were written in the window.
  *
  * The result comes from layer indexes and the key tables of memory layers. No pages are read, and the only values read
  * are fork sizes that were set in the window. The layer map skips layers outside the window, and a layer's index skips
@@ -12,15 +12,16 @@
  * Guarantees:
  * - An unlisted block is byte-identical at both LSNs. There are no false negatives.
  * - A listed block was written in the window, but may have ended up with the same contents.
- * - Only blocks that exist at the end of the window are listed. Truncations and drops show in the sizes.
+ * - Only blocks that exist at the end of the window are listed. Truncations and drops show in the fork sizes.
  *
  * Garbage collection preserves the result. For every readable LSN, compaction keeps each key's newest value at or below
  * it, except for blocks that do not exist there. A key that changed up to a readable LSN thus still has a value in the
- * window. The start of the window must be readable too, for its sizes and because the caller compares with it.
+ * window. The start of the window must be readable too, because the scan reads the fork sizes at that LSN and the
+ * caller compares with its pages.
  *
- * Memory is bounded by one key block per layer in the window, plus the ranges of one piece. The scan yields to the
- * event loop between time slices. If layers are flushed or compacted meanwhile, it continues in their replacements from
- * the key that it had reached.
+ * Memory is bounded by one key block per layer in the window, plus the block ranges of one batch of results. The scan
+ * yields to the event loop between time slices. If layers are flushed or compacted meanwhile, it continues in their
+ * replacements from the key that it had reached.
  */
 
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -71,7 +72,10 @@ export interface ChangesOptions {
 export interface ScanBudget {
   /** How many more changed blocks the scan may find before it gives up, including blocks that no longer exist. */
   keys: number;
-  /** How many more key blocks the scan may read from layer files before it gives up. */
+  /**
+   * How many more key blocks (the parts of a layer file that list its entries) the scan for changes may read before it
+   * gives up.
+   */
   keyBlocks: number;
 }
 
@@ -96,7 +100,7 @@ const SLRU_PAGES = prefixRange(KEY_KIND.slruPage);
 
 /**
  * An incremental scan of the changes between two LSNs. The constructor throws `history-gone` if an LSN is no longer
- * retained, and `bad-request` if the LSNs are not a valid window of the timeline.
+ * retained, and `bad-request` if the two LSNs are not a valid range of the timeline's history.
  */
 export class ChangeScan {
   readonly #timeline: Timeline;

@@ -12,8 +12,8 @@ import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
 /**
- * The precision, in WAL bytes, of the binary search for the start of the open transactions. The rounding of nextXid
- * (checkpoint-state.ts) can make the result earlier still.
+ * The precision, in WAL bytes, of the binary search for the LSN at which the oldest open transaction began. The result
+ * can be early by more than this, because the tracked nextXid is rounded up (checkpoint-state.ts).
  */
 const PRECISION_BYTES = 64 * 1024;
 
@@ -25,8 +25,8 @@ const PRECISION_BYTES = 64 * 1024;
 export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   const owner = ownerOf(timeline, lsn);
   const prepared = owner.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([{ db, rel }]) => db * 2 ** 32 + rel);
-  // No ordinary transaction continues across a branch point. Unless one is prepared, nothing before `lsn` can therefore
-  // still commit on this branch.
+  // Only prepared transactions can continue across a branch point. If the branch begins at `lsn` and has no prepared
+  // transaction, nothing written before `lsn` can still commit on it.
   if (prepared.length === 0 && beginsAt(timeline, lsn)) return lsn;
   const state = stateAt(owner, lsn);
   if (prepared.length === 0 && state.shutdownLsn === lsn) return lsn;

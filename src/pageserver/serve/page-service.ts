@@ -50,9 +50,9 @@ export interface PageServiceOptions {
   readonly timelines: Timelines;
   readonly log: Logger;
   /**
-   * True in a cluster, where a timeline may be moving to or from this pageserver. Connections for such a timeline are
-   * closed without an error. The shim retries for a minute after a close, which covers the move, but only for seconds
-   * after an error.
+   * True in a Strata cluster, where a timeline may be moving to or from this pageserver. A connection for such a
+   * timeline is closed without sending an error. This is because the shim retries for a minute after a plain close,
+   * which is long enough for the move, but for only seconds after an error.
    */
   readonly isInCluster?: boolean;
   /** How long a request waits for its LSN to be ingested. */
@@ -112,7 +112,7 @@ export class PageService {
     });
   }
 
-  /** Starts the service, and resolves when it accepts connections. */
+  /** Starts the page service, and resolves when it accepts connections. */
   static async start(options: PageServiceOptions): Promise<PageService> {
     const service = new PageService(options);
     await listen(service.#server, options.host, options.port);

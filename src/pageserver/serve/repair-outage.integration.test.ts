@@ -26,8 +26,8 @@ import type { Timeline } from '../timeline/timeline.ts';
 import { Repairs } from './repair.ts';
 
 /**
- * The test's timeout for ingest to resume. It is well below the retry delay after a permanent failure to repair a
- * layer.
+ * How long the test waits for ingest to resume. This is much shorter than the retry delay after a permanent failure to
+ * repair a layer, so the test fails if that delay is applied.
  */
 const RESUME_TIMEOUT_MS = 20_000;
 
@@ -100,7 +100,10 @@ for (const [name, aheadBytes] of [
   });
 }
 
-/** Writes one delta layer, passes its path to `spoil`, and reopens the store. */
+/**
+ * Creates a timeline with one delta layer, and calls `spoil` with that layer's path to corrupt or delete the file. Then
+ * reopens the pageserver's local storage.
+ */
 async function openSpoiled(context: TestContext, spoil: (path: string) => void) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-repair-outage-'));
   context.after(() => rmSync(directory, { recursive: true, force: true }));

@@ -41,7 +41,7 @@ export interface RepairsOptions {
   readonly remote?: Remotes;
   /** Streams the timeline's WAL from an LSN, from any source that has it. The stream may never end. */
   readonly walOf: (timeline: Timeline, fromLsn: Lsn, signal: AbortSignal) => AsyncIterable<WalPiece>;
-  /** The layer size from which reads download only the needed pieces. */
+  /** For a layer of at least this size, a read downloads only the byte ranges that it needs. */
   readonly piecesFromBytes?: number;
   readonly log: Logger;
   readonly onStep?: OnStep;
@@ -66,8 +66,8 @@ export class Repairs {
   /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
   /**
-   * The total WAL bytes that layer rebuilds have ingested, as a measure of progress. One counter covers all rebuilds,
-   * because a rebuild may be waiting for another one.
+   * The total WAL bytes that all layer rebuilds have ingested, which shows whether they are making progress. The
+   * counter is shared because a rebuild that waits for another one makes no progress of its own.
    */
   #rebuiltWalBytes = 0;
 
@@ -262,7 +262,10 @@ export class Repairs {
   }
 }
 
-/** Downloads a layer, at most once per file. Returns true if the object store had it. */
+/**
+ * A function that downloads a layer from the object store, at most once per layer file. It returns true if the object
+ * store had the layer.
+ */
 type FetchOnce = (damage: LayerCorruptError) => Promise<boolean>;
 
 /**

@@ -6,7 +6,10 @@
 import { PAGE_RESPONSE_HEADER_BYTES } from '../../api/pages.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 
-/** The pool limit per size class. Buffers beyond it are left to the garbage collector. */
+/**
+ * The most bytes of free response buffers to pool for each buffer size. Further buffers are left to the garbage
+ * collector.
+ */
 const FREE_BYTES_MAX = 16 * 1024 * 1024;
 
 export class ResponseMemory {

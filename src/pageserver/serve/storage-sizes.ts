@@ -96,7 +96,7 @@ export class StorageSizes {
   }
 }
 
-/** Returns the net change in the total of relation blocks between two LSNs. */
+/** Returns the net change in the timeline's total number of relation blocks between two LSNs. */
 async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<number> {
   if (fromLsn === toLsn) return 0;
   const scan = new ChangeScan(timeline, { fromLsn, toLsn, sliceMs: SLICE_MS });

@@ -1,6 +1,7 @@
 /**
- * Kills a writer (kill -9) at each named step, and before randomly chosen disk writes. The store must recover to a
- * consistent state at some record at or after the last acknowledged flush, with no stray files.
+ * Kills a process that writes timelines (kill -9) at each named crash point, and before randomly chosen disk writes.
+ * The pageserver's local storage must recover to a consistent state at the end of some WAL record, at or after the last
+ * acknowledged flush. No stray files may remain.
  */
 
 import assert from 'node:assert/strict';

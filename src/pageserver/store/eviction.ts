@@ -19,7 +19,7 @@ export interface EvictionOptions {
   readonly timelines: Timelines;
   readonly remote: Remotes;
   readonly limitBytes: number;
-  /** Called for a timeline of which the store has lost an object. */
+  /** Called when the object store turns out to have lost one of the timeline's objects, to restore it. */
   readonly restore: (timeline: Timeline) => Promise<unknown>;
   readonly log: Logger;
   /** The interval between eviction checks. */

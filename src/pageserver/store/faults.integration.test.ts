@@ -68,8 +68,8 @@ class Writer {
   }
 
   /**
-   * Waits until the writer process has reported no new durable LSN for `ms`. Before that, it may still report one more
-   * flush, and its earlier output may still be unread.
+   * Waits until the writer process has reported no new durable LSN for `ms` milliseconds. The wait is needed because
+   * the process may still report one more flush, and some of its earlier output may not have been read yet.
    */
   async confirmsNothingFor(ms: number): Promise<void> {
     let known = this.confirmedLsn;

@@ -28,7 +28,8 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         const bytes = timeline.getImage(CHECKPOINT_STATE_KEY, newestLsn);
         if (bytes === undefined) return null;
         const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
-        if (checkpointLsn < startLsn) return null; // A standby cannot start from a checkpoint in an ancestor's WAL.
+        // A checkpoint before the timeline's start is in an ancestor's WAL, and a standby cannot start from it.
+        if (checkpointLsn < startLsn) return null;
         // A shutdown checkpoint changes no data, so a standby can start from the state at its end. For an online
         // checkpoint, the standby starts from the redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
