@@ -36,7 +36,7 @@ const TENANT = 'a'.repeat(32);
 const ROOT = '17'.padStart(32, '0');
 const BRANCH = 'b'.repeat(32);
 
-describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
+describe('a pageserver serves correct pages from real Postgres WAL sent by safekeepers', () => {
   const cluster = new Cluster();
   const directory = mkdtempSync(join(tmpdir(), 'strata-pageserver-'));
   const safekeepers: Safekeeper[] = [];
@@ -169,7 +169,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     await proposer.close();
   }
 
-  test('ingest continues across a restart and the loss of a safekeeper', async () => {
+  test('ingest continues after a pageserver restart and the loss of a safekeeper', async () => {
     await propose(reference.lastRecordLsn, async (half) => {
       await client.waitLsn(BRANCH, half, 20_000);
       await stopPageserver();
@@ -188,7 +188,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     assert((await client.timelineStatus(ROOT)).lastRecordLsn === startLsn, 'the ancestor is as it was');
   });
 
-  test('basebackups and pages at any LSN match a reference timeline, before and after a flush', async () => {
+  test("basebackups and pages match an in-memory timeline's, before and after a flush", async () => {
     const indexed = { reader: reference, startLsn, tail: ingest.indexTail };
     const pages = await connectPages(BRANCH);
     const ends = [...cluster.records(startLsn)].map((record) => record.endLsn);
@@ -211,7 +211,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     pages.close();
   });
 
-  test('resolveLsn and lsnForTimestamp find the right records', async () => {
+  test('resolveLsn and lsnForTimestamp map LSNs and times to WAL record boundaries', async () => {
     const ends = [...cluster.records(startLsn)].map(({ startLsn: from, endLsn }) => ({ from, endLsn }));
     for (let i = 1; i < ends.length; i += 97) {
       const { from, endLsn } = ends[i]!;
@@ -228,7 +228,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     assert(found[0]!.lsn < found[1]!.lsn && found[1]!.lsn < found[2]!.lsn);
   });
 
-  test("a new branch must start at a record boundary, and has its ancestor's basebackup there", async () => {
+  test("a branch created at a record boundary has its ancestor's basebackup at that LSN", async () => {
     const lsn = reference.lastRecordLsn;
     const child = 'c'.repeat(32);
     const request = { tenantId: TENANT, timelineId: child, pgVersion: cluster.version, ancestorTimelineId: BRANCH };
@@ -240,7 +240,7 @@ describe('a pageserver that ingests real Postgres WAL from safekeepers', () => {
     await assert.rejects(client.timelineStatus(child), { code: 'not-found' });
   });
 
-  test('concurrent page requests are answered in order, and fail individually', async () => {
+  test('one failed page request does not affect the others on its connection', async () => {
     const pages = await connectPages(BRANCH);
     const lsn = reference.lastRecordLsn;
     const fork = { spc: 1663, db: 5, rel: 1259, fork: 0 };

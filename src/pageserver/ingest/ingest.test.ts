@@ -165,7 +165,7 @@ test('a record with many full-page images is stored as one image per block', () 
   assert.equal(page.readUInt32LE(4), timeline.lastRecordLsn, 'the page has the LSN of the record');
 });
 
-test('nextXid is rounded up past every xid, including across an epoch boundary', () => {
+test('ingest advances nextXid past every xid in the WAL, even across an epoch boundary', () => {
   take({ rmid: RM_CLOG, info: 0, xid: 700, main: Buffer.alloc(8) });
   assert.equal(state().nextXid, 768);
   const written = timeline.putBytes;
@@ -271,7 +271,7 @@ test('a transaction prepared in the previous xid epoch can still be committed', 
   assert.equal(timeline.get(key), undefined);
 });
 
-test('a new Ingest continues the WAL index of the previous one, even after an error', () => {
+test('a new Ingest retains the record boundaries that the previous one indexed', () => {
   writePages(1, [0]);
   assert.equal(ingest.indexTail?.ends.length, 1);
   timeline.beforeFlush?.();

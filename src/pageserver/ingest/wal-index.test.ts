@@ -152,7 +152,7 @@ test('a time lookup includes no later commit, even if commits are logged out of 
   assert.equal(timestampOfLsn(timeline.indexed, third.endLsn), 300);
 });
 
-test("stateOfTime returns the last commit's LSN, but at least the oldest readable LSN", () => {
+test('stateOfTime maps a time to the preceding commit, clamped to the oldest readable LSN', () => {
   const root = new TestTimeline(START + 112, START);
   const commit = root.add(64, 100);
   const quiet = root.add(64);
@@ -212,7 +212,7 @@ test('a time lookup includes all commits acknowledged by that time, and no later
   );
 });
 
-test("a time lookup returns 'nodata' with no commits, and 'past' for a time before the import", () => {
+test("lsnForTimestamp returns 'nodata' without commits, and 'past' before the import time", () => {
   const empty = new TestTimeline(START + 112, START);
   empty.add(64);
   assert.deepEqual(lsnForTimestamp(empty.indexed, 5), { kind: 'nodata', lsn: empty.store.lastRecordLsn });

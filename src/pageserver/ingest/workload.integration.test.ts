@@ -207,7 +207,7 @@ test('filenode maps, version files, SLRUs and origin progress match the data dir
   assert.ok(paths.includes('pg_multixact/offsets/0000') && paths.some((path) => path.startsWith('pg_twophase/')));
 });
 
-test("scrub's replay of non-relation files matches ingest, and detects altered files", () => {
+test("scrub's replay of non-relation files reports only the files that were altered", () => {
   const bases = [startLsn, resolveLsn(indexed(), mark.lsn).endLsn].map((lsn) => takeBasebackup(indexed(), lsn));
   for (const base of bases) {
     const replay = new FilesReplay(base, cluster.version);
@@ -248,7 +248,7 @@ test('the checkpoint state matches the last checkpoint and the settings in pg_co
   }
 });
 
-test('a vanilla Postgres runs on the ingested data', async () => {
+test('a vanilla Postgres runs on a data directory rebuilt from the ingested WAL', async () => {
   await using copy = new Cluster();
   copy.writeDataDirectory(materialize(backup, timeline, Math.floor(Date.now() / 1000)));
   await copy.start('track_commit_timestamp = on');

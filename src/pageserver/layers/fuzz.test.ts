@@ -72,7 +72,7 @@ function blockOf(type: number, content: Buffer): Buffer {
   return block;
 }
 
-describe('reading a corrupt layer file', () => {
+describe('a corrupt layer file is either read correctly or reported as corrupt', () => {
   let directory: string;
   let layer: LayerDescription;
   let whole: Buffer;
@@ -147,7 +147,7 @@ describe('reading a corrupt layer file', () => {
     assert(grown < MEMORY_MAX, `${grown} bytes for a file of ${bytes.length}`);
   }
 
-  test('a mutated layer is either read correctly or reported as corrupt', async () => {
+  test('a randomly modified layer file is read correctly or reported as corrupt', async () => {
     await fc.assert(
       fc.asyncProperty(fc.array(mutation, { minLength: 1, maxLength: 3 }), async (mutations) => {
         await read(mutations.reduce(mutated, whole), true);

@@ -25,7 +25,7 @@ interface Entry {
   readonly value: Buffer;
 }
 
-describe('writing and reading layer files', () => {
+describe('a layer file returns the values written to it, and detects corruption', () => {
   let directory: string;
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-layers-'))));
   after(() => rmSync(directory, { recursive: true }));

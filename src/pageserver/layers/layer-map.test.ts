@@ -28,7 +28,7 @@ function keyOf(blk: number): Key {
   return relationBlockKey(1, 1, 1, 0, blk);
 }
 
-describe("the map from keys and LSNs to a timeline's layers", () => {
+describe('the layer map finds the layers that hold a key at an LSN', () => {
   let directory: string;
   before(() => (directory = mkdtempSync(join(tmpdir(), 'strata-map-'))));
   after(() => rmSync(directory, { recursive: true }));

@@ -103,7 +103,7 @@ function modelValues(
   return { found, isOver: false };
 }
 
-test('a page needs a new image after many changes that total 8 KiB, or more changes of any size', () => {
+test('a page is due for a new full image once its changes reach the count and size thresholds', () => {
   const layer = new MemoryLayer(100, 0);
   const put = (key: Key, count: number, bytes: number): void => {
     for (let i = 0; i < count; i++) layer.put(key, 200, encodeDerived(1, Buffer.alloc(bytes)));

@@ -12,7 +12,7 @@ test('redo of every B-tree record type produces the same pages as Postgres', asy
   await assertReplays(RM_BTREE, { redo: redoBtree, mask: maskBtree }, btreeWorkload);
 });
 
-test('an unknown B-tree record type fails with its name and LSN', () => {
+test('redo of an unknown B-tree record type throws an error that names the record and LSN', () => {
   // Build a record with a header, a reference to block 7 of relation 1663/5/16384, and no data.
   const bytes = Buffer.alloc(44);
   bytes.writeUInt32LE(bytes.length, 0);

@@ -36,7 +36,7 @@ function apply(page: Buffer, change: DerivedChange | undefined): Buffer {
   return page;
 }
 
-test('clearing visibility changes only the named bits, and not the page LSN', () => {
+test('clearing visibility map bits changes no other bits, and not the page LSN', () => {
   const [change, ...more] = clearVisibilityChanges([
     { heapBlock: 5, flags: VISIBILITYMAP_VALID_BITS },
     { heapBlock: 6, flags: VISIBILITYMAP_ALL_FROZEN },

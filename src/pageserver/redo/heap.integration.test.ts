@@ -151,7 +151,7 @@ for (const pgBinDir of BIN_DIRS) {
     assert.deepEqual(await compareStatusesWithFiles(wal), [], 'transaction statuses and multixacts that differ');
   });
 
-  test(`heap redo matches Postgres with WAL compression, hints and logical WAL${where}`, async (t) => {
+  test(`heap redo matches Postgres with wal_compression, wal_log_hints and logical WAL${where}`, async (t) => {
     const workload = async (sessions: WorkloadSessions): Promise<void> => {
       await heapWorkload(sessions);
       await sessions.sql('CHECKPOINT');

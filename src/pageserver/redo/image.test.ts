@@ -4,7 +4,7 @@ import fc from 'fast-check';
 
 import { ImageError, lz4Decompress, pglzDecompress } from './image.ts';
 
-test('pglz literals and matches that overlap themselves are decoded', () => {
+test('pglzDecompress decodes a match that overlaps its own output', () => {
   // Control byte 0b10: one literal, then a match at distance 1 with length 3 + 15 + 10.
   const target = Buffer.alloc(29);
   pglzDecompress(Buffer.from([0b10, 0x61, 0x0f, 0x01, 10]), target);

@@ -45,7 +45,7 @@ const LOCAL: readonly Step[] = [
 /** Crash points that are reached only when a pageserver starts with an empty disk. */
 const OF_EMPTY_DISKS: readonly Step[] = ['other layers removed', 'index taken', 'layer fetched'];
 
-describe(`crash safety of the object store, with and without the local disk (seed ${seed})`, () => {
+describe(`uploaded data survives a pageserver crash or the loss of its disk (seed ${seed})`, () => {
   const model = newModel();
   /**
    * What the pageservers acknowledged before they were killed, and so must not lose. WAL up to `flushedLsn` is durable
@@ -160,7 +160,7 @@ describe(`crash safety of the object store, with and without the local disk (see
   for (const [number, step] of [...REMOTE_STEPS, ...LOCAL].entries()) {
     const isOfStart = REMOTE_STEPS.indexOf(step as (typeof REMOTE_STEPS)[number]) < 5;
     const count = isOfStart ? 1 : 1 + ((seed + number) % 2);
-    test(`a crash at "${step}", occurrence ${count}, loses no data`, { timeout: 5 * REACH_MS }, async () => {
+    test(`a pageserver crash at "${step}" (occurrence ${count}) loses no data`, { timeout: 5 * REACH_MS }, async () => {
       if (!existsSync(join(directory, 'store'))) await write('index uploaded', 3);
       if (step === 'local timeline removed') use(await diskOfBefore());
       if (OF_EMPTY_DISKS.includes(step)) use(newDisk());
@@ -171,7 +171,7 @@ describe(`crash safety of the object store, with and without the local disk (see
 
   for (let round = 0; round < randomRounds; round++) {
     const changes = (seed * 31 + round * 677) % CHANGES;
-    test(`a crash before write ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
+    test(`a pageserver crash before write number ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
       if (faulty === undefined) return context.skip('there is no C compiler');
       faulty.killAfter(changes);
       assert(await write('', 0, faulty.environment));
@@ -179,7 +179,7 @@ describe(`crash safety of the object store, with and without the local disk (see
     });
   }
 
-  test('crash tests wrote over 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the crash tests above exercised the pageserver with over 400 WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
 /** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */

@@ -8,7 +8,7 @@ import { silent } from '../../../test/pageserver/node.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { DeletionQueue } from './deletion-queue.ts';
 
-test('an object that is queued just as the last deletion finishes is also deleted', async (context) => {
+test('an object queued for deletion just as the queue empties is still deleted', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-deletions-'));
   context.after(() => rmSync(root, { recursive: true }));
   const store = await FileSystemStore.open(root);

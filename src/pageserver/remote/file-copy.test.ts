@@ -43,7 +43,7 @@ const WAL = encodeRecordAt({
   systemId: 1n,
 });
 
-describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', () => {
+describe('CREATE DATABASE with FILE_COPY works even if layers are evicted or lost', () => {
   const pages = Array.from({ length: BLOCKS }, () => randomBytes(BLOCK_SIZE));
   let root: string;
   let plain: FileSystemStore;
@@ -101,7 +101,7 @@ describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', 
     assert((await readWithRepair(copied, node.timelines.repair)).equals(Buffer.concat(pages)));
   }
 
-  test('a template database larger than the layer cache is copied once, despite evictions', async () => {
+  test('CREATE DATABASE copies its source only once, even if layers are evicted meanwhile', async () => {
     let copyCount = 0;
     const repair: Repair = async (damage) => {
       await node.timelines.repair(damage);
@@ -145,7 +145,7 @@ describe('CREATE DATABASE with FILE_COPY on a pageserver with an object store', 
     assert.equal(timeline.index.layers.length, 5);
   });
 
-  test('putBulk fails without reading any pages if the timeline has been deleted', async () => {
+  test('putBulk on a deleted timeline fails without reading its input pages', async () => {
     await node.timelines.delete(ID);
     async function* nothing(): AsyncGenerator<KeyValue[]> {
       yield assert.fail('nobody asks for it');

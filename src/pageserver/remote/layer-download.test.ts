@@ -8,7 +8,7 @@ import { downloadLayer } from './layer-download.ts';
 const LIMIT_MS = 20;
 const STOP = new AbortController().signal;
 
-test('a layer download outlasts its overall and per-attempt timeouts while bytes arrive', async () => {
+test('a layer download does not time out as long as bytes keep arriving', async () => {
   const policy = { ...BRIEF_RETRY, attemptTimeoutMs: LIMIT_MS, totalTimeoutMs: LIMIT_MS };
   const getToFile = (name: string, _path: string, options: FileOptions = {}) =>
     retry(name, policy, REAL_ENVIRONMENT, options, async ({ signal, timeoutMs }) => {

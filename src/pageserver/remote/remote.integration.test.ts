@@ -36,7 +36,7 @@ function id(n: number): string {
   return n.toString(16).padStart(32, '0');
 }
 
-describe('a pageserver with an object store', () => {
+describe('a pageserver uploads its timelines to the object store and can recover from it', () => {
   let root: string;
   let plain: FileSystemStore;
   let store: FaultyStore;
@@ -209,7 +209,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(node.remote.status.failure, undefined);
   });
 
-  test('a layer still uploading after a failed upload attempt is not deleted as unreferenced', async () => {
+  test("if one layer's upload fails, another that is still uploading is not deleted", async () => {
     store.plan = ({ operation }) => (operation === 'putFile' ? { kind: 'error', errorKind: 'transient' } : undefined);
     for (let i = 0; i < 2; i++) {
       write(node, 20);
@@ -244,7 +244,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(await start('b'));
   });
 
-  test('a lost ancestor timeline cannot be recreated, but loads once its index is restored', async () => {
+  test('an ancestor timeline whose index is lost cannot be imported again under its ID', async () => {
     await branch(node, 2, LSN);
     assert(await node.remote.settled());
     await node.abandon();
@@ -317,7 +317,7 @@ describe('a pageserver with an object store', () => {
     assert.equal(empty.timelines.find(id(3)), undefined);
   });
 
-  test('an outdated disk is synced to the object store, reusing only the layers that match', async () => {
+  test('startup updates an outdated disk from the object store, and reuses matching layers', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     await branch(node, 2, LSN + 80);
@@ -408,7 +408,7 @@ describe('a pageserver with an object store', () => {
     assert.deepEqual(await third.scan(id(2), ALL_KEYS, branchLsn), model.scan(ALL_KEYS, branchLsn));
   });
 
-  test("no object is an orphan while the newest index is from the previous pageserver's disk", async () => {
+  test('no object counts as an orphan until the new pageserver has uploaded an index', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -503,7 +503,7 @@ describe('a pageserver with an object store', () => {
   });
 
   for (const what of ['intact', 'empty', 'unavailable'] as const) {
-    test(`a corrupt local index is recovered when the object store is ${what}`, async () => {
+    test(`a pageserver recovers from a corrupt local index (object store: ${what})`, async () => {
       write(node, 100);
       await node.timelines.get(id(1)).flush();
       await branch(node, 2, model.lastRecordLsn);
@@ -552,7 +552,7 @@ describe('a pageserver with an object store', () => {
     await assertRight(node);
   });
 
-  test('a deletion queued just as a generation check ends triggers another check', async () => {
+  test('a deletion queued just as a generation confirmation ends is still carried out', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {
@@ -659,7 +659,7 @@ describe('a pageserver with an object store', () => {
     assert.deepEqual(await page(5), blocks[5]);
   });
 
-  test('compaction fetches the layers that it needs', async () => {
+  test('compaction downloads input layers that are not on the local disk', async () => {
     for (let i = 0; i < 3; i++) {
       write(node, 200);
       await node.timelines.get(id(1)).flush();

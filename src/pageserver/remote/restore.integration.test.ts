@@ -18,7 +18,7 @@ import { listTimelineObjects } from './timeline-objects.ts';
 
 const CHILD = '2'.padStart(32, '0');
 
-describe('an object store that has lost objects', () => {
+describe('a pageserver uploads again the objects that the object store has lost', () => {
   const seed = 7;
   let root: string;
   let store: ObjectStore;
@@ -115,7 +115,7 @@ describe('an object store that has lost objects', () => {
     return { indexes: indexes.map(({ name }) => name), layers: layers.map(({ name }) => name) };
   };
 
-  test('an emptied store is refilled after the pageserver restarts', async () => {
+  test('an emptied object store is refilled after the pageserver restarts', async () => {
     await node.close();
     for (const name of [INDEXES_PREFIX, LAYERS_PREFIX]) rmSync(pathOf(name), { recursive: true });
     await start('a');
@@ -137,7 +137,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('an object store restored from a backup is refilled, even if a generation was skipped', async () => {
+  test('a rolled-back object store is refilled even after a skipped pageserver generation', async () => {
     cpSync(storePath(), join(root, 'copy'), { recursive: true });
     await write();
     await node.close();
@@ -185,7 +185,7 @@ describe('an object store that has lost objects', () => {
     await assertWhole();
   });
 
-  test('a layer without any remaining copy is reported, and uploads continue', async () => {
+  test('a layer lost from both disk and object store is reported, and uploads continue', async () => {
     const timeline = node.timelines.get(ROOT);
     const [layer] = timeline.index.layers;
     const [name] = (await objects()).layers.filter((each) => each.includes(layerPath('', layer!).slice(0, 60)));

@@ -137,7 +137,7 @@ test('an index with a valid checksum but invalid contents is reported as corrupt
   }
 });
 
-test('the index with the highest generation is the newest, and decides which objects are orphans', async () => {
+test('orphaned objects are determined from the index with the highest generation', async () => {
   const old = layer(0x1000, 1);
   const retained = layer(0x2000, 2);
   const made = layer(0x3000, 3);

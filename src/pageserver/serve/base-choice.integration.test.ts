@@ -25,7 +25,7 @@ const BLOCKS = 20_000;
 const FORK = [1663, 5, 100, 0] as const;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('choosing the base (shared page cache) for a starting compute', () => {
+describe('a starting compute gets a base (shared page cache) from its own history', () => {
   let directory: string;
   let timelines: Timelines;
   const changes = new ChangedRanges();
@@ -99,7 +99,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
   });
 
-  test('exactly the written blocks are listed as changed in random branch trees', async () => {
+  test('in random branch trees, the blocks changed since a base are exactly those written', async () => {
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
@@ -141,7 +141,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.deepEqual((await choose(main, [oldest, ...others], nearest.lsn)).point, oldest);
   });
 
-  test('a new base is started when more than a tenth of the blocks have changed', async () => {
+  test('a compute gets a new base if over a tenth of the blocks changed since the last', async () => {
     const { point } = await choose(main);
     write(main, 0, BLOCKS / 10, FAR);
     assert.deepEqual((await choose(main, [point])).point, point);
@@ -158,7 +158,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
-  test('a branch that truncated a large table gets its own base, not one at its branch point', async () => {
+  test('after a branch truncates a large table, its base is not at its branch point', async () => {
     const child = await branch(2, main);
     child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
     const lsn = write(child, 0, 1);
@@ -182,7 +182,7 @@ describe('choosing the base (shared page cache) for a starting compute', () => {
     assert.throws(() => timelines.lease(child, 'base 2', collectedLsn), { code: 'history-gone' });
   });
 
-  test('a cached base is obsolete if its history stamp differs or its LSN is not retained', async () => {
+  test('a base is obsolete if it is from another history or its LSN is no longer retained', async () => {
     const { point: collected } = await choose(main);
     write(main, 0, 1, FAR);
     const { point } = await choose(main);

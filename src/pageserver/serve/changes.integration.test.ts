@@ -39,7 +39,7 @@ interface Found {
   size: { before: number | undefined; after: number | undefined } | undefined;
 }
 
-describe('the scan for blocks that changed between two LSNs', () => {
+describe('a change scan lists the blocks that changed between two LSNs', () => {
   let directory: string;
   let timelines: Timelines;
   let nowMs = Date.UTC(2026, 0, 1);

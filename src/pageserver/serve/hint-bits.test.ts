@@ -110,7 +110,7 @@ test('only a committed or aborted XID gets a hint bit, and no other bit changes'
   assert.deepEqual(served(page), pageOf(cases.map(([xmin, xmax, infomask, added]) => [xmin, xmax, infomask | added])));
 });
 
-test("`hints: 'old'` sets no hint bits for transactions that may still count as running", () => {
+test("`hints: 'old'` sets hint bits only for XIDs older than the oldest running transaction", () => {
   const page = pageOf([COMMITTED, ABORTED].map((xid) => [xid, 0, 0x0800]));
   const old = (oldestActiveXid: number) =>
     infomasks(served(page, source({ oldestActiveXid }), { ...RANGE, hints: 'old' }));

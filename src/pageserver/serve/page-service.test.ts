@@ -27,7 +27,7 @@ const host = '127.0.0.1';
 const secret = Buffer.alloc(32, 7);
 const runs = rounds(20, 60);
 
-describe("the pageserver's service that sends pages to computes", () => {
+describe('one blocked or faulty client of the page service does not affect the others', () => {
   let directory: string;
   let timelines: Timelines;
   let service: PageService;

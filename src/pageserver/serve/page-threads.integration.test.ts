@@ -37,7 +37,7 @@ class ObservedThreads extends PageThreads {
   }
 }
 
-describe('a pageserver that builds pages in worker threads', () => {
+describe('a pageserver serves correct pages when worker threads build them', () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-page-threads-'));
   const threads = new ObservedThreads(log, 2);
   let timelines: Timelines;
@@ -105,7 +105,7 @@ describe('a pageserver that builds pages in worker threads', () => {
     assert.equal(threads.outcomes.at(-1), false);
   });
 
-  test('a corrupt block found by a thread is repaired, and the correct pages are served', async () => {
+  test('if a worker thread reads a corrupt layer, it is repaired and the read succeeds', async () => {
     await restartThreads();
     const { path } = [...timeline.layerMap.all()][0]!;
     const intact = readFileSync(path);

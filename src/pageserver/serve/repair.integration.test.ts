@@ -23,7 +23,7 @@ const REACH_MS = 60_000;
  */
 const STEPS: readonly Step[] = [...REPAIR_STEPS, 'compacted index written', 'compacted layer removed'];
 
-describe('crash safety of layer repair', () => {
+describe('a crash at any step of rebuilding a layer from WAL loses no data', () => {
   let scratch: string;
   let sound: Repairable;
 

@@ -20,7 +20,7 @@ const FORKS: readonly RelationFork[] = [100, 101, 102].map((rel) => ({ spc: 1663
 const IMPORTED_BLOCKS = 7;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 
-describe('storage sizes of timelines', () => {
+describe('the pageserver reports the correct storage size of each timeline', () => {
   let directory: string;
   let timelines: Timelines;
   /** For each timeline, the blocks that the test has written to it, excluding those inherited from its ancestor. */

@@ -26,7 +26,7 @@ const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
 /** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;
 
-describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
+describe(`a pageserver's local storage loses no flushed data in a crash (seed ${seed})`, () => {
   const model = newModel();
   let scratch: string;
   let directory: string;
@@ -64,5 +64,5 @@ describe(`crash safety of a pageserver's local storage (seed ${seed})`, () => {
     });
   }
 
-  test('crash tests wrote over 400 records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('the crash tests above exercised the pageserver with over 400 WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });

@@ -95,9 +95,9 @@ class Writer {
 }
 
 // Run the tests concurrently, because they mostly wait for flush retries.
-describe(`pageserver storage on a failing disk (seed ${seed})`, { concurrency: 4 }, () => {
+describe(`a pageserver's local storage recovers from disk faults (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
-    test(`the store survives a brief and a lasting disk fault: ${fault}`, async (context) => {
+    test(`local storage recovers from a brief and a lasting disk fault: ${fault}`, async (context) => {
       const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
       context.after(() => rmSync(scratch, { recursive: true, force: true }));
       const directory = join(scratch, 'store');

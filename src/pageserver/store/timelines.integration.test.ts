@@ -35,7 +35,7 @@ function id(n: number): string {
   return n.toString(16).padStart(32, '0');
 }
 
-describe("a pageserver's set of timelines", () => {
+describe('a pageserver creates, reads, reloads and deletes timelines correctly', () => {
   let directory: string;
   let timelines: Timelines;
 
@@ -120,7 +120,7 @@ describe("a pageserver's set of timelines", () => {
     assert.deepEqual([...timelines.all()], []);
   });
 
-  test("startup removes stray files; a corrupt index breaks only its timeline's subtree", async () => {
+  test('at startup, a corrupt index disables only its timeline and its descendants', async () => {
     await importRoot(1);
     await importRoot(2);
     await branch(3, 2, LSN);
@@ -411,7 +411,7 @@ describe("a pageserver's set of timelines", () => {
     );
   });
 
-  test('1,000 nested branches load and can be read through', async () => {
+  test("the deepest of 1,000 nested branches reads the root's data after a restart", async () => {
     const key = databaseKey(1, 1);
     await importRoot(1, [[key, Buffer.from('deep')]]);
     for (let n = 2; n <= 1001; n++) await branch(n, n - 1, LSN);
