@@ -177,7 +177,8 @@ export class FaultyStore implements ObjectStore {
     }
     if (fault?.kind === 'slow') await this.#wait(call, fault.delayMs, options);
     const result = await run();
-    // If a concurrent call has simulated a crash meanwhile, this call fails too, although it took effect.
+    // If a concurrent object store call has simulated a crash in the meantime, fail this call too, even though it has
+    // taken effect.
     if (this.#isCrashed) throw new StoreCrash(`${operation} ${name}: the store has crashed`);
     if (fault?.kind === 'crash') throw this.#crash(call);
     if (fault?.kind === 'lost-reply') {

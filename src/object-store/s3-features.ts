@@ -30,7 +30,8 @@ export async function detectFeatures(options: S3StoreOptions): Promise<S3Feature
     const store = checksums === 'crc32' ? able : new S3Store({ ...options, checksums, supportsIfAbsent: true });
     const supportsIfAbsent = options.supportsIfAbsent ?? (await canDo(() => refusesSecond(store)));
     if (store !== able) store.close();
-    // Without delete permission the trial object remains, and the next feature detection overwrites it.
+    // Ignore a failure to delete the object that was used to test the server's features, such as when delete permission
+    // is missing. The next feature detection overwrites that object.
     await plain.delete(NAME).catch(() => {});
     return { checksums, supportsIfAbsent };
   } finally {
