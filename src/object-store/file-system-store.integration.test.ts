@@ -31,7 +31,7 @@ testObjectStore('file system', {
   propertyRuns: 15,
 });
 
-describe('the object store backed by a directory', () => {
+describe('the directory-backed object store stores plain files and survives crashes', () => {
   let directory: string;
   beforeEach(() => {
     directory = mkdtempSync(join(tmpdir(), 'strata-objects-'));

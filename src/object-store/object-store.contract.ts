@@ -18,7 +18,7 @@ export interface ContractSubject {
 }
 
 export function testObjectStore(title: string, subject: ContractSubject): void {
-  describe(`object store: ${title}`, () => {
+  describe(`an object store meets the ObjectStore contract: ${title}`, () => {
     let store: ObjectStore;
     let opened: Awaited<ReturnType<ContractSubject['open']>>;
     let directory: string;

@@ -9,7 +9,7 @@ import { startMinio } from '../../test/object-store/s3-servers.ts';
 import { namesOf, rejectsWith } from './object-store.contract.ts';
 import { openObjectStore } from './open-object-store.ts';
 
-describe('opening an object store by its URL', () => {
+describe('openObjectStore opens a directory or S3 URL, and rejects an invalid URL', () => {
   let directory: string;
   const environment = { ...process.env };
   before(() => {

@@ -54,7 +54,7 @@ function transient(): ObjectStoreError {
   return new ObjectStoreError('transient', 'away');
 }
 
-describe('retries of a failed object store call', () => {
+describe('retry repeats a failed object store call with backoff, within its limits', () => {
   test('delays double up to a limit, have jitter, and are reproducible from a seed', async () => {
     const delaysOf = async (seed: number): Promise<number[]> => {
       const environment = new FakeEnvironment(seed);
@@ -140,7 +140,7 @@ describe('retries of a failed object store call', () => {
   });
 });
 
-describe('the object store wrapper that retries failed calls', () => {
+describe("RetryingStore retries an object store's transient failures", () => {
   let directory: string;
   let files: FileSystemStore;
   beforeEach(async () => {

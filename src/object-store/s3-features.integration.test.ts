@@ -30,7 +30,7 @@ function refuse(request: S3Request): S3Answer | undefined {
   return request.headers['if-none-match'] === undefined ? undefined : s3Error(501, 'NotImplemented');
 }
 
-describe('S3 feature detection', () => {
+describe('feature detection finds which checksums and conditional puts an S3 server supports', () => {
   test('feature detection chooses MD5 for a server that ignores checksum headers', async () => {
     assert.deepEqual(await detectFeatures(optionsOf()), { checksums: 'md5', supportsIfAbsent: true });
     assert.equal(server.objects.size, 0, 'nothing is left');
@@ -77,7 +77,7 @@ describe('S3 feature detection', () => {
   });
 });
 
-describe('the object store on an S3 server that rejects checksum headers and conditional puts', () => {
+describe('the S3 store works on a server that rejects checksum headers and conditional puts', () => {
   beforeEach(() => (server.answer = refuse));
 
   testObjectStore('without options', {

@@ -62,7 +62,7 @@ function answerOnce(isMeant: (request: S3Request) => boolean, answer: S3Answer):
   };
 }
 
-describe("the S3 store's handling of HTTP responses that do not come from S3", () => {
+describe('the S3 store rejects HTTP responses that are not valid S3 responses', () => {
   const cases: Record<string, S3Answer> = {
     "a captive portal's HTML page": PORTAL,
     'HTML without a content type': { status: 200, body: HTML },
@@ -168,7 +168,7 @@ describe("the S3 store's handling of HTTP responses that do not come from S3", (
   });
 });
 
-describe('validation and pagination of S3 object listings', () => {
+describe('the S3 store follows paginated listings and rejects invalid ones', () => {
   const about = { bucket: 'strata', prefix: 'p/', isTruncated: false };
 
   test('a listing with the wrong bucket, prefix, key count or order is rejected', async () => {
@@ -252,7 +252,7 @@ test("aborting unfinished multipart uploads affects only those under the store's
   }
 });
 
-describe('the S3 store with a bucket in a region other than the configured one', () => {
+describe("the S3 store switches region only if the server names the bucket's region", () => {
   const told: Record<string, S3Answer> = {
     'in a redirect': { ...s3Error(301, 'PermanentRedirect'), headers: { 'x-amz-bucket-region': 'eu-west-1' } },
     'in a signature error': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),

@@ -44,7 +44,7 @@ for (const server of servers) if (server !== undefined) testServer(server);
 
 function testServer(server: S3Server): void {
   const { name } = server;
-  describe(`the S3 object store against ${name}`, () => {
+  describe(`the S3 object store works with ${name} as its server`, () => {
     after(() => server.stop());
 
     testObjectStore(name, {
@@ -60,7 +60,7 @@ function testServer(server: S3Server): void {
 }
 
 function testFaults(server: S3Server): void {
-  describe('the S3 object store under injected network faults', () => {
+  describe('the S3 object store stays correct under injected network faults', () => {
     let proxy: FaultProxy;
     let store: S3Store;
     let directory: string;
