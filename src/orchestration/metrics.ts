@@ -139,7 +139,10 @@ export async function computeMetrics(
   ];
 }
 
-/** Query Postgres before the pageserver, so that WAL written between the two reads is not counted as lag. */
+/**
+ * Reads a compute's metrics. Postgres is queried before the pageserver, so that WAL written between the two queries is
+ * not counted as ingest lag.
+ */
 async function read(compute: AnyCompute): Promise<ComputeReading> {
   const statistics = await inTime(compute.statistics());
   const status = await inTime(compute.pageserver.timelineStatus(compute.timelineId));

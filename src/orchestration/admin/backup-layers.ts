@@ -53,7 +53,7 @@ export class BackupLayers {
   readonly #sizes = new Map<string, number>();
   /** CRC32s of the layers that the earlier backup's indexes reference, which that backup verified. */
   readonly #checksums = new Map<string, number>();
-  /** Names of the layers that are in the backup and match their index. */
+  /** Names of the layers that are in the backup and match their entry in the timeline's index. */
   readonly #present = new Set<string>();
   /** How many times the backup has found each layer missing from the source object store, by layer name. */
   readonly #missCounts = new Map<string, number>();

@@ -15,8 +15,8 @@ const tenantId = 'f'.repeat(32);
 const idOf = (name: string): string => name.repeat(32);
 
 /**
- * A fake sharded branch whose home shard is `a`. Each call of `storeShards` by the backup uploads all shards at one
- * LSN: 1 for the first call, 2 for the second, and so on.
+ * A fake sharded branch whose home shard is `a`. Each time that the backup calls `storeShards`, all shards are uploaded
+ * at the same LSN: LSN 1 at the first call, LSN 2 at the second, and so on.
  */
 interface Branch {
   shards: string[];

@@ -55,8 +55,8 @@ const TIMELINES_AT_A_TIME = 16;
 const ABSENT_MAX = 20;
 const ABSENT_PAUSE_MS = 500;
 /**
- * Number of attempts to back up a branch's shards at one consistent point. An attempt fails if a shard uploads its next
- * layer before the backup has read its index.
+ * The maximum number of attempts to back up all shards of a branch in a mutually consistent state. An attempt fails if
+ * a shard uploads a newer layer before the backup has read that shard's index.
  */
 const SHARD_ATTEMPTS = 20;
 

@@ -21,8 +21,8 @@ export interface BackupSource {
   storeHead(timelineId: string): Promise<Lsn>;
   /**
    * Uploads every acknowledged commit of all shards of a branch, as `storeHead` does for one timeline. Returns an LSN
-   * range per shard. If each shard is backed up at any LSN in its range, every two-phase commit is consistent across
-   * the shards.
+   * range per shard. As long as each shard is backed up at some LSN in its range, the backed-up shards agree on the
+   * outcome of every two-phase commit.
    */
   storeShards(homeTimelineId: string): Promise<readonly TimelineRange[]>;
   /** Reads the platform's secret key files for a backup, by their names in `KEY_FILES`. */

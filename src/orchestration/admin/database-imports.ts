@@ -26,7 +26,10 @@ import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 export interface DatabaseImportsOptions {
   /** The platform's data directory. */
   readonly dataDirectory: string;
-  /** In a cluster, returns the environment variables with which the import command reaches the API. */
+  /**
+   * Set only in a Strata cluster. Returns the environment variables that let the `strata import` child process reach
+   * the API.
+   */
   readonly apiEnvironment?: () => NodeJS.ProcessEnv;
   readonly log: Logger;
 }

@@ -193,9 +193,9 @@ function holesIn(
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
-  // Gaps before the first WAL object are reported only if it is known where the offloaded WAL should start. That is
-  // unknown if the WAL was rebuilt after a loss, because it may then begin later. It is also unknown if no safekeeper
-  // has the pageserver's report of which WAL may be deleted.
+  // A gap before the first WAL object is reported only if the expected start of the offloaded WAL is known. The start
+  // is unknown in two cases. One is WAL that was rebuilt after a loss, because it may begin later than the timeline
+  // does. The other is when no safekeeper has the pageserver's report of which WAL may be deleted.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
   return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);

@@ -72,9 +72,9 @@ export function vanillaConfiguration(settings: VanillaSettings): Readonly<Record
 }
 
 /**
- * Removes the platform's password from a stopped, exported cluster, and sets up its superuser. An existing role named
- * `superuser` is promoted. Otherwise Strata's role is renamed. Subscriptions are disabled because the original branch
- * still uses them, and their names are returned.
+ * Removes the platform's password from a stopped, exported Postgres cluster, and sets up its superuser. If a role with
+ * the name in `superuser` exists, it is made a superuser. Otherwise Strata's own role gets that name. Also disables all
+ * subscriptions, because the original branch still uses them, and returns their names.
  */
 export async function releaseSuperuser(
   options: Omit<SingleUserOptions, 'database'>,
@@ -89,8 +89,8 @@ export async function releaseSuperuser(
   const bootstrap = before.get('bootstrap') ?? ADMIN_ROLE;
   const changes = [`ALTER ROLE ${escapeIdentifier(bootstrap)} PASSWORD NULL`, DISABLE_SUBSCRIPTIONS];
   if (options.installation.pgVersion < 16) {
-    // Before Postgres 16, `createOwnerGroup` marks the predefined roles for access to server files and programs as
-    // superusers. Revert that in the exported cluster.
+    // On Postgres 15, `createOwnerGroup` has set `rolsuper` on the predefined roles that give access to server files
+    // and programs. Clear it again in the exported Postgres cluster.
     const names = SERVER_ROLES.map((name) => escapeLiteral(name)).join(', ');
     changes.push(`UPDATE pg_authid SET rolsuper = false WHERE rolname IN (${names})`);
   }

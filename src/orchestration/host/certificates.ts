@@ -23,7 +23,10 @@ export interface CertificatesOptions {
   readonly log: Logger;
 }
 
-/** Each endpoint has the host name `<endpoint id>.db.localhost`. Node rejects a wildcard directly below `localhost`. */
+/**
+ * Each endpoint has the host name `<endpoint id>.db.localhost`. The `db` label is needed because Node rejects a
+ * wildcard certificate for `*.localhost`.
+ */
 export const LOCAL_DOMAIN = 'db.localhost';
 /** Matches a valid host name. Names from clients are untrusted. */
 const NAME = /^(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$/;

@@ -119,7 +119,8 @@ test('an outdated copy of the metadata is not mistaken for the current one', asy
   assert.throws(() => visit(url, 'x'), { code: 'conflict', message: /outdated copy.*start without --state/ });
   assert.equal(visit(undefined, 'd'), 'c');
 
-  // The metadata is copied to another Postgres by hand, and then modified there.
+  // Simulate an operator who copies the metadata database by hand and starts the platform on the copy. The original is
+  // then outdated.
   const copy = await makeDatabase(nameOf(otherUrl));
   assert.equal(visit(copy, 'e'), 'd');
   assert.throws(() => visit(otherUrl, 'x'), { code: 'conflict', message: /commits that this platform has made/ });
@@ -170,7 +171,8 @@ test('metadata cannot move to Postgres if there are several safekeepers', async 
   file.close();
   assert.equal(visit(url, 'c'), 'b');
 
-  // Simulate an earlier release, which allowed Postgres metadata with several safekeepers.
+  // Simulate an earlier Strata release, which allowed a platform with several safekeepers to store its metadata in
+  // Postgres.
   await inDatabase(url, setCount([1, 2, 3]));
   assert.throws(() => visit(undefined, 'x'), refused);
   assert.equal(visit('file', 'd', { safekeeperCount: 3 }), 'c');

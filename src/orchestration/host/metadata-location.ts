@@ -52,7 +52,10 @@ export interface MetadataOptions {
   readonly checkVersion?: (unmigrated: Metadata) => void;
   readonly platformSecret: Buffer;
   readonly progress: (text: string) => void;
-  /** Called when the metadata becomes unusable: another platform has taken it over, or its Postgres is unreachable. */
+  /**
+   * Called when the metadata database becomes unusable, because another platform has taken it over or the Postgres
+   * server that stores it is unreachable.
+   */
   readonly onLost: (reason: string) => void;
 }
 
@@ -146,7 +149,9 @@ function outdatedMetadataReason(
   commitCountPath: string,
 ): string | undefined {
   if (found.schema_version === 0) {
-    if (before === undefined) return undefined; // An empty database is valid for a new platform.
+    // A Postgres database without metadata is acceptable if the metadata was not in Postgres before. Otherwise it is
+    // rejected.
+    if (before === undefined) return undefined;
     return 'holds no metadata: restore it there from a backup, or start without --state to use the previous location';
   }
   if (found.platform !== '' && found.is_in_use === 0 && place !== before) {

@@ -141,9 +141,7 @@ export function loadOrCreateSecrets(
   return readSecrets(directory.path);
 }
 
-/**
- * Throws `conflict` if the data directory was created for a different kind of platform than the one that is starting.
- */
+/** Throws `conflict` if a test platform is started on a standard platform's data directory, or the reverse. */
 export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): void {
   if (!existsSync(join(dataDir, SECRETS_FILE_NAME)) || readSecrets(dataDir).kind === kind) return;
   throw new StrataError(

@@ -37,8 +37,8 @@ const HISTORY = [
 
 interface Case {
   /**
-   * How many of the 60 WAL records the surviving safekeeper knows to be committed, the pageserver has ingested, and the
-   * object store has.
+   * These three fields count WAL records, out of the test's 60. The surviving safekeeper knows that `committed` records
+   * are committed. The pageserver has `ingested` records, and the object store has `offloaded` records.
    */
   readonly committed: number;
   readonly ingested: number;

@@ -65,8 +65,8 @@ export interface LogRebuildOptions {
 const LOST: SafekeeperView = { kind: 'absent' };
 const UPLOAD_WAIT_MS = 30_000;
 /**
- * If the pageserver has uploaded nothing of the timeline after this long, the WAL rebuild assumes that it does not
- * upload at all, and stops waiting.
+ * A rebuild of lost WAL waits for the pageserver to upload the timeline. If nothing has been uploaded after this long,
+ * the rebuild assumes that the pageserver does not upload at all, and stops waiting.
  */
 const FIRST_UPLOAD_WAIT_MS = 3_000;
 const POLL_MS = 200;
@@ -298,8 +298,9 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
-      // The pageserver's commit time is correct if it has ingested all preserved WAL. It is also correct if the WAL is
-      // copied from a safekeeper, because a later commit in that WAL would have been returned above.
+      // The pageserver knows only the commits that it has ingested. Its answer is the last preserved commit if it has
+      // ingested all the WAL that the rebuild preserves. The same holds if the WAL is copied from a safekeeper: had
+      // that WAL contained a later commit, its time would have been returned above.
       const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
@@ -314,8 +315,9 @@ export class LogRebuild {
   async #madeDurable(timelineId: string): Promise<PageserverTimelineStatus> {
     const { pageserver } = this.#options;
     await pageserver.flush(timelineId);
-    // Request a flush that waits for the upload, which moves this timeline ahead of possibly thousands of background
-    // uploads. Its result is ignored, because the loop below polls the upload's progress.
+    // Request a second flush that waits for the upload. Such a request moves this timeline to the front of the upload
+    // queue, which may hold thousands of timelines. Ignore its result, because the loop below polls the upload's
+    // progress.
     void pageserver.flush(timelineId, { isStored: true }).catch(() => {});
     const deadlineMs = performance.now() + UPLOAD_WAIT_MS;
     for (;;) {

@@ -130,8 +130,9 @@ test('a retried membership change cancels its WAL copies without waiting for a h
         await failed;
         throw new StrataError('conflict', 'it was started anew');
       default: {
-        // The new safekeeper is polled for one timeline's status. The first two polls report the timeline as behind.
-        // The third hangs, and makes the move of the other timeline fail.
+        // The membership change polls the fake new safekeeper for one timeline's status. The first two responses say
+        // that the timeline has not caught up. The third poll gets no response, and triggers an error in the copy of
+        // the second timeline.
         assert.equal(method, 'status');
         if (++pollCount >= 3) {
           fail!();
@@ -149,8 +150,8 @@ test('a retried membership change cancels its WAL copies without waiting for a h
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The joining safekeeper gets three `configure` calls. The first attempt at the membership change makes two: one to
-  // it alone, and one together with the old members.
+  // The joining safekeeper gets three `configure` calls in total. Two come from the first attempt at the membership
+  // change: one that is sent only to the joining safekeeper, and one that is also sent to the old members.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);

@@ -2,20 +2,21 @@
  * Moves all timelines from one set of safekeepers to another, while computes keep writing. Each step is durable and
  * idempotent, so a change interrupted by a crash is simply run again from step 1.
  *
- * - Step 1: ask each new member for its incarnation and its timelines.
+ * - Step 1: ask each new member for its timelines and its incarnation, an ID that changes if it loses its disk.
  * - Step 2: renew the joint configuration (consensus/configuration.ts) by compare-and-set.
  * - Step 3: send that configuration to the safekeepers, reaching at least a majority of the old members. They then
  *   create no timeline under an older configuration, so their timeline lists are complete.
  * - Step 4: give each new member an empty log for every timeline that it lacked, valid only for the incarnation from
- *   step 1. The log starts where the old members' disks start, because earlier WAL may no longer exist anywhere. All
- *   earlier WAL is committed, so this equals the state of a member that had all of it and has never voted.
+ *   step 1. The log starts where the WAL on the old members' disks starts, because earlier WAL may no longer exist
+ *   anywhere. All earlier WAL is committed, so this equals the state of a member that had all of it and never voted.
  * - Step 5: have each timeline's leader settle the configuration (consensus/proposer.ts). This is the running compute's
  *   proposer, or else a temporary one that yields to any other. Wait until the new members have all committed WAL.
  * - Step 6: set the final configuration by compare-and-set.
  *
- * Because step 2 comes between steps 1 and 4, acknowledgements that a new member sent before losing its disk count for
- * no configuration that can become final. If a new member later turns out to lack a timeline, the change restarts at
- * step 1. The simulation follows the same order (test/simulation/simulated-changer.ts).
+ * A new member may have acknowledged WAL and then lost its disk. Because step 2 comes between steps 1 and 4, those
+ * acknowledgements do not count for any configuration that can become final. If a new member later turns out to lack a
+ * timeline, the change restarts at step 1. The simulation follows the same order
+ * (test/simulation/simulated-changer.ts).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SafekeeperClient, type TimelineIdentity } from '../../api/safekeeper.ts';
@@ -40,8 +41,8 @@ import type { Lsn } from '../../postgres/lsn.ts';
 export interface ChangeWorld {
   readonly directory: SafekeeperDirectory;
   /**
-   * Replaces the configuration by compare-and-set. On success, the new one is durable and visible in `directory`.
-   * Returns false if the version did not match.
+   * Replaces the safekeeper membership configuration by compare-and-set. On success, the new configuration is durable
+   * and visible in `directory`. Returns false if the current version is not `expectedVersion`.
    */
   replace(expectedVersion: number, next: Configuration): boolean;
   settledVersion(timelineId: string): number;
@@ -222,8 +223,8 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
 }
 
 /**
- * Builds the initial acceptor state of a new member's log. Throws `unavailable` if its start LSN cannot be determined
- * yet.
+ * Builds the initial consensus state (term, term history and commit LSN) of one timeline for a joining safekeeper.
+ * Throws `unavailable` if no safekeeper has reported where the joining safekeeper's WAL can start.
  */
 async function newLog(
   clients: Clients,
@@ -240,8 +241,8 @@ async function newLog(
         // Request the safekeeper's status first. That makes it open the timeline's files and find where the WAL ends.
         await client.status(tenantId, timelineId);
         const resumeLsn = await client.resumePoint(tenantId, timelineId);
-        // Read the term history after `resumeLsn`, so that it covers all WAL before that LSN. The joining safekeeper's
-        // WAL will start at `resumeLsn`.
+        // The joining safekeeper's WAL will start at `resumeLsn`, so it needs the term history up to that LSN. Request
+        // the status again now, because the earlier response may not reach that far.
         const { history, flushLsn } = await client.status(tenantId, timelineId);
         if (flushLsn < resumeLsn) throw new StrataError('unavailable', 'its WAL was rebuilt concurrently');
         if (latest === undefined || resumeLsn > latest.resumeLsn) latest = { resumeLsn, history };
@@ -254,8 +255,8 @@ async function newLog(
   );
   const found = latest as { readonly resumeLsn: Lsn; readonly history: TermHistory } | undefined;
   if (found === undefined) {
-    // If a majority of the old safekeepers lacks the timeline, it may be in the middle of being created. The joining
-    // safekeeper then starts with an empty log.
+    // If a majority of the old safekeepers lacks the timeline, the timeline may still be in the middle of being
+    // created. The joining safekeeper then starts it with no WAL.
     const isAbsent = isQuorum({ version: joint.version, members: joint.members }, (nodeId) => absent.has(nodeId));
     if (isAbsent) return blankState(startLsn, joint);
     throw new StrataError(

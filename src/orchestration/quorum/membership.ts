@@ -91,7 +91,7 @@ export abstract class Membership extends ChangingSafekeepers {
     return true;
   }
 
-  /** Called after a change has ended, to shut down the safekeepers that are no longer members. */
+  /** Called after a membership change has ended, to shut down the safekeepers that are no longer members. */
   protected async dismissNonMembers(): Promise<void> {}
 
   /** Starts a membership change to the safekeepers `target`. `from` must not be a joint configuration. */

@@ -23,7 +23,7 @@ export type SafekeeperView =
   | { readonly kind: 'absent' }
   | { readonly kind: 'silent'; readonly reason: string };
 
-/** The end of the offloaded WAL, at its last complete record. */
+/** The end of the last complete record in the WAL that was offloaded to the object store. */
 export interface OffloadedEnd {
   readonly endLsn: Lsn;
   readonly history: TermHistory;
@@ -40,7 +40,10 @@ export type RebuildPlan =
   | { readonly kind: 'wait'; readonly silent: readonly number[] }
   | {
       readonly kind: 'rebuild';
-      /** Indexes of the safekeepers that receive the rebuilt WAL, in order. */
+      /**
+       * The safekeepers that receive the rebuilt WAL, in the order in which they receive it. Each is a position in the
+       * `views` array.
+       */
       readonly targets: readonly number[];
       readonly logStartLsn: Lsn;
       readonly state: AcceptorState;
@@ -50,8 +53,8 @@ export type RebuildPlan =
       /** The rebuild preserves all WAL before this LSN. */
       readonly keptLsn: Lsn;
       /**
-       * Set if surviving safekeepers may have acknowledged more WAL than the rebuild preserves (`keptLsn`), up to this
-       * LSN.
+       * The LSN up to which the surviving safekeepers may have acknowledged WAL. Set only if it is above `keptLsn`, so
+       * that the rebuild abandons the WAL in between.
        */
       readonly lostLsn?: Lsn;
     };
@@ -71,15 +74,20 @@ export interface SurvivorCheck {
 }
 
 /**
- * Added to the highest known term to get the term of rebuilt WAL. No proposer elected by the safekeepers that lost
- * their disks can be this far ahead.
+ * A rebuild of lost WAL adds this number to the highest known election term to get its new term. The gap is so large
+ * that it exceeds the term of any proposer that the lost safekeepers may have elected.
  */
 const TERM_JUMP = 2 ** 20;
 
 /**
- * Plans a rebuild of lost WAL. Without `check`, the WAL of the most advanced surviving safekeeper is assumed to be
- * intact. `isAsked` means that an operator requested a preview or accepted the loss. Safekeepers that cannot vote then
- * count as lost too, unless a leader is repairing them. Their WAL is still used as a source.
+ * Plans a rebuild of lost WAL.
+ *
+ * `check` is the result of verifying the WAL of the surviving safekeeper that is furthest ahead. Without it, that WAL
+ * is assumed to be intact.
+ *
+ * `isAsked` is true if an operator requested a preview of the rebuild or accepted its data loss. Safekeepers that
+ * cannot vote then count as lost too, unless a proposer leads the timeline and is repairing them. Their WAL can still
+ * be copied.
  */
 export function planRebuild(
   views: readonly SafekeeperView[],
@@ -101,8 +109,8 @@ export function planRebuild(
   const lostCount = absent.length + voteless;
   if (lostCount === 0 || lostCount + silent.length < quorum) return { kind: 'none' };
   if (silent.length > 0) return { kind: 'wait', silent };
-  // True if the lost majority includes safekeepers that cannot vote. All safekeepers then receive the rebuilt WAL, so
-  // that they can vote again.
+  // True if a majority counts as lost only because safekeepers that cannot vote are included. All safekeepers then
+  // receive the rebuilt WAL, so that they can vote again.
   const isVoteless = absent.length < quorum;
   const history = offloaded?.history ?? [{ term: 0, startLsn }];
   const offloadedLsn = offloaded?.endLsn ?? startLsn;
@@ -126,13 +134,13 @@ export function planRebuild(
   const bestLsn = isSurvivorBest ? (check?.soundLsn ?? best.flushLsn) : offloadedLsn;
   const isCut = isSurvivorBest && bestLsn < best.flushLsn;
   const present = survivors.map(({ index }) => index);
-  // Find the highest LSN that a surviving safekeeper has acknowledged. A safekeeper whose WAL was recreated or is
-  // corrupt may no longer have that WAL, but reports its former flush LSN in `votesFrom`.
+  // Find the highest LSN that any surviving safekeeper has acknowledged. A safekeeper whose WAL was recreated or is
+  // corrupt may no longer have the WAL up to that LSN. It still reports its former flush LSN, in `votesFrom`.
   const acknowledged = survivors.flatMap(({ votesFrom, commitLsn }) => [votesFrom?.flushLsn ?? 0, commitLsn]);
   const wasLsn = Math.max(...acknowledged, isCut ? best.flushLsn : 0);
-  // True if the rebuilt WAL must end with a new term: either safekeepers that cannot vote count as lost, or
-  // acknowledged WAL is being abandoned. All safekeepers then receive the rebuilt WAL, and those that still had WAL
-  // move their old files aside.
+  // True if the rebuilt WAL must end with a new election term. That is needed if safekeepers that cannot vote count as
+  // lost, or if acknowledged WAL is being abandoned. All safekeepers then receive the rebuilt WAL, and those that still
+  // had WAL move their old files aside.
   const isEnded = isVoteless || wasLsn > bestLsn;
   const planned = (plan: PlannedLog): RebuildPlan => ({
     kind: 'rebuild',

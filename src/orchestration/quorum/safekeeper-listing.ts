@@ -1,4 +1,4 @@
-/** Queries the safekeepers of a configuration for the progress of their timelines. */
+/** Asks each safekeeper of a membership configuration how far its timelines' WAL has advanced. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperListing } from '../../api/control.ts';
 import { SafekeeperClient, type SafekeeperEndpoint, type TimelineProgress } from '../../api/safekeeper.ts';

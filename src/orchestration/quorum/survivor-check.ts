@@ -1,14 +1,14 @@
 /**
- * Verifies a surviving safekeeper's WAL before it is used for a rebuild. A safekeeper's startup checks only the WAL
- * after its commit LSN, and disks can corrupt data silently. The copy is verified again, record by record
- * (safekeeper/wal-rebuild.ts).
+ * Verifies a surviving safekeeper's WAL before it is used to rebuild lost WAL. This is needed because disks can corrupt
+ * data silently, and a safekeeper's startup checks only the WAL after its commit LSN. When the WAL is later copied, it
+ * is verified again, record by record (safekeeper/wal-rebuild.ts).
  *
  * A corrupt record is requested from the object store and the other survivors. If no intact copy exists:
  * - If the pageserver has ingested the record, it is not needed, and the WAL may start at the pageserver's LSN.
- * - Otherwise, the recoverable WAL ends there.
+ * - Otherwise, the recoverable WAL ends before that record.
  *
- * The pageserver's last record is committed. If the survivor's WAL has a different record there, it came from a deposed
- * leader, and ends there too.
+ * The pageserver's last ingested record is known to be committed. If the survivor has a different record at that LSN,
+ * its WAL came from a deposed leader, and the recoverable WAL ends at the pageserver's LSN.
  */
 import type { RebuildCorruption } from '../../api/files/rebuilt-wal.ts';
 import type { TimelineIdentity } from '../../api/safekeeper.ts';
@@ -27,7 +27,10 @@ export interface SurvivorCheckOptions {
    * WAL sources: first the surviving safekeeper that is being verified, then the others that may have intact copies.
    */
   readonly origins: readonly WalOrigin[];
-  /** Returns the LSN from which the surviving safekeeper's WAL can be read. Rejects if its disk is corrupt there. */
+  /**
+   * Returns the LSN from which the surviving safekeeper's WAL can be read. Rejects if the WAL on its disk is corrupt at
+   * that LSN.
+   */
   readonly resumePoint: () => Promise<Lsn>;
   /** The surviving safekeeper has WAL on disk from `localStartLsn` to `flushLsn`. */
   readonly localStartLsn: Lsn;

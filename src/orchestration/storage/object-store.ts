@@ -28,7 +28,10 @@ import type { RetryPolicy } from '../../object-store/retry.ts';
 const IDENTITY_NAME = 'platform';
 /** Name prefix of the timeline indexes (pageserver/remote/object-names.ts). */
 const INDEXES_PREFIX = 'indexes/';
-/** The stored location of the default store, which is inside the data directory wherever that is moved. */
+/**
+ * The value that the settings record as the location of the default object store. It is not a path, so it stays valid
+ * if the data directory, which contains that store, is moved.
+ */
 const DEFAULT = 'default';
 /** Object store calls are retried only briefly, because the operator is waiting for startup. */
 const START_RETRY: RetryPolicy = {
@@ -40,9 +43,10 @@ const START_RETRY: RetryPolicy = {
 };
 
 /**
- * Verifies that the object store exists and belongs to this platform. Returns its URL, with the server's capabilities
- * added. `given` is the option's value, and defaults to the previous store. With `isRefill`, an empty store may replace
- * the previous one. Throws `bad-request`, `unavailable`, `forbidden` or `conflict`, with a hint.
+ * Verifies that the object store exists and belongs to this platform. Returns its URL, with the S3 server's detected
+ * features added. `given` is the location that the operator specified, and defaults to the location used at the
+ * previous start. With `isRefill`, an empty store may replace the previous one. Throws `bad-request`, `unavailable`,
+ * `forbidden` or `conflict`, with a hint.
  */
 export async function chooseObjectStore(
   given: string | undefined,
@@ -90,9 +94,9 @@ export async function chooseObjectStore(
   let found: string;
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
-    // Check that the branches' data exists. This is also needed if no object store is recorded, because the data
-    // directory may be a restored backup. Its branches must then be in the backup's own object store, or in a copy of
-    // it.
+    // Check that the object store or the pageserver's disk has the branches' data. Do this even if the settings name no
+    // object store yet, because the data directory may be a restored backup. The branches must then be in the backup's
+    // own object store, or in a copy of it.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
     if (foundId === undefined) await writeIdentity(store, id!);
     found = await withDetectedFeatures(url, { retry: START_RETRY });

@@ -152,9 +152,9 @@ export class StorageAdmin implements Storage {
 
   async endWrites(timelineId: string): Promise<void> {
     const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
-    // Find the timeline's final commit LSN. If a primary is running, its election has already stopped all earlier
-    // primaries from committing, so use its commit LSN. Otherwise ask the safekeepers, with a new election if an
-    // unreachable primary may still run.
+    // Find the timeline's final commit LSN. If a primary is running, use its commit LSN, because the election of its
+    // proposer has stopped all earlier primaries from committing. Otherwise ask the safekeepers. If an unreachable
+    // primary may still be running, hold a new election to stop it from committing.
     const lsn = (await commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId, mayLosePrimaries));
     await pageserver.waitLsn(timelineId, lsn, WAIT_LSN_TIMEOUT_MS);
   }
@@ -233,9 +233,10 @@ export class StorageAdmin implements Storage {
   }
 
   /**
-   * Returns a committed LSN that covers every commit acknowledged before the call. Usually reading the safekeepers'
-   * positions is enough. A proposer is elected only if the responses are inconclusive and there is no leader. With
-   * `fences`, one is always elected, so that the safekeepers reject every earlier primary.
+   * Returns a committed LSN that covers every commit acknowledged before the call. Usually it is enough to ask the
+   * safekeepers for their LSNs. If their responses are inconclusive and no proposer leads the timeline, a temporary
+   * proposer is elected to determine the LSN. If `fences` is true, that election always runs, so that the safekeepers
+   * reject WAL from every earlier primary.
    */
   async #committedLsn(timelineId: string, fences = false): Promise<Lsn> {
     const { pageserver, token, log } = this.#options;
@@ -259,7 +260,8 @@ export class StorageAdmin implements Storage {
       const commitLsn = Math.max(...known.map((status) => status.commitLsn));
       if (!fences && bound !== undefined && commitLsn >= bound) return commitLsn;
       if (!fences && known.some((status) => status.hasLeader) && !signal.aborted) {
-        await sleep(LEADER_WAIT_MS); // The leader will soon advance the commit LSN.
+        // A proposer leads the timeline and will soon advance the commit LSN, so ask the safekeepers again.
+        await sleep(LEADER_WAIT_MS);
         continue;
       }
       const election = { safekeepers, token, timeline: identity, mayCreate: false, signal, log };

@@ -1,8 +1,9 @@
 /**
- * Lists the timelines of the pageserver and the safekeepers side by side, for control/doctor.ts. A safekeeper has no
- * WAL of a timeline that was never written to.
+ * Lists the timelines that the pageserver and the safekeepers store, so that control/doctor.ts can compare them. It is
+ * normal for a safekeeper to have no WAL of a timeline that was never written to.
  *
- * The pageserver is queried first, so any WAL that it reports must already be on the safekeepers.
+ * The pageserver is queried before the safekeepers. Any WAL that it reports as ingested must therefore appear in the
+ * safekeepers' responses.
  */
 import type { LogFault, StoredTimeline, StoredTimelines } from '../../api/control.ts';
 import type { ListedTimeline, PageserverClient } from '../../api/pageserver.ts';

@@ -20,8 +20,8 @@ const VERSIONS = `SELECT c.oid, ARRAY(
   FROM pg_class AS c WHERE c.oid >= 16384 AND reltype <> 0`;
 
 /**
- * Returns the statement that saves the version of each column of the current database to a file, for a major upgrade.
- * Without that file, the new server rejects the schema.
+ * Returns the statement that saves the version number (`pg_attver`) of each column of the current database to a file,
+ * for a major upgrade. Without that file, the new server rejects the schema.
  */
 export function saveColumnVersions(workDir: string): string {
   return saveQuery(VERSIONS, join(workDir, 'column-versions-'));

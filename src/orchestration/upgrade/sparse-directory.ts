@@ -34,7 +34,10 @@ const FIRST_NORMAL_OID = 16_384;
 /** pg_largeobject and its index, which pg_upgrade links like user tables. */
 const LARGE_OBJECT_OIDS: readonly number[] = [2613, 2683];
 
-/** Relation files get the modification time 0, by which the pageserver verifies that pg_upgrade did not write them. */
+/**
+ * Every relation file is given the modification time 0. The pageserver later checks that time to verify that pg_upgrade
+ * did not write to the file.
+ */
 export async function writeSparseDirectory(job: DirectoryJob, basebackup: Basebackup): Promise<void> {
   const pgVersion = toPgVersion(basebackup.pgVersion);
   const files = new FileWriter(job.user, { isDurable: false });

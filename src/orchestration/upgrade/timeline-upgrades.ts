@@ -49,7 +49,7 @@ import { writeSparseDirectory } from './sparse-directory.ts';
 import { createWorkDirectory, removeOldWorkDirectories, removeWorkDirectory } from './work-directory.ts';
 
 export interface LocalUpgradesOptions {
-  /** The pageserver must be on this host, because it reads the new data directory. */
+  /** The pageserver must run on this host, because it reads the data directory that pg_upgrade produces. */
   readonly pageserver: PageserverClient;
   readonly installations: Installations;
   readonly shim: ShimLibrary;
@@ -62,8 +62,8 @@ export interface LocalUpgradesOptions {
 }
 
 /**
- * Highest supported target version. From 19 on, pg_upgrade also links pg_largeobject_metadata and rewrites multixacts,
- * and no build was available to test that.
+ * The highest Postgres major version that an upgrade can target. From version 19 on, pg_upgrade also links
+ * pg_largeobject_metadata and rewrites multixacts, and no build was available to test that.
  */
 const TARGET_MAX = 18;
 const BASEBACKUP_TIMEOUT_MS = 60_000;
@@ -208,11 +208,11 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
     timezone: 'UTC',
     jit: 'off',
     max_prepared_transactions: String(parameters.maxPreparedTransactions),
-    // pg_dump locks all tables of a database at once. The lock table holds this setting times 100 connections, so this
-    // gives it about two entries per relation.
+    // pg_dump locks all tables of a database at once, so the lock table must grow with the number of relations. Its
+    // size is this setting times 100 connections, which gives about two entries per relation.
     max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
-    // Allow 100 more replication origins than have recorded progress, because a subscription needs one even if it has
-    // made none.
+    // Allow 100 more replication origins than the number that have recorded progress. A subscription needs an origin
+    // even if it has not replicated anything yet.
     ...replicationLimits(pgVersion, { origins: origins + 100, slots: 0 }),
   };
 }
