@@ -242,7 +242,7 @@ for (const committed of [50, 5]) {
   });
 }
 
-test('if WAL is corrupt right after the ingested LSN, an approved rebuild restarts there', async (context) => {
+test('if WAL is corrupt at the ingested LSN, an approved rebuild ends the WAL at that LSN', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 20, damaged: 20 });
   await assert.rejects(world.made(), { code: 'conflict' });
   const rebuilt = await world.made((await world.preview())!.keptLsn);
@@ -250,7 +250,7 @@ test('if WAL is corrupt right after the ingested LSN, an approved rebuild restar
   await world.assertAllHave(endOf(20), endOf(20));
 });
 
-test('a WAL rebuild repairs the surviving safekeeper first, so it can resume after a crash', async (context) => {
+test("a WAL rebuild can be retried if it fails after replacing the survivor's WAL", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
   // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
@@ -280,7 +280,7 @@ test("a WAL rebuild interrupted by its source safekeeper's crash succeeds once t
 });
 
 for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
-  test(`a corrupt ${what} on most safekeepers is rebuilt only if an operator agrees`, async (context) => {
+  test(`a majority with a corrupt ${what} is rebuilt only if an operator agrees`, async (context) => {
     const world = await survivor(context, { committed: 20, ingested: 10 });
     await world.made();
     const { tenantId, timelineId } = world;

@@ -107,7 +107,7 @@ test('a timeline without a pageserver delays a membership change, but other time
   assert.notEqual(world.directory.current.configuration.newMembers, undefined);
 });
 
-test('a retried membership change cancels its WAL copies without waiting for a hung safekeeper', async (context) => {
+test('a membership change that retries does not wait for its call to a hung safekeeper', async (context) => {
   const served = await serve(context);
   const [failing, waiting] = [newTimeline(), newTimeline()];
   const client = new SafekeeperClient(served.endpoint);

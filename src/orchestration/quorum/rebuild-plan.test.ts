@@ -47,7 +47,7 @@ function plan(views: readonly SafekeeperView[], ingestedLsn: number, offloaded?:
   return planRebuild(views, TIMELINE, ingestedLsn, offloaded, nowMs);
 }
 
-test('nothing is rebuilt while unreachable safekeepers may still have the WAL', () => {
+test('a WAL rebuild does not start while unreachable safekeepers may still have the WAL', () => {
   const three = present(4_000, 2);
   for (const views of [
     [three, three, three],
@@ -61,7 +61,7 @@ test('nothing is rebuilt while unreachable safekeepers may still have the WAL', 
   assert.deepEqual(plan([ABSENT, SILENT, ABSENT], 4_000, OFFLOADED), { kind: 'wait', silent: [1] });
 });
 
-test('two rebuilds from the same offloaded WAL get increasing terms', () => {
+test('a second WAL rebuild from the same offloaded WAL gets a higher term than the first', () => {
   const [first, second] = [10_000_000, 10_000_001].map((nowMs) =>
     plan([ABSENT, ABSENT, ABSENT], 4_500, OFFLOADED, nowMs),
   );
@@ -90,7 +90,7 @@ test('a WAL rebuild copies all WAL of a surviving safekeeper that is ahead of th
   assert(withoutStore.kind === 'rebuild' && withoutStore.copied === 1);
 });
 
-test('a rebuild uses offloaded WAL of unknown term if no safekeeper has committed as far', () => {
+test('a WAL rebuild prefers offloaded WAL of unknown term if it is past every commit LSN', () => {
   const pruned: OffloadedEnd = { ...OFFLOADED, history: history() };
   const found = plan([ABSENT, present(9_000, 2, { commitLsn: 4_000 }), ABSENT], 4_500, pruned);
   assert(found.kind === 'rebuild');
@@ -131,7 +131,7 @@ test('a WAL rebuild writes to a corrupt surviving safekeeper first, then to the 
   assert.deepEqual(repaired.state.history, history([3, START]));
 });
 
-test('a WAL rebuild that stops at corruption starts a new term, and updates survivors first', () => {
+test('a WAL rebuild that is cut short by corruption starts a new term where the WAL ends', () => {
   const views = [ABSENT, present(6_000, 3), ABSENT, present(5_900, 3), ABSENT];
   const check = { startLsn: 2_000, soundLsn: 5_800, damage: [{ ...DAMAGE, remedy: 'none' as const }], lastCommitMs: 1 };
   const cut = planRebuild(views, TIMELINE, 5_600, OFFLOADED, 0, check);

@@ -94,7 +94,7 @@ test('a WAL check treats a disk error as corruption, but a lost connection as a 
   await assert.rejects(check([silent], 10), { code: 'unavailable' });
 });
 
-test("if a safekeeper's oldest WAL is corrupt, a rebuild starts at the pageserver's LSN", async () => {
+test("if a safekeeper's oldest WAL is corrupt, the rebuilt WAL starts at the ingested LSN", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [0]);
   const resumePoint = async (): Promise<Lsn> => {
     throw new StrataError('internal', 'no record begins here, and none ends');
@@ -112,7 +112,7 @@ test("a WAL check stops before the last record if that record's length is corrup
   assert.deepEqual([found.soundLsn, remedies(found)], [endOf(39), [['safekeeper 1', endOf(39), 'none']]]);
 });
 
-test('a WAL rebuild ends at the ingested LSN if the safekeeper has a different record there', async () => {
+test("a safekeeper's WAL is discarded if it diverges from what the pageserver ingested", async () => {
   const lost = makeWal(MID_SEGMENT_LSN, [...SIZES.slice(0, 10), 77, ...SIZES.slice(11)], 1);
   const survivor = origin('safekeeper 1', lost.endLsn, [], lost);
   const found = await check([survivor], 15);

@@ -89,7 +89,7 @@ test('a safekeeper that was down or lost its disk catches up without a running c
   assert.equal(await commitLsnOf(0), wal.endLsn);
 });
 
-test('corrupt or missing committed WAL is repaired from peers, or left as is without a copy', async (context) => {
+test("a safekeeper's corrupt or missing WAL is repaired only if another has an intact copy", async (context) => {
   const root = await mkdtemp(join(tmpdir(), 'strata-healer-'));
   const safekeepers: Safekeeper[] = [];
   for (const index of [0, 1, 2]) {

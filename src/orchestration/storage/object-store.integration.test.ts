@@ -73,7 +73,7 @@ test('an object store whose contents have disappeared is rejected', async () => 
   await assert.rejects(chooseObjectStore(undefined, directory, settings), { code: 'conflict', message: /not mounted/ });
 });
 
-test('an emptied object store is accepted only with --refill-object-store and local timelines', async () => {
+test('an emptied object store needs --refill-object-store and timelines on the local disk', async () => {
   const own = await chooseObjectStore(undefined, directory, settings);
   rmSync(own, { recursive: true });
   const next = /restore its contents, and start again; if the contents are permanently lost, --refill-object-store/;
