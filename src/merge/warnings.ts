@@ -11,7 +11,7 @@ const MANY_ROWS = 100;
 const KINDS: readonly MergeWarningKind[] = ['drop', 'delete', 'rewrite', 'lock'];
 
 interface Lock {
-  /** The OID of the locked object's catalog. Null for a relation. */
+  /** The OID of the system catalog that lists the locked object. Null if the object is a relation. */
   readonly catalog: number | null;
   readonly oid: number;
   readonly blocksReads: boolean;
