@@ -158,7 +158,7 @@ for (const [from, targets] of TARGETS) {
   });
 }
 
-test("a major upgrade warns about the indexes that the new version's amcheck rejects", { skip: unlessAll }, async () => {
+test("a major upgrade warns of indexes that the new version's amcheck rejects", { skip: unlessAll }, async () => {
   const project = await post<ProjectCreated>('/projects', { project: { pg_version: 15 } });
   const { owner, admin } = sessionsOf(project);
   await runAll(owner, [

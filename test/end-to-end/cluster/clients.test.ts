@@ -32,7 +32,7 @@ interface CreatedProject {
   readonly connection_uris: readonly { readonly connection_uri: string }[];
 }
 
-void describe('clients reach computes through any proxy of a cluster', { skip: isShort || noMinio || noCondaPostgres }, () => {
+void describe('clients connect through any cluster proxy', { skip: isShort || noMinio || noCondaPostgres }, () => {
   let cluster: TestCluster;
   let created: CreatedProject;
   let url: URL;

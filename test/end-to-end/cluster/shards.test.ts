@@ -7,7 +7,7 @@ import { unlessAll } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { Ledger, LEDGER_DECLARATION, LEDGER_SCHEMA, TENANTS } from '../shards/accounts.ts';
 
-void describe('a sharded branch works across the hosts and proxies of a cluster', { skip: unlessAll || noMinio }, () => {
+void describe("a sharded branch works across a cluster's hosts and proxies", { skip: unlessAll || noMinio }, () => {
   let cluster: TestCluster;
   let path: string;
   let urls: string[];

@@ -109,7 +109,7 @@ void describe('a standby control plane takes over when the leader fails', { skip
     );
   });
 
-  test('a standby takes over from a leader that cannot reach the safekeepers', { skip: noNamespaces }, async (context) => {
+  test('a standby replaces a leader cut off from the safekeepers', { skip: noNamespaces }, async (context) => {
     const output = await failOver(context, (name) => cluster.hosts.get(name).muteTowardsHosts());
     assert.match(output, /reaches only [01] of 3 safekeepers/);
   });
