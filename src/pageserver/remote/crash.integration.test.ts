@@ -171,7 +171,7 @@ describe(`uploaded data survives a pageserver crash or the loss of its disk (see
 
   for (let round = 0; round < randomRounds; round++) {
     const changes = (seed * 31 + round * 677) % CHANGES;
-    test(`a pageserver crash before write number ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
+    test(`a pageserver crash before write ${changes + 1} loses no data`, { timeout: 2 * REACH_MS }, async (context) => {
       if (faulty === undefined) return context.skip('there is no C compiler');
       faulty.killAfter(changes);
       assert(await write('', 0, faulty.environment));
@@ -179,7 +179,7 @@ describe(`uploaded data survives a pageserver crash or the loss of its disk (see
     });
   }
 
-  test('the crash tests above exercised the pageserver with over 400 WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('crash tests wrote 400+ WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
 /** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */

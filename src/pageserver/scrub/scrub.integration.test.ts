@@ -61,7 +61,7 @@ interface Place {
 }
 
 for (const [kind, open] of Object.entries(PLACES))
-  describe(`scrub finds corrupt, missing and orphaned data (store: ${kind})`, { skip: kind === 'S3' && noMinio }, () => {
+  describe(`scrub finds corrupt and missing data (store: ${kind})`, { skip: kind === 'S3' && noMinio }, () => {
     let directory: string;
     let timelines: Timelines;
     let timeline: Timeline;

@@ -64,5 +64,5 @@ describe(`a pageserver's local storage loses no flushed data in a crash (seed ${
     });
   }
 
-  test('the crash tests above exercised the pageserver with over 400 WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('crash tests wrote 400+ WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
