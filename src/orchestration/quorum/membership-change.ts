@@ -2,7 +2,7 @@
  * Moves all timelines from one set of safekeepers to another, while computes keep writing. Each step is durable and
  * idempotent, so a change interrupted by a crash is simply run again from step 1.
  *
- * - Step 1: ask each new member for its timelines and its incarnation, an ID that changes if it loses its disk.
+ * - Step 1: ask each new member for its timelines and its incarnation, an ID that changes at each process start.
  * - Step 2: renew the joint configuration (consensus/configuration.ts) by compare-and-set.
  * - Step 3: send that configuration to the safekeepers, reaching at least a majority of the old members. They then
  *   create no timeline under an older configuration, so their timeline lists are complete.
