@@ -11,10 +11,10 @@ import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { testsAll } from '../../test/extent.ts';
 
-const ALWAYS = ['bad-input', 'earlier-merges', 'kept-bases', 'restores', 'routes'];
+const ALWAYS = ['bad-input', 'earlier-merges', 'pinned-merge-bases', 'restores', 'routes'];
 const OTHERS = [
   ...['api-keys', 'consumption', 'deleted-projects', 'parts'],
-  ...['branch-expiry', 'catalog-lanes', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
+  ...['branch-expiry', 'catalog-locks', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
   ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],
 ];
 const FILES = testsAll ? [...ALWAYS, ...OTHERS] : ALWAYS;
