@@ -32,7 +32,7 @@ interface Relation {
 
 interface Part {
   readonly kind: string;
-  /** The attribute number if this part of a database object is a column, and otherwise its OID. */
+  /** The attribute number if this describes a column, and otherwise the object's OID. */
   readonly id: number;
   readonly name: string;
   readonly hasData: boolean;
