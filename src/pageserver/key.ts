@@ -71,7 +71,7 @@ export const KEY_KIND = {
   decodingFile: 0x09,
 } as const;
 
-/** The values of the `blk` field in singleton keys. */
+/** The `blk` values that identify the items of which a timeline has only one, in keys of the kind `singleton`. */
 export const SINGLETON = { checkpointState: 0, controlFile: 1, statistics: 2 } as const;
 
 /** The values of the `db` field in SLRU keys. */

@@ -27,8 +27,8 @@ export const LOCAL_STEPS = [
 ] as const;
 
 /**
- * The named crash points in rebuilding a layer from WAL. Compaction's crash points from 'compacted index written' on
- * also occur during a rebuild.
+ * The named crash points in rebuilding a layer from WAL. A rebuild also passes through some of compaction's crash
+ * points: 'compacted index written' and all later ones.
  */
 export const REPAIR_STEPS = [
   'shadow made',

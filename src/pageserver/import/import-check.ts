@@ -29,7 +29,7 @@ import { databaseLocales, isLocaleInstalled } from './database-locales.ts';
 export interface StoppedCluster {
   /** The end of the shutdown checkpoint record. All imported keys get this LSN. */
   readonly lsn: Lsn;
-  /** The start of the shutdown checkpoint record. */
+  /** The start LSN of the shutdown checkpoint record. */
   readonly recordStartLsn: Lsn;
   readonly pgVersion: PgVersion;
   readonly systemId: bigint;

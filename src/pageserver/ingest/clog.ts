@@ -28,9 +28,9 @@ export function clogChanges(record: WalRecord, version: PgVersion): readonly Cha
     case ZERO_PAGE:
       return [{ kind: 'zero-slru-page', slru: SLRU.clog, page }];
     case TRUNCATE:
-      // Advance oldestXid to the xid in this record. Postgres' redo of a clog truncation stores that xid only as the
-      // oldest one whose status can be looked up. Using it as oldestXid already is safe, because the next checkpoint
-      // would set the same value.
+      // Advance oldestXid to the xid in this clog truncation record. Postgres' own redo leaves that to the next
+      // checkpoint, and only notes the xid as the oldest whose status can be looked up. Advancing it now is safe,
+      // because that checkpoint would set the same value.
       return [
         { kind: 'oldest-xid', xid: main.readUInt32LE(size), db: main.readUInt32LE(size + 4) },
         { kind: 'truncate-slru', slru: SLRU.clog, cutoffPage: page },

@@ -56,8 +56,8 @@ export class FreeSpaceMaps {
   }
 
   /**
-   * Forgets which free space was last written to the upper map pages, so that the next update writes them again. Call
-   * when other code has changed a free space map.
+   * Forgets the free space value that was last written to the upper-level pages of a free space map, so that the next
+   * update writes those pages again. Call when other code has changed a free space map.
    */
   forget(): void {
     this.#known = { spc: 0, db: 0, rel: 0, leaf: 0, freeBytes: 0 };

@@ -74,7 +74,8 @@ export function impliedChanges(record: WalRecord, version: PgVersion): readonly 
       return databaseChanges(record);
     case RM_RELMAP:
       return relationMapChanges(record);
-    // Index and sequence records reference every page that they change, so they imply no further changes.
+    // WAL records of indexes and sequences reference every page that they change, so there are no other changes to
+    // derive.
     case RM_BTREE:
     case RM_HASH:
     case RM_GIN:

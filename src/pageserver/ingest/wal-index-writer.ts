@@ -7,8 +7,9 @@ import { WalIndexTail, decodeChunk, walIndexBucket, walIndexChunkKey } from '../
 import type { WalIndexChunk } from '../timeline/wal-index.ts';
 
 /**
- * The number of WAL index buckets (fixed ranges of LSNs) in the first step of the backward search for the last stored
- * chunk. It doubles with each step.
+ * The WAL index (record boundaries and commit times) is stored as one chunk per fixed range of LSNs. The search for the
+ * last stored chunk goes backwards. It looks at this many ranges in its first step, and at twice as many in each
+ * further step.
  */
 const FIRST_LOOK_BACK = 64;
 
@@ -28,8 +29,8 @@ export class WalIndexWriter {
   }
 
   /**
-   * Adds a record to the WAL index. If this completes a chunk of the index, the chunk is stored at the record's end
-   * LSN.
+   * Adds a record to the WAL index (record boundaries and commit times), which is stored in chunks. If this completes a
+   * chunk, the chunk is stored at the record's end LSN.
    */
   append(startLsn: Lsn, endLsn: Lsn, commitTimeUs: number | undefined): void {
     const complete = this.#tail.append(startLsn, endLsn, commitTimeUs);

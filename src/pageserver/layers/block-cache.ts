@@ -35,7 +35,7 @@ export class BlockCache {
   readonly #maxBytes: number;
   readonly #blocks: GenerationCache<Buffer>;
   readonly #scanned: GenerationCache<Buffer>;
-  /** Reusable block memory, by size. */
+  /** Free buffers that the cache can reuse for new blocks, grouped by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
   /**
    * The memory of blocks that were evicted from this cache since the last call of `recycle`. It cannot be reused before
@@ -67,7 +67,10 @@ export class BlockCache {
     return block;
   }
 
-  /** Caches and returns the block that `decode` produces. `decode` must call `memory` exactly once. */
+  /**
+   * Caches and returns the block that `decode` produces. `decode` receives an allocator, `memory`, and must call it
+   * exactly once to get the block's buffer.
+   */
   load(key: number, decode: (memory: Memory) => Buffer): Buffer {
     let memory: Buffer | undefined;
     try {

@@ -91,8 +91,8 @@ export class KeyColumns {
 }
 
 /**
- * A decoded key block. It lists distinct keys. Key `i` has the entries from `entryStart[i]` up to `entryStart[i + 1]`,
- * oldest first.
+ * A decoded key block: the part of a layer file that lists keys and the locations of their values. Each key appears
+ * once. The entries of key `i` are those from index `entryStart[i]` up to `entryStart[i + 1]`, oldest first.
  */
 export class KeyBlock {
   readonly keys: KeyColumns;

@@ -115,7 +115,9 @@ export class KeyRows {
     this.#rows[at + ENTRIES]!--;
   }
 
-  /** Counts a change of the key, and returns the number of its changes since the last call of `restart`. */
+  /**
+   * Counts one more change of a key. Returns how many changes the key has had since `restart` last reset its counters.
+   */
   countChange(row: number, bytes: number): number {
     const at = row * ROW_WORDS;
     this.#rows[at + CHANGED_BYTES]! += bytes;

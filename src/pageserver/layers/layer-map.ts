@@ -168,7 +168,10 @@ export class LayerMap {
   }
 }
 
-/** Returns the first index at which the non-increasing array is at or below `lsn`. */
+/**
+ * Returns the index of the first element of `minStarts` that is at or below `lsn`. The array must be sorted in
+ * descending order.
+ */
 function firstAtOrBelow(minStarts: Float64Array, lsn: Lsn): number {
   let low = 0;
   let high = minStarts.length;
@@ -193,7 +196,7 @@ function covering(run: Run, key: Key): LayerFile | undefined {
   return compareKeys(keyStart, key) <= 0 && compareKeys(key, keyEnd) < 0 ? layers[at] : undefined;
 }
 
-/** Returns the number of layers that start below `key`. */
+/** Returns the number of layers whose key range starts below `key`. */
 function layersBelow(layers: readonly LayerFile[], key: Key): number {
   let low = 0;
   let high = layers.length;

@@ -120,7 +120,8 @@ export class LayerSection implements StoredValues {
   }
 
   /**
-   * Yields every entry in order. Bypasses the value block cache, and decodes each block into a buffer from `memory`.
+   * Yields every entry of this section of the layer file, in order. Bypasses the block cache, and decodes each block of
+   * values into a buffer that `memory` allocates.
    */
   *entries(memory: Memory): Generator<KeyEntries, undefined> {
     let values: Buffer | undefined;
@@ -215,7 +216,10 @@ export function* mergeByKey<T>(
   return undefined;
 }
 
-/** Returns the last block whose first entry is at or before (key, lsn), or -1 if there is none. */
+/**
+ * Returns the number of the last key block in the layer section whose first entry is at or before (key, lsn), or -1 if
+ * there is none.
+ */
 function lastBlockAtOrBelow(firstKeys: SectionIndex['firstKeys'], firstLsns: Float64Array, key: Key, lsn: Lsn): number {
   let low = 0;
   let high = firstKeys.count;

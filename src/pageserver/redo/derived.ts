@@ -47,7 +47,10 @@ export const DERIVED = {
   wideMultixactOffsets: 9,
 } as const;
 
-/** A change to one page. `page` is the block number in the map fork, or the page number in the SLRU. */
+/**
+ * A change that a WAL record implies for one page that it does not reference. `page` is a block number in the
+ * visibility map or free space map, or a page number in an SLRU.
+ */
 export interface DerivedChange {
   readonly page: number;
   /** The kind of derived change, one of the `DERIVED` constants. */
@@ -113,8 +116,9 @@ export function clearVisibilityChanges(clears: readonly VisibilityClear[]): Deri
 }
 
 /**
- * Returns the effect on the visibility map of truncating a heap to `heapBlocks`. `mapBlocks` is the fork's new maximum
- * length. `change` zeroes the tail of the last page, and applies only if that page exists.
+ * Returns the effect on the visibility map of truncating a heap to `heapBlocks` blocks. The map must be cut to at most
+ * `mapBlocks` blocks. `change` zeroes the bits of the removed heap blocks on the last remaining map page, and applies
+ * only if that page exists.
  */
 export function truncateVisibility(heapBlocks: number): { mapBlocks: number; change: DerivedChange | undefined } {
   const page = visibilityMapBlock(heapBlocks);
@@ -128,7 +132,10 @@ export const FSM_SLOTS_PER_PAGE = FSM_NODES_PER_PAGE - FSM_UPPER_NODES_PER_PAGE;
 const FSM_TREE_DEPTH = 3;
 const FSM_NODES_OFFSET = PAGE_HEADER_SIZE + 4;
 
-/** Like `truncateVisibility`, for the free space map. */
+/**
+ * Returns the effect on the free space map of truncating a heap to `heapBlocks` blocks. The result has the same fields
+ * as that of `truncateVisibility`.
+ */
 export function truncateFreeSpace(heapBlocks: number): { mapBlocks: number; change: DerivedChange | undefined } {
   const page = freeSpaceMapBlock(heapBlocks);
   if (heapBlocks % FSM_SLOTS_PER_PAGE === 0) return { mapBlocks: page, change: undefined };
@@ -157,9 +164,9 @@ function freeSpacePage(number: number, level: number): number {
 const FSM_BYTES_PER_CATEGORY = PAGE_SIZE / 256;
 
 /**
- * Returns the changes that record a heap block's free space in the free space map: one for the leaf page and, if the
- * block has free space, one for each upper page. An upper page's value is only ever raised. If it is too high, Postgres
- * corrects it during a search.
+ * Returns the changes that record a heap block's free space in the free space map. There is one change for the leaf
+ * page and, if the block has free space, one for each page above the leaf in the map's tree. Values in those upper
+ * pages are only ever raised. Postgres corrects a value that is too high when it searches the map.
  */
 export function freeSpaceChanges(heapBlock: number, freeBytes: number): DerivedChange[] {
   const category = Math.min(255, Math.floor(freeBytes / FSM_BYTES_PER_CATEGORY));
@@ -424,7 +431,7 @@ function splitByPage<T>(
   pageOf: (entry: T) => number,
   encode: (entries: readonly T[]) => Buffer,
 ): DerivedChange[] {
-  // Fast path: nearly every WAL record has a single entry, which needs no grouping by page.
+  // Fast path: nearly every WAL record yields only one item in `entries`, so there is nothing to group by page.
   if (entries.length === 1) return [{ page: pageOf(entries[0]!), subtype, payload: encode(entries) }];
   const byPage = Map.groupBy(entries, pageOf);
   return [...byPage].map(([page, onPage]) => ({ page, subtype, payload: encode(onPage) }));

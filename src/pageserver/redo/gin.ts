@@ -257,8 +257,8 @@ function updateTail(page: Buffer, record: WalRecord, block: WalBlock): boolean {
 }
 
 /**
- * Replays INSERT_LISTPAGE. Main data: u32 right link, i32 number of tuples. The last page of a batch is marked as
- * ending a heap row.
+ * Replays INSERT_LISTPAGE, which fills a page of GIN's pending list. Main data: u32 right link, i32 number of tuples. A
+ * page without a right link gets the flag GIN_LIST_FULLROW, which says that it ends with a complete heap row.
  */
 function fillListPage(page: Buffer, record: WalRecord, block: WalBlock): void {
   const rightLink = record.bytes.readUInt32LE(record.mainOffset);

@@ -163,7 +163,10 @@ function redoDelete(page: Buffer, record: WalRecord, block: WalBlock): void {
   else putCtid(page, tuple, block.blk, offset);
 }
 
-/** Replays an update. The old tuple is handled first, because the new tuple may copy its prefix and suffix. */
+/**
+ * Replays a heap update. The old tuple is handled first, because the new tuple may be built from the old tuple's prefix
+ * and suffix.
+ */
 function redoUpdate(page: Buffer, record: WalRecord, block: WalBlock, hot: boolean): void {
   need(record, 14);
   const newBlock = findBlock(record, 0);

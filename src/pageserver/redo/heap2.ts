@@ -314,8 +314,8 @@ function pruneFlags(record: WalRecord, version: PgVersion): number {
 }
 
 /**
- * Replays a PRUNE_* record. Returns true if the page LSN must be set. As in redoVisible, it is not set if the record
- * only changes visibility.
+ * Replays a PRUNE_* record. Returns true if the caller must set the page LSN. As in `redoVisible`, the LSN stays
+ * unchanged if the record only changes the page's visibility.
  */
 function redoPruneFreeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVersion): boolean {
   const flags = pruneFlags(record, version);

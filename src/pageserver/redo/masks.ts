@@ -83,7 +83,7 @@ export function maskHeap(page: Buffer, blk: number): void {
     const length = pointer >>> 17;
     if (at + length > PAGE_SIZE) throw new MaskError(`item ${item} of ${length} bytes at ${at} extends past the page`);
     if (flags === ITEM_NORMAL && length >= 23) maskHeapTuple(page, at, blk, item);
-    // Alignment padding after a tuple has arbitrary contents.
+    // Mask the alignment padding after a tuple, because its contents are arbitrary.
     if (length > 0) page.fill(MASK_MARKER, at + length, Math.min((at + length + 7) & ~7, PAGE_SIZE));
   }
 }

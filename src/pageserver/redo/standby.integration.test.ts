@@ -150,8 +150,8 @@ async function waitUntil(client: Client, sql: string, what: string): Promise<voi
 }
 
 /**
- * Ingests the primary's WAL. Returns, for each relation, the resource manager of the records that changed it. Full-page
- * image (XLOG) records and changes to visibility maps do not count.
+ * Ingests the primary's WAL. Returns, for each relation, the resource manager of the WAL records that changed it.
+ * Records of the XLOG resource manager (full-page images) and changes to visibility maps are ignored for this result.
  */
 async function ingestAll(primary: Cluster, timeline: Timeline): Promise<Map<string, number>> {
   const managers = new Map<string, number>();

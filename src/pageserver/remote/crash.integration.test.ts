@@ -33,8 +33,8 @@ const REACH_MS = 60_000;
  */
 const CHANGES = 1500;
 /**
- * Crash points that involve only the local disk, which store/crash.integration.test.ts also tests. Here they check that
- * the object store stays consistent too.
+ * Crash points that involve only the local disk, and that store/crash.integration.test.ts also covers. They are
+ * repeated here to check that a crash at them leaves the object store consistent too.
  */
 const LOCAL: readonly Step[] = [
   'index written',
@@ -147,8 +147,8 @@ describe(`uploaded data survives a pageserver crash or the loss of its disk (see
 
   /** Returns an outdated pageserver data directory that still has timelines that were deleted later. */
   async function diskOfBefore(): Promise<string> {
-    // Run a pageserver until it crashes at its first timeline deletion, when it has had three timelines, and copy its
-    // disk. Then run more pageservers until one of the copied timelines is deleted.
+    // Run a pageserver until it crashes at its first timeline deletion. It has created three timelines by then. Copy
+    // its disk, and then run more pageservers until they have deleted one of the timelines in the copy.
     assert(await write('timeline deleted', 1));
     const disk = newDisk();
     cpSync(disks.at(-1)!, disk, { recursive: true });

@@ -196,7 +196,10 @@ class World {
 
   // ---- writing WAL records to the branches
 
-  /** Ingests the branch's generated records that this pageserver's timeline does not have yet. */
+  /**
+   * Ingests into this pageserver's timeline the WAL records that the test has generated for the branch and that the
+   * timeline still lacks.
+   */
   async catchUp(node: TestNode, branch: Branch): Promise<void> {
     const timeline = node.timelines.find(id(branch.n));
     if (timeline === undefined || timeline.isStopped || timeline.lastRecordLsn < branch.walStart) return;

@@ -222,7 +222,7 @@ function readLocalIndex(path: string): { readonly diskConsistentLsn: number } | 
   try {
     return decodeTimelineIndex(readFileSync(path), path);
   } catch {
-    return undefined; // The local index is missing or corrupt, so the store's index applies.
+    return undefined; // The local timeline index is missing or corrupt, so the object store's index is used instead.
   }
 }
 

@@ -33,7 +33,7 @@ export interface RemoteIndex {
   readonly layers: readonly RemoteLayer[];
 }
 
-/** A layer object in the store. */
+/** Describes a layer that has been uploaded to the object store. */
 export interface RemoteLayer {
   readonly description: LayerDescription;
   /** CRC32 (not CRC32C) of the whole object. */

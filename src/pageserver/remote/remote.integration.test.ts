@@ -90,10 +90,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     }
   }
 
-  /**
-   * Writes records to a pageserver until its timeline reaches the last LSN that the test has written so far, as WAL
-   * ingest would after a restart.
-   */
+  /** Writes again the test's records that the pageserver's timeline lacks, as WAL ingest would after a restart. */
   function catchUp(to: TestNode): void {
     write(to, (model.lastRecordLsn - to.timelines.get(id(1)).lastRecordLsn) / RECORD);
   }
@@ -116,7 +113,9 @@ describe('a pageserver uploads its timelines to the object store and can recover
     return of.timelines.create({ tenantId: TENANT, timelineId: id(n), ...at });
   }
 
-  /** Asserts that every object is either its timeline's newest index or referenced by that index. */
+  /**
+   * Asserts that every object in the object store is either its timeline's newest index or referenced by that index.
+   */
   async function assertNoOrphans(): Promise<void> {
     for (const [timelineId, indexes] of await listIndexes(plain)) {
       const objects = await listTimelineObjects(plain, TENANT, timelineId);
@@ -333,7 +332,8 @@ describe('a pageserver uploads its timelines to the object store and can recover
       .get(id(1))
       .index.layers.filter((layer) => existsSync(layerPath(join(root, 'a/timelines', id(1)), layer)));
     assert.equal(retained.length, 2, 'the import and the first flush');
-    // Corrupt a local layer without changing its length. Startup must delete it instead of reusing it.
+    // Corrupt a local layer file without changing its length. The pageserver must delete the file at startup instead of
+    // reusing it.
     const path = layerPath(join(root, 'a/timelines', id(1)), retained.at(-1)!);
     const bytes = readFileSync(path);
     bytes[100]! ^= 1;

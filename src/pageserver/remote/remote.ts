@@ -201,7 +201,8 @@ export class Remote implements Remotes {
   stored(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
     if (upload.isUpToDate) return Promise.resolve();
-    // Reject a timeline that is being deleted, because a new index would supersede its tombstone.
+    // Refuse to upload a timeline that is being deleted. Its new index would be newer than the tombstone that marks it
+    // as deleted in the object store.
     if (this.#deleting.has(upload)) return Promise.reject(beingDeleted(timeline));
     if (this.#isStale) return Promise.reject(this.#staleError());
     if (this.#stop.signal.aborted) return Promise.reject(this.#stop.signal.reason as Error);
@@ -280,7 +281,7 @@ export class Remote implements Remotes {
     return loss;
   }
 
-  /** Returns the name of the timeline's newest index that is known to be in the store. */
+  /** Returns the object name of the timeline's newest index that is known to be in the object store. */
   async storedIndexName(timeline: UploadedTimeline): Promise<string | undefined> {
     const upload = this.#of(timeline);
     await upload.load();
@@ -295,7 +296,7 @@ export class Remote implements Remotes {
     return this.#isStale || this.#stop.signal.aborted;
   }
 
-  /** Returns true if the store reports the layer with the expected length. Propagates the store's errors. */
+  /** Returns true if the object store has the layer, with the expected length. Propagates object store errors. */
   async isThere(timeline: UploadedTimeline, layer: LayerDescription): Promise<boolean> {
     const stored = await this.#of(timeline).storedLayer(layer);
     if (stored === undefined) return false;

@@ -25,7 +25,7 @@ export interface IndexObject extends IndexName, ListedObject {}
 
 export interface LayerObject extends LayerName, ListedObject {}
 
-/** All objects of one timeline. */
+/** Everything that the object store holds for one timeline. */
 export interface TimelineObjects {
   readonly tenantId: string;
   readonly timelineId: string;

@@ -45,8 +45,9 @@ export interface UploadedTimeline {
   /** The timeline's durable local index. Each change creates a new JavaScript object rather than mutating this one. */
   readonly index: TimelineIndex;
   /**
-   * Called once an upload is confirmed. `consistentLsn` is the LSN up to which the timeline is durable in the object
-   * store. `oldestLsn` is the start of the WAL that the uploaded timeline still needs.
+   * Called after an upload, once the control plane has confirmed that this pageserver's generation is the latest.
+   * `consistentLsn` is the LSN up to which the timeline is durable in the object store. `oldestLsn` is the start of the
+   * WAL that the uploaded timeline still needs.
    */
   setRemoteLsns(consistentLsn: Lsn, oldestLsn: Lsn): void;
 }
@@ -75,7 +76,10 @@ export interface Pass {
    * plane confirms that this pageserver's generation is the latest.
    */
   readonly oldestLsn: Lsn;
-  /** The objects that can be deleted once the generation is confirmed. */
+  /**
+   * The objects to delete from the object store, once the control plane has confirmed that this pageserver's generation
+   * is the latest.
+   */
   readonly deleted: readonly string[];
 }
 
@@ -103,7 +107,7 @@ const INDEX_TIMEOUT_MS = 20_000;
 export class TimelineUpload {
   readonly timeline: UploadedTimeline;
   readonly #options: UploadOptions;
-  /** The newest index that is known to be in the store. */
+  /** The timeline's newest index that is known to be in the object store. */
   #stored: RemoteIndex | undefined;
   #storedLayers: ReadonlySet<RemoteLayer> = new Set();
   /** The local timeline index from which the last uploaded index (`#stored`) was built. */
@@ -125,7 +129,7 @@ export class TimelineUpload {
     this.#options = options;
   }
 
-  /** Marks the timeline as newly created, so that the store is not searched for it. */
+  /** Marks the timeline as newly created, so that no earlier index of it is looked for in the object store. */
   markNew(): void {
     this.#isLoaded = true;
   }
@@ -148,7 +152,7 @@ export class TimelineUpload {
     return new Set(names);
   }
 
-  /** True if the store has the timeline's current local index. */
+  /** True if the object store has the timeline's current index, so that no upload is needed. */
   get isUpToDate(): boolean {
     return this.#isLoaded && this.#storedOf === this.timeline.index;
   }
@@ -167,7 +171,7 @@ export class TimelineUpload {
     return this.isStored(layer) ? this.#layers.get(layerFileName(layer)) : undefined;
   }
 
-  /** Returns true if the newest known index in the store references the layer. */
+  /** Returns true if the layer is listed in the timeline's newest index that is known to be in the object store. */
   isStored(layer: LayerDescription): boolean {
     const uploaded = this.#layers.get(layerFileName(layer));
     return uploaded !== undefined && this.#storedLayers.has(uploaded);
@@ -225,7 +229,7 @@ export class TimelineUpload {
     return this.#putIndex(this.#unresolved, signal, onStored);
   }
 
-  /** The name of the newest index that is known to be in the store. */
+  /** The object name of the timeline's newest index that is known to be in the object store. */
   get storedIndexName(): string | undefined {
     if (this.#stored === undefined) return undefined;
     const { tenantId, timelineId } = this.timeline;
@@ -270,9 +274,9 @@ export class TimelineUpload {
   /**
    * Returns the result of the timeline's last upload, or undefined if there was none.
    *
-   * The safekeepers delete old WAL only after the control plane has confirmed this pageserver's generation for an
-   * upload. If a timeline needs no upload after startup, this earlier result is submitted for that confirmation
-   * instead.
+   * The safekeepers delete old WAL only after an upload, once the control plane has confirmed that this pageserver's
+   * generation is still the latest. A timeline may need no new upload after startup. This earlier result is then
+   * confirmed instead, so that its old WAL can still be deleted.
    */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);

@@ -50,7 +50,7 @@ const COMMIT_TS = `${SLRUS[SLRU.commitTs]!.directory}/`;
 
 export class FilesReplay {
   readonly #version: PgVersion;
-  /** The pages of each segment, indexed by SLRU and then by segment number. */
+  /** The pages of each SLRU segment file, indexed by SLRU and then by segment number. */
   readonly #slrus: readonly Map<number, Buffer[]>[] = SLRUS.map(() => new Map<number, Buffer[]>());
   /** The filenode map of each database, by path. */
   readonly #maps = new Map<string, Buffer>();
@@ -100,7 +100,10 @@ export class FilesReplay {
     return this.#slrus.reduce((sum, { size }) => sum + size, this.#maps.size + this.#prepared.size + this.#forks.size);
   }
 
-  /** Compares the replayed state with the stored state at `lsn`. */
+  /**
+   * Returns the differences between the non-relation files that scrub rebuilt from WAL and those that the pageserver
+   * has stored at `lsn`.
+   */
   compare(stored: Files): FoundDifference[] {
     const differences: FoundDifference[] = [];
     const expected = this.#files();
@@ -310,7 +313,10 @@ function originsOf(file: Buffer | undefined): OriginProgress {
   return (file && decodeOriginsFile(file)) ?? new Map<number, Lsn>();
 }
 
-/** Returns the xid of a pg_twophase file, which is the end of its name. From Postgres 17, the epoch precedes it. */
+/**
+ * Returns the xid of a pg_twophase file, from the last 8 hex digits of the file's name. From Postgres 17 on, the name
+ * begins with the xid's epoch.
+ */
 function xidOf(path: string): number {
   return parseInt(path.slice(-8), 16);
 }

@@ -29,7 +29,7 @@ import type { WalSource } from '../verify/wal-directory.ts';
 export interface ReplayedPage {
   readonly fork: RelationForkKey;
   readonly blk: number;
-  /** The end of the record after which the page had these contents. */
+  /** The end LSN of the WAL record after which the page had these contents. */
   readonly lsn: Lsn;
   readonly page: Buffer;
   /** True if the page was rebuilt from WAL alone, without starting from a version that the pageserver had stored. */
@@ -92,7 +92,8 @@ export async function replayPages(options: ReplayOptions): Promise<Replayed> {
       onProgress(endLsn);
     }
   } catch (error) {
-    // A WalError ends the replay, because the last record may be incomplete.
+    // Treat a WalError as the end of the WAL to replay rather than as a failure, because the last record may be
+    // incomplete.
     if (!(error instanceof WalError)) throw error;
   }
   return { ...replay.result(endLsn), endLsn, records };
@@ -207,8 +208,8 @@ class PageReplay {
   }
 
   /**
-   * Marks all sampled pages of a database as dropped. If `refused` is given, the pages cannot be replayed any further,
-   * and it holds the reason.
+   * Marks as dropped all of a database's pages in scrub's sample. If these pages cannot be replayed any further,
+   * `refused` gives the reason.
    */
   #removeDatabase(spc: number, db: number, refused?: string): void {
     this.#cut.set(`${spc}/${db}`, 0);

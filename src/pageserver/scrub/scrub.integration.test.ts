@@ -291,7 +291,8 @@ for (const [kind, open] of Object.entries(PLACES))
       assert.equal(deleted.orphansDeleted, 3);
       const after = await scrub({ withStore: true });
       assert.deepEqual([after.orphans, after.findings], [[], []]);
-      // An unreferenced layer of the latest generation becomes an orphan only after a day.
+      // A layer object that no index references, but that the latest pageserver generation uploaded, becomes an orphan
+      // only after a day.
       const later = await scrub({ withStore: true, now: Date.now() + ORPHAN_AGE_MS + 60_000 });
       assert.deepEqual(
         later.orphans.map(({ name }) => name),

@@ -73,7 +73,8 @@ export function takeBasebackup(
 }
 
 /**
- * Returns a basebackup's files and the forks of all relations. If `wanted` is given, only those SLRU segments are read.
+ * Returns a basebackup's files and the forks of all relations. If `wanted` is given, only the SLRU segments that it
+ * names are read.
  */
 export function filesAt(
   reader: Pick<TimelineReader, 'pgVersion' | 'getImage' | 'scan'>,

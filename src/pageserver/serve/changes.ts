@@ -49,7 +49,10 @@ export interface ForkChanges {
    * exist there. Omitted if the size was not set in that range.
    */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
-  /** True if more changed block ranges of this fork follow in the scan's next batch of results. */
+  /**
+   * True if this relation fork has more changed blocks than one result can hold. The scan's next result continues with
+   * the same fork.
+   */
   readonly isContinued: boolean;
 }
 
@@ -59,9 +62,9 @@ export interface ChangesOptions {
    * The end of the LSN range to search for changes. The timeline must already have ingested it (`Timeline.waitLsn`).
    */
   readonly toLsn: Lsn;
-  /** Resumes the scan for changes after this block, at which an earlier batch of results ended. */
+  /** Resumes an earlier scan for changes after this block, which is the last block that the earlier scan returned. */
   readonly after?: BlockPosition;
-  /** The most ranges of changed blocks in one batch of the scan's results. */
+  /** The most ranges of changed blocks that one call of the scan's `next` returns. */
   readonly rangesMax?: number;
   /** How long the scan runs before it yields to the event loop. Tests use 0 to yield as often as possible. */
   readonly sliceMs?: number;
@@ -113,8 +116,8 @@ export class ChangeScan {
   readonly #sizes: ChangedKeys;
   readonly #blocks: ChangedKeys;
   /**
-   * Set if the last batch of results ended partway through a relation fork. Holds that fork and its size change, so
-   * that the next batch can continue it.
+   * Set if the last call of `next` returned only some of a relation fork's changed blocks. Holds that fork and its size
+   * change, so that the following call can return the rest.
    */
   #open: { readonly fork: RelationFork; readonly size: ForkChanges['size'] } | undefined;
 
@@ -136,12 +139,15 @@ export class ChangeScan {
     return new ChangedKeys(this.#windows, range, this.#clock, this.#budget);
   }
 
-  /** The number of layer key blocks that the scan has read. */
+  /** The number of key blocks (the parts of layer files that list their entries) that the scan for changes has read. */
   get keyBlocksRead(): number {
     return this.#sizes.keyBlocksRead + this.#blocks.keyBlocksRead;
   }
 
-  /** Returns the next batch of changed blocks, in the order of relation forks, or undefined at the end. */
+  /**
+   * Returns the next changed blocks of one relation fork, or undefined at the end of the scan. Forks are returned in
+   * key order, and a fork with many changes takes several calls.
+   */
   async next(): Promise<ForkChanges | undefined> {
     for (;;) {
       const open = this.#open ?? (await this.#nextFork());
@@ -201,8 +207,8 @@ export class ChangeScan {
   }
 
   /**
-   * Collects the fork's changed blocks below `end` into `ranges`. Returns true if more remain than fit in this batch of
-   * results.
+   * Adds the relation fork's changed blocks below block `end` to `ranges`, up to the limit on ranges per result.
+   * Returns true if more remain.
    */
   async #collect(fork: RelationFork, end: number, ranges: BlockRange[]): Promise<boolean> {
     const blocks = this.#blocks;
@@ -344,7 +350,7 @@ class ChangedKeys {
   #taken: Key | undefined;
   /** A min-heap of the layers' key iterators, ordered by their current key. */
   #heap: Source[] = [];
-  /** The layers' key iterators that have not found their next key yet. */
+  /** The key iterators, one per layer, that are still searching for their next changed key. */
   #searching: Iterator<Key | undefined, undefined>[] = [];
   /**
    * The timelines' sets of layers at the time when the key iterators were created, to detect flushes and compactions.
@@ -360,7 +366,10 @@ class ChangedKeys {
     this.#clock = clock;
   }
 
-  /** True if `current` is valid. Otherwise the caller must await `prepare` first. */
+  /**
+   * True if the next changed key has been found, and can be read from `current`. Otherwise the caller must await
+   * `prepare` first.
+   */
   get isReady(): boolean {
     return this.#isReady;
   }

@@ -66,7 +66,7 @@ export interface PageServiceOptions {
 /** A page request that was passed to a worker thread. */
 interface StartedRead {
   readonly request: PageRequest;
-  /** Resolves to undefined if the thread could not build the response. */
+  /** The response that the worker thread is building. Resolves to undefined if the thread fails. */
   readonly response: Promise<Buffer | undefined>;
 }
 

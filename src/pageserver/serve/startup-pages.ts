@@ -36,8 +36,8 @@ export function startupSegments(checkPoint: CheckPoint, version: PgVersion): Rea
 }
 
 /**
- * Returns the basebackup's `files`, extended with zero SLRU pages so that the pages for the checkpoint's next xid and
- * multixact exist.
+ * Returns the basebackup's `files`, with zero-filled SLRU pages added where necessary. Postgres reads the pages for the
+ * checkpoint's next xid and next multixact at startup, so those pages must exist.
  */
 export function withStartupPages(
   files: readonly BasebackupFile[],
