@@ -25,7 +25,7 @@ const LEFT_OUT =
   /; relcache init file inval dbid \d+ tsid \d+|; inval msgs:[^;,]*|; (commit|abort) dropped stats:[^;]*|, (offsets|deleted|updated): ?\[.*/g;
 
 for (const version of PG_VERSIONS) {
-  test(`redo test workloads cover every non-exempt WAL record type of Postgres ${version}`, () => {
+  test(`redo tests cover or explicitly exclude each WAL record type of Postgres ${version}`, () => {
     const made = new Set([
       ...heapTypes(version),
       ...LOGICAL_TYPES,
@@ -47,7 +47,7 @@ for (const version of PG_VERSIONS) {
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`all WAL record types that change no page are emitted and recognised${where}`, async () => {
+  test(`a workload emits each WAL record type that changes no page, and all are known${where}`, async () => {
     using wal = await recordWal(otherWorkload, { pgBinDir });
     const report = await verifyWal(await openWalDirectory(wal.directory));
     const types = new Set(report.types.map(({ rmgr, type }) => `${rmgr}/${type}`));

@@ -243,7 +243,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await assertRight(await start('b'));
   });
 
-  test('an ancestor timeline whose index is lost cannot be imported again under its ID', async () => {
+  test('an import cannot reuse the ID of a lost timeline that other timelines branch from', async () => {
     await branch(node, 2, LSN);
     assert(await node.remote.settled());
     await node.abandon();
@@ -408,7 +408,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     assert.deepEqual(await third.scan(id(2), ALL_KEYS, branchLsn), model.scan(ALL_KEYS, branchLsn));
   });
 
-  test('no object counts as an orphan until the new pageserver has uploaded an index', async () => {
+  test('no object is an orphan until a pageserver on a new disk has uploaded its own index', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -552,7 +552,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await assertRight(node);
   });
 
-  test('a deletion queued just as a generation confirmation ends is still carried out', async () => {
+  test('an object is deleted even if queued just as the control plane confirms the generation', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {
@@ -678,7 +678,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await assertNoOrphans();
   });
 
-  test('1,000 branches are all found after a start with an empty disk', async () => {
+  test('a pageserver that starts with an empty disk finds all 1,000 uploaded branches', async () => {
     write(node, 100);
     for (let n = 2; n < 1002; n += 50) {
       await Promise.all(Array.from({ length: 50 }, (_, i) => branch(node, n + i, LSN + 80)));

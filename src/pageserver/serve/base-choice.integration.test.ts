@@ -78,14 +78,14 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     return { ...choice, changed: [...choice.changed] };
   }
 
-  test('a branch without its own WAL shares the base of its nearest ancestor with WAL', async () => {
+  test('a branch without WAL uses the shared page cache of its nearest ancestor with WAL', async () => {
     const { point } = await choose(main);
     assert.deepEqual([point.timelineId, point.lsn], [main.timelineId, main.lastRecordLsn]);
     const grandchild = await branch(3, await branch(2, main));
     assert.deepEqual(await choose(grandchild), { point, obsolete: [], changed: [] });
   });
 
-  test("the blocks changed since a base include each ancestor's, up to its branch point", async () => {
+  test("the changes since a shared page cache's LSN include those inherited from ancestors", async () => {
     const { point } = await choose(main);
     write(main, 10, 12, FAR);
     const child = await branch(2, main);
@@ -99,7 +99,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
   });
 
-  test('in random branch trees, the blocks changed since a base are exactly those written', async () => {
+  test("in random branch trees, a shared page cache's stale blocks are exactly those written", async () => {
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
@@ -126,7 +126,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     await fc.assert(property, { numRuns: 4 });
   });
 
-  test("a compute gets the nearest earlier base, never a later one or a sibling branch's", async () => {
+  test("a compute gets the nearest earlier shared page cache in its own branch's history", async () => {
     const { point: oldest } = await choose(main);
     write(main, 0, 1, FAR);
     const { point: nearest } = await choose(main);
@@ -141,7 +141,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual((await choose(main, [oldest, ...others], nearest.lsn)).point, oldest);
   });
 
-  test('a compute gets a new base if over a tenth of the blocks changed since the last', async () => {
+  test('a compute gets a new shared page cache once over 10% of the blocks have changed', async () => {
     const { point } = await choose(main);
     write(main, 0, BLOCKS / 10, FAR);
     assert.deepEqual((await choose(main, [point])).point, point);
@@ -150,7 +150,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual([choice.point.lsn, choice.changed, choice.obsolete], [lsn, [], []]);
   });
 
-  test('a new base is placed at an earlier branch point, so that siblings can share it', async () => {
+  test('a new shared page cache starts at an earlier branch point, for use by sibling branches', async () => {
     const older = await branch(2, main);
     write(main, 7, 8);
     const { point, changed } = await choose(await branch(3, main));
@@ -158,7 +158,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual((await choose(older, [point])).point, point);
   });
 
-  test('after a branch truncates a large table, its base is not at its branch point', async () => {
+  test('a branch that truncated a large table gets a shared page cache at its own latest LSN', async () => {
     const child = await branch(2, main);
     child.put(relationSizeKey(...FORK), child.lastRecordLsn + 64, encodeCountImage(10));
     const lsn = write(child, 0, 1);
@@ -166,7 +166,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual([point.timelineId, point.lsn], [id(2), lsn]);
   });
 
-  test('a base at a branch point stays usable after that LSN leaves the retention period', async () => {
+  test('a shared page cache at a branch point stays usable beyond the retention period', async () => {
     const { point } = await choose(main);
     const child = await branch(2, main);
     const collectedLsn = write(child, 3, 4);
@@ -182,7 +182,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.throws(() => timelines.lease(child, 'base 2', collectedLsn), { code: 'history-gone' });
   });
 
-  test('a base is obsolete if it is from another history or its LSN is no longer retained', async () => {
+  test('a shared page cache is obsolete if its history differs or its LSN is not retained', async () => {
     const { point: collected } = await choose(main);
     write(main, 0, 1, FAR);
     const { point } = await choose(main);

@@ -131,7 +131,7 @@ test('a basebackup has the SLRU pages for the next xid and multixact, even if no
   assert.deepEqual(filesFor(2 ** 32 * 6 + 3), ['pg_xact/0001 16384', 'pg_xact/0000 8192', ...multixacts]);
 });
 
-test('newestCommitTsXid is the last assigned xid, even right after a wraparound', () => {
+test("a basebackup's newestCommitTsXid is the last assigned xid, even after a wraparound", () => {
   const backup = takeBasebackup({ reader: timelineWithEverything(2 ** 32 * 6 + 3), startLsn: LSN }, LSN);
   assert.equal(backup.checkPoint.newestCommitTsXid, 2 ** 32 - 1);
 });

@@ -80,7 +80,7 @@ for (const [name, aheadBytes] of [
   ['the same amount of WAL', 0],
   ['more WAL', 1_000],
 ] as const) {
-  test(`ingest leaves an unresponsive safekeeper for another that has ${name}`, async (context) => {
+  test(`ingest switches from an unresponsive safekeeper to another that has ${name}`, async (context) => {
     const { timelines, timeline } = await openSpoiled(context, () => {});
     // The first safekeeper to get a read request never responds.
     let lost: number | undefined;
