@@ -1,9 +1,9 @@
 /**
- * A wrapper that injects faults into any object store, for testing the store's users.
+ * A wrapper that injects faults into any object store, for testing the code that uses the store.
  *
- * A fault plan decides the outcome of each call. `randomFaults` builds a plan from a seeded generator, so the same seed
- * and call order give the same faults. After a simulated crash, every call fails until `restart`, as if the calling
- * process had died.
+ * A function (`FaultPlan`) decides which fault, if any, each call gets. `randomFaults` builds such a function from a
+ * seeded generator, so the same seed and call order give the same faults. After a simulated crash, every call fails
+ * until `restart`, as if the calling process had died.
  */
 import { copyFile, readFile, rename, truncate } from 'node:fs/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -215,7 +215,10 @@ export interface FaultRates {
   readonly slowMs?: number;
 }
 
-/** Returns a plan that draws faults from `random`, which should be a seeded generator of numbers in [0, 1). */
+/**
+ * Returns a function that picks the fault for each object store call at random, with the probabilities in `rates`.
+ * `random` should be a seeded generator of numbers in [0, 1).
+ */
 export function randomFaults(random: () => number, rates: FaultRates): FaultPlan {
   return () => {
     let left = random();

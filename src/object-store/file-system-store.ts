@@ -289,8 +289,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Moves the temporary file into place. Retries if the empty directory is removed between its creation and the rename.
-   * Returns the directories whose entries still need an fsync.
+   * Moves a put's temporary file to the object's path. Retries if the destination directory is removed as empty between
+   * its creation and the rename. Returns the directories whose creation still needs an fsync.
    */
   async #moveIntoPlace(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
     const directory = dirname(path);
@@ -311,8 +311,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Creates a directory and its parents. Returns those whose entries are not known to be durable. That can include an
-   * existing directory, which a concurrent put may have created but not yet fsynced.
+   * Creates a directory and its parents. Returns the directories on that path whose creation may not have been fsynced
+   * yet. They can include a directory that already existed, because a concurrent put may have just created it.
    */
   async #makeDirectory(directory: string): Promise<readonly string[]> {
     if (this.#durableDirectories.has(directory)) return [];

@@ -12,7 +12,7 @@ import type { ObjectStore } from './object-store.ts';
 export interface ContractSubject {
   /** Opens an empty store. */
   open(): Promise<{ readonly store: ObjectStore; close(): Promise<void> }>;
-  /** An object size that this store transfers in several parts or chunks. */
+  /** An object size that is large enough for the store under test to transfer it in several pieces. */
   readonly largeSizeBytes: number;
   readonly propertyRuns: number;
 }

@@ -125,7 +125,8 @@ function connect(config: S3ClientConfig): S3Client {
 }
 
 function regionOf(client: S3Client): Promise<string | undefined> {
-  return client.config.region().catch(() => undefined); // The SDK's promise rejects if no region is configured.
+  // Return undefined if no region is configured, because the AWS SDK then rejects.
+  return client.config.region().catch(() => undefined);
 }
 
 /** Reloads the S3 client's credentials and returns whether they changed. */

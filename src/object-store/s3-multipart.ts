@@ -49,7 +49,8 @@ const UPLOAD_ATTEMPTS = 3;
 const ABORT_TIMEOUT_MS = 10_000;
 
 /**
- * Uploads the file in parts. Starts over if the server no longer knows the upload before its completion is confirmed.
+ * Uploads the file as an S3 multipart upload. Starts over if the server reports that the upload does not exist before
+ * it has confirmed the upload's completion.
  */
 export async function uploadInParts(connection: S3Connection, upload: Upload): Promise<void> {
   for (let attempt = 1; ; attempt++) {

@@ -14,8 +14,8 @@
 import type { S3Client } from '@aws-sdk/client-s3';
 
 /**
- * The expected prefix of the root element, by SDK command. The names end in `Result` on S3 and in `Output` on some
- * other servers.
+ * How the name of the XML root element in an S3 response must begin, by SDK command. Only the beginning is checked,
+ * because the names end in `Result` on AWS and in `Output` on some other servers.
  */
 const ROOT_OF: Readonly<Record<string, string>> = {
   ListObjectsV2Command: 'ListBucketResult',

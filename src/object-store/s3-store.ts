@@ -414,7 +414,7 @@ function bodyOf(output: GetObjectCommandOutput): Readable {
   return output.Body as Readable;
 }
 
-/** Reads the bytes `[start, end)` of the body, or fewer if the body is shorter. */
+/** Reads the bytes `[start, end)` of an S3 response body, or fewer if the body is shorter. */
 async function readBody(
   output: GetObjectCommandOutput,
   signal: AbortSignal,
