@@ -53,7 +53,7 @@ function writeSources(accessKeyId: string): void {
 }
 
 for (const profile of ['file', 'program']) {
-  test(`expired S3 credentials are reloaded from their source: a ${profile}`, async () => {
+  test(`expired S3 credentials are reloaded from the ${profile} that supplied them`, async () => {
     writeSources('FIRST');
     accept('FIRST');
     const store = new S3Store({ bucket: server.bucket, endpoint: server.endpoint, region: 'us-east-1', profile });

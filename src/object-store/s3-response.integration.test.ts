@@ -86,7 +86,7 @@ describe('the S3 store rejects HTTP responses that are not valid S3 responses', 
     },
   };
   for (const [title, answer] of Object.entries(cases)) {
-    test(`a call fails with a transient error if it receives ${title}`, async () => {
+    test(`an S3 call fails with a transient error if it receives ${title}`, async () => {
       const store = open();
       const file = join(directory, 'file');
       const large = join(directory, 'large');
@@ -258,7 +258,7 @@ describe("the S3 store switches region only if the server names the bucket's reg
     'in a signature error': s3Error(400, 'AuthorizationHeaderMalformed', '<Region>eu-west-1</Region>'),
   };
   for (const [title, answer] of Object.entries(told)) {
-    test(`the store switches to the region that the server reports ${title}`, async () => {
+    test(`the S3 store switches to the region that the server reports ${title}`, async () => {
       server.answer = ({ headers }) => (/\/eu-west-1\/s3\//.test(headers.authorization ?? '') ? undefined : answer);
       const store = open();
       await Promise.all([store.put('a', Buffer.from('x')), store.put('b', Buffer.from('x'))]);
