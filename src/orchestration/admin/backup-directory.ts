@@ -45,7 +45,9 @@ export interface BackupFile {
 
 const BACKUP_FILE_NAME = 'backup.json';
 export const OBJECT_STORE = 'object-store';
-/** Must match the index prefix in pageserver/remote/object-names.ts. */
+/**
+ * The directory of timeline indexes in the object store. Must match the prefix in pageserver/remote/object-names.ts.
+ */
 const INDEXES = 'indexes';
 const INCOMING = 'incoming';
 const PARTIAL = 'next.partial';

@@ -149,8 +149,8 @@ function outdatedMetadataReason(
   commitCountPath: string,
 ): string | undefined {
   if (found.schema_version === 0) {
-    // A Postgres database without metadata is acceptable if the metadata was not in Postgres before. Otherwise it is
-    // rejected.
+    // The Postgres database holds no metadata. Accept it only if the platform has not stored its metadata in Postgres
+    // so far. Otherwise the metadata is missing, and the operator must restore it.
     if (before === undefined) return undefined;
     return 'holds no metadata: restore it there from a backup, or start without --state to use the previous location';
   }

@@ -52,7 +52,10 @@ export interface Secrets {
 export interface PlatformDirectory {
   readonly path: string;
   readonly logsDir: string;
-  /** Parent of the computes' data directories. It is inside `path` if Postgres can access that. */
+  /**
+   * The directory that contains the computes' data directories. It is inside the platform's data directory (`path`) if
+   * Postgres can access that directory.
+   */
   readonly computesDir: string;
   /** A short path that Postgres can access, for sockets and staged binaries. */
   readonly runDir: string;

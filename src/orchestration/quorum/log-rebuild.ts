@@ -298,9 +298,10 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
-      // The pageserver knows only the commits that it has ingested. Its answer is the last preserved commit if it has
-      // ingested all the WAL that the rebuild preserves. The same holds if the WAL is copied from a safekeeper: had
-      // that WAL contained a later commit, its time would have been returned above.
+      // The pageserver reports the time of the last commit that it has ingested. That is the last commit that the WAL
+      // rebuild preserves in two cases. One is that the pageserver has ingested all the preserved WAL. The other is
+      // that the WAL is copied from a safekeeper: if the copied WAL had a later commit, this function would have
+      // returned its time above.
       const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {

@@ -150,8 +150,8 @@ test('a membership change that retries does not wait for its call to a hung safe
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The joining safekeeper gets three `configure` calls in total. Two come from the first attempt at the membership
-  // change: one that is sent only to the joining safekeeper, and one that is also sent to the old members.
+  // The joining safekeeper gets three `configure` calls in total. The first attempt at the membership change makes two
+  // of them: it configures the joining safekeeper alone, and then all safekeepers.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);

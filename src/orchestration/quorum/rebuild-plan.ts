@@ -126,7 +126,8 @@ export function planRebuild(
     NO_CONFIGURATION,
   );
   const stored = { lastLogTerm: history.at(-1)!.term, flushLsn: offloadedLsn };
-  // True if the term history of the offloaded WAL was pruned. That WAL is committed, but its term is no longer known.
+  // True if the record of which election term wrote the offloaded WAL has been pruned. That WAL is committed, but its
+  // term is no longer known.
   const isStoredPruned = stored.lastLogTerm === 0 && offloadedLsn > startLsn;
   const isSurvivorBest =
     best !== undefined &&
