@@ -280,7 +280,7 @@ test("a WAL rebuild interrupted by its source safekeeper's crash succeeds once t
 });
 
 for (const what of ['control file', 'WAL', 'end of the WAL'] as const) {
-  test(`a corrupt ${what} on most safekeepers is rebuilt only if an operator agrees`, async (context) => {
+  test(`if most safekeepers have a corrupt ${what}, a WAL rebuild needs operator approval`, async (context) => {
     const world = await survivor(context, { committed: 20, ingested: 10 });
     await world.made();
     const { tenantId, timelineId } = world;

@@ -79,7 +79,7 @@ test("a WAL rebuild reads only a safekeeper's corrupt ranges from other copies",
   ]);
 });
 
-test('a WAL check treats a disk error as corruption, but a lost connection as a failure', async () => {
+test("verifying a safekeeper's WAL reports EIO as corruption, but throws on a disconnect", async () => {
   const survivor = origin('safekeeper 1', WAL.endLsn, [20], WAL, true);
   const found = await check([survivor], 10);
   assert(found.soundLsn <= endOf(20) && found.soundLsn >= endOf(18));
@@ -104,7 +104,7 @@ test("if a safekeeper's oldest WAL is corrupt, the rebuilt WAL starts at the ing
   assert.deepEqual(remedies(found), [['safekeeper 1', MID_SEGMENT_LSN, 'ingested']]);
 });
 
-test("a WAL check stops before the last record if that record's length is corrupt", async () => {
+test("a safekeeper's WAL is intact only up to a last record whose length is corrupt", async () => {
   const bytes = Buffer.from(WAL.bytes);
   bytes.writeUInt32LE(60_000, endOf(39) - MID_SEGMENT_LSN + (endOf(39) % 8192 === 0 ? 24 : 0));
   const survivor = origin('safekeeper 1', WAL.endLsn, [], { ...WAL, bytes });
