@@ -21,7 +21,7 @@ export class Sending {
     this.#attempt = attempt;
   }
 
-  /** Returns whether the message's statement obviously writes, judging by its text. */
+  /** Returns true if the SQL text that the client's message parses or binds is obviously a write. */
   writes(type: number, bytes: Buffer): boolean {
     if (type === FROM_CLIENT.bind) return this.#statements.bound(bytes)?.traits.writes === true;
     return (type === FROM_CLIENT.query || type === FROM_CLIENT.parse) && traitsOf(bytes, ...textIn(type, bytes)).writes;

@@ -82,7 +82,7 @@ export interface Served {
 
 /** Translates between a shard's OIDs and those that clients know. */
 export interface OidTranslation {
-  /** Changes a RowDescription or ParameterDescription in place. */
+  /** Translates the OIDs in a shard's RowDescription or ParameterDescription, in place. */
   incoming(message: MessageSplitter): void;
   outgoing(parse: Buffer): Buffer;
 }
@@ -93,8 +93,9 @@ export interface OwnAnswer {
 }
 
 /**
- * A batch: the messages sent to Postgres that one ReadyForQuery completes. A batch that the pool sends for itself has
- * `own`, whose `ends` lists the response types that complete the batch.
+ * A group of messages sent to Postgres, which one ReadyForQuery completes: a Query, or extended protocol messages up to
+ * a Sync. `own` is set if the pool sent the group for itself, rather than for a client. `own.ends` then lists the
+ * response types that complete the group.
  */
 interface Batch {
   sent: number;
@@ -102,8 +103,8 @@ interface Batch {
   readonly acknowledgements: { readonly index: number; readonly acknowledgement: Acknowledgement }[];
   readonly isQuery: boolean;
   /**
-   * The number of messages that this batch had when the pool last sent a Flush. Another Flush is needed only if more
-   * have been sent since.
+   * The value of `sent` when the pool last sent a Flush. Another Flush is needed only if more messages have been sent
+   * since.
    */
   flushed?: number;
   hasFailed?: boolean;
@@ -121,7 +122,10 @@ export class ServerConnection implements Sender {
   readonly #socket: Connection;
   readonly #incoming = new MessageSplitter([FROM_SERVER.dataRow, FROM_SERVER.copyData]);
   readonly statements = new ServerStatements(this);
-  /** The batches of messages sent to Postgres whose responses are incomplete, oldest first. */
+  /**
+   * The requests that Postgres has not fully responded to, oldest first. Each is a Query, or extended protocol messages
+   * up to a Sync.
+   */
   readonly #expected: Batch[] = [];
   /** The messages sent since the last Sync. */
   #open: Batch | undefined;
@@ -152,7 +156,7 @@ export class ServerConnection implements Sender {
   parameters: ReadonlyMap<string, string>;
   /** If set, the reason why this connection can serve no other client. It is closed with its current client. */
   spoiledBy: string | undefined;
-  /** The number of Syncs and queries sent. */
+  /** The number of Sync and Query messages sent on this connection. */
   syncCount = 0;
   idleSinceMs = 0;
   servedSinceMs = 0;
@@ -196,8 +200,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if this connection was lost before Postgres read any of the unanswered messages. One of two facts proves that:
-   * the backend reported that it was exiting while idle, or nothing has been written to the socket since `noteTaken`.
+   * True if this connection was lost before Postgres read any of the unanswered messages. That is certain if the
+   * backend reported that it was exiting while idle, or if nothing has been written to the socket since the client took
+   * the connection from the pool (`noteTaken`).
    */
   get hasEndedUnread(): boolean {
     const { sentBytes } = this.#socket;
@@ -231,8 +236,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if all of the client's Syncs have their responses. The pool's own pending messages do not count, because the
-   * connection serves no client if they fail.
+   * True if Postgres has responded to all of the client's Sync and Query messages. Pending messages that the pool sent
+   * for itself are ignored.
    */
   get areSyncsAnswered(): boolean {
     return this.#expected.every(({ own }) => own !== undefined);
@@ -249,9 +254,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if the pool's own messages are still unanswered, and a Sync has been sent after them. If they fail, Postgres
-   * skips only the messages up to that Sync. Their failure would therefore not keep a message that is sent now from
-   * being executed.
+   * True if the pool's own messages are still unanswered, and a Sync has been sent after them. After an error, Postgres
+   * resumes execution at that Sync. A client message that is sent now would therefore be executed even if the pool's
+   * messages fail.
    */
   get hasSyncBehindPool(): boolean {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
@@ -277,14 +282,17 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if Postgres is waiting for the client: a COPY or an unfinished batch of extended protocol messages cannot end
-   * until the client sends another message.
+   * True if Postgres is waiting for the client: for more COPY data, or for the Sync that ends a series of extended
+   * protocol messages.
    */
   get awaitsClient(): boolean {
     return this.#copy?.awaitsClient ?? (this.#open !== undefined && this.areSyncsAnswered);
   }
 
-  /** The number of batches of messages that were sent to Postgres and whose responses have not fully arrived. */
+  /**
+   * The number of requests to Postgres whose responses have not fully arrived. A Query is one request, and so is a
+   * group of extended protocol messages that ends with a Sync.
+   */
   get expectedCount(): number {
     return this.#expected.length;
   }
@@ -329,7 +337,7 @@ export class ServerConnection implements Sender {
   /** Sends a Query or function call, which gets its own ReadyForQuery. */
   sendQuery(bytes: Buffer): void {
     // Stop tracking the extended protocol messages sent since the last Sync. `accepts` has ensured that they all have
-    // their responses. They need no Sync, because this query's ReadyForQuery also ends their batch.
+    // their responses. They need no Sync, because this query's ReadyForQuery completes them too.
     this.#open = undefined;
     this.#expected.push({ sent: 0, done: 0, acknowledgements: [], isQuery: true });
     this.syncCount++;
@@ -586,7 +594,10 @@ export class ServerConnection implements Sender {
     this.served?.sessionChanged(state);
   }
 
-  /** Removes the oldest batch of sent messages from the queue, once Postgres' response to it is complete. */
+  /**
+   * Removes the oldest request (a Query, or messages up to a Sync) from the queue of pending requests, once Postgres
+   * has fully responded to it.
+   */
   #answered(): void {
     if (this.#expected.length === 1) this.#expected.pop();
     else this.#expected.shift();
@@ -623,8 +634,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Handles an ErrorResponse to a batch of extended protocol messages. Returns true if the client was sent other
-   * messages in place of the error.
+   * Handles an ErrorResponse to an extended protocol message. Returns true if the pool has sent the client other
+   * messages in place of that error.
    */
   #fail(batch: Batch, error: MessageSplitter): boolean {
     const instead = currentOf(batch)?.mapError?.(error.bytes);

@@ -45,7 +45,10 @@ export interface Sender {
 export interface Parsed {
   /** The client's statement for which the Parse was sent. */
   owner: Prepared | undefined;
-  /** The logical time when the Parse was sent (`nextMoment`). */
+  /**
+   * When the Parse was sent, on the counter (`nextMoment`) that orders the parsing and describing of statements across
+   * all server connections.
+   */
   sentAt: number;
   /**
    * The number of Syncs that had been sent on the connection before the Parse. IN_DOUBT if the pool cannot rely on the
@@ -75,8 +78,8 @@ export class ServerStatements {
   }
 
   /**
-   * Returns the server connection's prepared statement that the next message would use for the client's statement
-   * `prepared`.
+   * Looks up the client's prepared statement `prepared` on this server connection. Returns undefined unless the next
+   * message can rely on the backend having parsed it.
    */
   find(prepared: Prepared): Parsed | undefined {
     const parsed = prepared.isNamed ? this.#named.get(prepared.statement) : this.#unnamed;

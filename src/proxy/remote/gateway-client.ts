@@ -24,8 +24,8 @@ const SIGNALS_RETAINED_MS = 1000;
 interface Watched {
   signals: PoolSignals;
   /**
-   * Runs while no poll of the gateway is in progress. Removes the endpoint's cached `PoolSignals`, unless the pool
-   * reads them again first.
+   * A timer that removes the endpoint's cached `PoolSignals`, unless the pool reads them again first. It runs only
+   * while the gateway is not being polled for new signals.
    */
   expiry: NodeJS.Timeout | undefined;
   isCalling: boolean;

@@ -86,7 +86,7 @@ const READ_EXEMPT = {
 };
 const MAY_BE_OF_POLICY = new Set(['ST-S001', 'ST-S002', 'ST-S006', 'ST-S008', 'ST-S009', 'ST-S014', 'ST-S017']);
 
-/** Caches the routing verdicts of prepared statements, which avoids a lookup by text. */
+/** Caches the routing decision of each prepared statement, which avoids a lookup by SQL text. */
 const prepared = new WeakMap<Statement, Judged>();
 
 export class Commands {
@@ -170,7 +170,7 @@ export class Commands {
     if (NOT_UNDERSTOOD.has(verdict.code)) throw new Rejection(verdict.code, verdict.message, verdict.location);
   }
 
-  /** Whether the statement would go to the same shards under another version of the schema. */
+  /** Returns true if the statement, planned again under the schema version `schema`, still goes to the same shards. */
   async staysUnder(command: Command, schema: RoutingSchema): Promise<boolean> {
     const { text, searchPath, verdict: before } = command;
     const verdict = await schema.verdict(text, { searchPath, isScatter: before.route === 'scatter' });
@@ -266,7 +266,8 @@ export class Commands {
     const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
     if (!mayScatter || !(await this.settings()).scatter) throw error;
     return this.#verdict(command, true, exempt).catch((other: unknown) => {
-      // For a write, report the original routing error, which explains more than the rejection as a scatter read.
+      // If a scatter read was rejected because the statement is not a SELECT, report the original error about its shard
+      // key instead. That error is more useful.
       throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
     });
   }

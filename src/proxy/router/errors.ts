@@ -35,8 +35,8 @@ export class LinkLost extends SessionError {
 }
 
 /**
- * Rethrows `error`. If it reports a lost shard connection and the client's session can continue, it is first marked as
- * having executed nothing. The request is then retried on another connection.
+ * Rethrows `error`. If it reports a lost shard connection that the client's session can survive, first marks it as safe
+ * to retry (`isUntouched`). The router then repeats the request on another connection.
  */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;

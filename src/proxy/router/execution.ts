@@ -70,9 +70,9 @@ export class Execution implements Session {
   }
 
   /**
-   * The message that tells the shard which data the current request's functions and triggers may use. It is also sent
-   * for COMMIT, SET CONSTRAINTS and FETCH, because these run the deferred triggers and the functions of earlier
-   * statements.
+   * The message that tells the shard's shim which data the running statement's functions and triggers may use. It is
+   * also sent for COMMIT, SET CONSTRAINTS and FETCH, because these can run deferred triggers or functions on behalf of
+   * earlier statements.
    */
   get access(): Buffer | undefined {
     const { command } = this;
@@ -134,7 +134,10 @@ export class Execution implements Session {
     if (this.#transaction !== undefined) this.#shards.parameters = link.parameters ?? this.#shards.parameters;
   }
 
-  /** Commits the implicit transaction of a batch of client messages. */
+  /**
+   * Commits the client's implicit transaction, at a Sync or at the end of a Query. Does nothing inside a transaction
+   * block.
+   */
   async endBatch(): Promise<void> {
     const transaction = this.#transaction;
     if (transaction?.isExplicit !== false) return;
@@ -182,7 +185,7 @@ export class Execution implements Session {
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
     // VACUUM, DISCARD and similar statements need no transaction block from the router, even though the client has not
-    // sent a Sync yet. Postgres commits them immediately if they are the first statement of a batch.
+    // sent a Sync yet. Postgres commits such a statement immediately if it is the first one since the previous Sync.
     return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
   }
 
@@ -203,9 +206,10 @@ export class Execution implements Session {
       await shards.acquire(link);
       const entry = { first, end, isRead, schemaId: (command?.schema ?? this.schema).id };
       try {
-        // Normally the statement is sent without waiting for the shard to admit the transaction. Just after buckets
-        // have moved, wait for the admission first. A shard that is being removed could otherwise stop before it has
-        // rejected the statement, which could then not be retried safely.
+        // Normally the router sends the statement without waiting for the shard to confirm that it serves the
+        // statement's buckets. Just after buckets have moved, wait for that confirmation first. A shard that is being
+        // removed could otherwise stop without responding. The router could then not tell whether the statement had
+        // run, and could not retry it.
         const isAhead = shards.database.isSettled;
         if (!isAhead && (await link.enter(entry, 0n).catch(asUntouched)) === undefined) return undefined;
         if (!(await link.forward(step.messages, this.#out, isAhead ? entry : undefined))) return undefined;
@@ -307,9 +311,9 @@ export class Execution implements Session {
   }
 
   /**
-   * Turns the transaction into a multi-shard transaction, or throws a Rejection if the session has not enabled those.
-   * The rule applies even to two shard keys that happen to be on one shard, so that the outcome does not depend on the
-   * layout.
+   * Extends the transaction to all shards. Throws a Rejection unless the session has enabled multi-shard transactions.
+   * A transaction with two different shard keys counts as multi-shard even if both keys are on one shard, so that
+   * moving buckets cannot change whether it is accepted.
    */
   async #allowSeveral(transaction: Transaction, reason: string): Promise<void> {
     if (this.#global !== undefined) return;
@@ -357,8 +361,8 @@ export class Execution implements Session {
     { action, needsBlock }: SessionPlan,
     link: Link,
   ): Promise<void> {
-    // Reject a statement that needs a transaction block if the client has only an implicit transaction. The shard would
-    // accept it, because the router has opened a block there.
+    // Some statements are valid only inside a transaction block. Reject them here if the client has not sent BEGIN.
+    // Postgres would wrongly accept them, because the router has sent its own BEGIN to the shard.
     if (!transaction.isExplicit && needsBlock !== undefined) {
       await this.#forwardUntilExecute(step, link);
       throw new SessionError('25P01', `${needsBlock} can only be used in transaction blocks`);
@@ -388,7 +392,7 @@ export class Execution implements Session {
     const splitter =
       verdict.route === 'copy' ? new CopySplitter(verdict.format, schema.schema.keyType, places!) : undefined;
     // In the extended protocol, Postgres ignores the Sync that follows the Execute of a COPY. Once the COPY has
-    // started, that Sync therefore no longer counts as the end of the batch.
+    // started, the router must therefore not treat that Sync as the end of the implicit transaction.
     const onStarted = (): void => void (step.endsBatch &&= step.query !== undefined);
     await runCopyIn(
       { text, links: places?.map((place) => place.link) ?? [link], splitter, onStarted },

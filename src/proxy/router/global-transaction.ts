@@ -79,9 +79,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Deletes from each shard the leftover rows that belong to other shards' buckets. `exposed` optionally names a table.
-   * Until `publish` is called, DDL is then allowed to enable or disable the triggers that protect that table's shard
-   * key.
+   * Deletes from each shard the rows that it still stores for other shards' buckets. If `exposed` names a table, DDL
+   * may then enable or disable the triggers that protect that table's shard key, until `publish` stores the new schema.
    */
   async clean(exposed?: string): Promise<void> {
     const places = new Map(this.places.map(({ link, first, end }) => [link, { first, end, exposed }]));

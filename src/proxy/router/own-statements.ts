@@ -77,7 +77,10 @@ export async function call<Result>(link: Link, action: string, argument: object 
   ) as Result;
 }
 
-/** Like `call`, for requests and results that are too large to be parsed on the event loop. */
+/**
+ * Runs the SQL function `strata_shards.call` on a shard, with the request and the result as unparsed JSON. Use it when
+ * they are too large to be parsed on the event loop.
+ */
 export async function callWithJson(link: Link, request: Buffer): Promise<Buffer> {
   const head = Buffer.from([...ALL_BINARY, 0, 1, 0, 0, 0, 0]);
   head.writeUInt32BE(request.length, 6);

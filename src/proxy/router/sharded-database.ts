@@ -29,8 +29,8 @@ const UNSETTLED_MS = 1000;
 
 interface ShardSchema {
   /**
-   * The ID of the router's schema version when this entry was read from the shard. The entry is stale once the router
-   * uses another version.
+   * The ID of the schema version with which the router was planning when it read this shard's schema. This cache entry
+   * is stale once the router plans with another version.
    */
   readonly askedFor: number;
   readonly schema: RoutingSchema;

@@ -1,6 +1,7 @@
 /**
- * A client's transaction block, or the implicit transaction of a batch. A shard *joins* it when a statement first needs
- * that shard, and then repeats the transaction's settings and savepoints.
+ * The router's state for one transaction of a client: a transaction block, or the implicit transaction that lasts until
+ * a Sync or the end of a Query. A shard *joins* the transaction when a statement first needs that shard. The router
+ * then replays the transaction's earlier settings and savepoints on that shard.
  */
 import type { BucketRange } from '../../api/shards/layout.ts';
 import { Rejection } from '../../sharding/rejection.ts';
@@ -154,8 +155,8 @@ export class Transaction {
   }
 
   /**
-   * Ends the transaction on the shards that still have it open. `lead` is the shard that has decided the outcome, if
-   * any.
+   * Ends the transaction on the shards that still have it open. `lead`, if given, is the shard whose COMMIT or ROLLBACK
+   * has decided the outcome. The session continues with the settings from that shard.
    */
   async end(outcome: 'commit' | 'rollback', lead?: Link): Promise<void> {
     const members = this.members;

@@ -52,7 +52,7 @@ export interface Passage {
   readonly tlsClients: TlsClients;
   /** True if the compute is the primary, standing in for the read-only endpoint that the client named. */
   readonly isStandIn: boolean;
-  /** The endpoint that was chosen for a request that names none. */
+  /** The endpoint that was chosen by default, if the client did not name one. */
   readonly defaultEndpointId: string | undefined;
   /** Opens a connection to Postgres' Unix socket, without sending anything. */
   connect(): Promise<Socket>;

@@ -15,7 +15,7 @@ const FREE_COUNT = 30;
 /** The rate limiter's count of wrong passwords drops by one per this interval. */
 const FORGOTTEN_MS = 1000;
 const WAIT_MAX_MS = 10_000;
-/** All wrong passwords are forgotten after this time, however many there were. */
+/** The longest time for which wrong passwords count toward the rate limit, however many there were. */
 const MEMORY_MS = 90_000;
 const RETAINED_MAX = 10_000;
 
@@ -45,7 +45,10 @@ const REAL_CLOCK: Clock = {
 
 export class PasswordGuard {
   readonly #clock: Clock;
-  /** For each rate limit key, the time when all its wrong passwords will be forgotten. */
+  /**
+   * For each combination of endpoint, client network and role, the time at which its wrong passwords stop counting
+   * toward the rate limit.
+   */
   readonly #forgottenAtMs = new Map<string, number>();
 
   constructor(clock = REAL_CLOCK) {

@@ -12,26 +12,26 @@ export const POOL_MARKER = Buffer.from([0xff]);
 /** The kinds of the shim's messages (compute/shim/sessions/session.h). */
 export const REPORT = {
   /** The backend has restored the session state that the pool sent. */
-  restored: 0x52, // message kind 'R'
+  restored: 0x52,
   settings: 0x53, // 'S': the session's settings
   sequences: 0x51, // 'Q': the session's sequence state
   pins: 0x50, // 'P': the reasons why the client is pinned to this backend
   /** The backend is exiting, and has executed nothing since its last ReadyForQuery. */
-  endsIdle: 0x49, // message kind 'I'
+  endsIdle: 0x49,
   /** The transaction has changed a setting that affects parsing. */
-  parsedLocally: 0x54, // message kind 'T'
+  parsedLocally: 0x54,
   /** DEALLOCATE ALL or DISCARD ALL has run, possibly inside a function. */
-  statementsDropped: 0x44, // message kind 'D'
+  statementsDropped: 0x44,
   /**
    * A query is reading pg_prepared_statements, and the backend waits for the pool to list the client's prepared
    * statements.
    */
-  listStatements: 0x4c, // message kind 'L'
+  listStatements: 0x4c,
   /**
    * A DEALLOCATE names a statement that the backend has not prepared. The backend waits for the pool to say whether the
    * client has a prepared statement of that name.
    */
-  deallocate: 0x58, // message kind 'X'
+  deallocate: 0x58,
   // The shim sends the following reports only for clients whose writes are forwarded from a replica to the primary
   // (compute/shim/sessions/forward.c).
   refused: 0x72, // 'r': the replica has refused a statement that needs the primary
@@ -42,14 +42,14 @@ export const REPORT = {
   entered: 0x4e, // 'N': asks a shard to accept a transaction, or answers that request
   access: 0x41, // 'A': restricts the data that a statement may use
   clock: 0x57, // 'W': asks for a shard's current time, or answers that request
-  privileged: 0x56, // 'V': permits a router statement that clients must not run
+  privileged: 0x56, // 'V': tells the shim to permit a privileged statement of the router
   schemaChanged: 0x43, // 'C': the shard's schema is not the one that the router planned with
   /**
    * Sent after the shim has rejected a transaction and begun to discard incoming messages. It makes the shim stop
    * discarding them, and has no other effect.
    */
-  resume: 0x55, // message kind 'U'
-  settingsRestored: 0x47, // 'G': like `restored`, but only for the session's settings
+  resume: 0x55,
+  settingsRestored: 0x47, // 'G': the backend has restored only the session settings that the pool sent
 } as const;
 
 export const KIND_OFFSET = 5;
