@@ -9,7 +9,8 @@ import type { KeyType } from './keys.ts';
 export const BUCKET_COUNT = 4096;
 export const ALL_BUCKETS: BucketRange = { first: 0, end: BUCKET_COUNT };
 /**
- * Each shard allocates from its own range of 2^43 values of each sequence, so the IDs of 1,024 shards stay below 2^53.
+ * The number of values of each sequence that are reserved for one shard. With 2^43 values per shard, the IDs of 1,024
+ * shards stay below 2^53.
  */
 export const SEQUENCE_BLOCK = 2 ** 43;
 

@@ -70,7 +70,9 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-/** `expected` maps each statement to its route or its rejection code. */
+/**
+ * Checks how statements are routed on shards. `expected` maps each SQL statement to its route or its rejection code.
+ */
 async function assertVerdicts(expected: Record<string, string>, changes: Partial<Declaration> = {}): Promise<void> {
   const { statements } = await checkShards(client, { ...DECLARATION, ...changes }, Object.keys(expected));
   const actual = statements.map(({ query, route, rejection }) => [query, rejection?.code ?? route]);

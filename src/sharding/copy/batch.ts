@@ -13,8 +13,8 @@ export interface RowReader {
   /** The number of the current line, as Postgres counts it. */
   readonly line: number;
   /**
-   * Adds the complete rows to the batch, and returns the number of bytes consumed. The next call's data must begin with
-   * the unconsumed bytes, and the reader resumes where it stopped.
+   * Adds each complete COPY row in `data` to `batch`, which sorts rows by shard. Returns the number of bytes consumed.
+   * The next call's data must begin with the unconsumed bytes.
    */
   read(data: Buffer, isLast: boolean, batch: Batch): number;
 }
@@ -53,8 +53,8 @@ export class Batch {
   }
 
   /**
-   * Returns the collected COPY rows as one buffer per shard, and empties the batch. The result shares no memory with
-   * `data`.
+   * Returns the collected COPY rows as one buffer per shard, and starts a new, empty collection. The result shares no
+   * memory with `data`.
    */
   take(data: Buffer): Buffer[] {
     const outputs = this.#sizes.map((size) => (size === 0 ? EMPTY : Buffer.allocUnsafe(size)));

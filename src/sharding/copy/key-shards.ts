@@ -1,4 +1,4 @@
-/** Finds the shard of a key in COPY data. A direct-mapped cache remembers short keys by their bytes. */
+/** Finds the shard for a shard key in COPY data. Results for short keys are cached, by a hash of the key's bytes. */
 import type { BucketRange } from '../../api/shards/layout.ts';
 import { BUCKET_COUNT, bucketOf } from '../buckets.ts';
 import { canonicalKey, type KeyType } from '../keys.ts';
@@ -6,7 +6,10 @@ import { binaryKey } from './binary-key.ts';
 import { shortKeyBucket } from './short-key.ts';
 
 const SLOT_BITS = 12;
-/** Size of a cache slot, which holds the key's length plus one, followed by the key. */
+/**
+ * The size of an entry in the cache of shard keys. The first byte is the key's length plus one (0 if the entry is
+ * empty), and the key's bytes follow.
+ */
 const SLOT_BYTES = 48;
 
 export class KeyShards {
@@ -22,7 +25,10 @@ export class KeyShards {
     for (const [shard, { first, end }] of shards.entries()) this.#shardOfBucket.fill(shard, first, end);
   }
 
-  /** Returns the shard of a key whose bytes are already unquoted and unescaped. */
+  /**
+   * Returns the index of the shard for a shard key in COPY data. The key's bytes must already be unquoted and
+   * unescaped.
+   */
   shardOf(data: Buffer, start: number, end: number): number {
     const length = end - start;
     if (length >= SLOT_BYTES) return this.#compute(data, start, end);

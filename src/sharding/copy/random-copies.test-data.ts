@@ -4,7 +4,7 @@ import type { KeyType } from '../keys.ts';
 export type Random = (limit: number) => number;
 
 export interface RandomCopy {
-  /** Type of the key column `k`, which is also the table's name. */
+  /** The Postgres type of the shard key column `k`. Each type has its own test table, which is named after the type. */
   readonly type: keyof typeof KEY_COLUMNS;
   /** The part of the COPY statement after the table name. */
   readonly clauses: string;

@@ -4,7 +4,7 @@
  */
 import { SAFE_PATH } from './tables.ts';
 
-/** Heap pages per cleanup batch (4 MB). */
+/** The number of heap pages (4 MB) that one cleanup step scans for rows that the shard no longer owns. */
 const BATCH_PAGES = 512;
 
 const NEXT_BATCH = `jsonb_build_object('place', next.place, 'file', file, 'page', page)`;

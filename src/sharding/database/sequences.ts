@@ -29,8 +29,8 @@ export const SEQUENCES = `
     UPDATE strata_shards.shard SET sequences = NULL WHERE (sequences -> 'end')::int <= owned_end $$`;
 
 /**
- * Selects the last value of each sequence that this shard has used. The result is one item in a batch of changes for
- * another shard (row-changes.ts). The query must run with a safe search path.
+ * Selects, as JSON, the last value of each sequence that this shard has used. The result is sent to another shard along
+ * with the row changes (row-changes.ts). The query must run with a safe search path.
  */
 export const DRAWN_SEQUENCES = `
   SELECT jsonb_build_object('sequences',

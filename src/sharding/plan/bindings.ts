@@ -6,8 +6,8 @@
 import type { KeySource, KeyType } from '../keys.ts';
 
 /**
- * Tracks whether one occurrence of a column, or an expression, is bound to a single value. Slots exist only for types
- * that can be shard keys.
+ * One occurrence of a column or expression in the shard key analysis. It records whether that occurrence is known to
+ * equal a single constant or parameter. Only types that can be shard keys are tracked.
  */
 export class Slot {
   /**
@@ -17,8 +17,8 @@ export class Slot {
   readonly type: KeyType | undefined;
   readonly #source: KeySource | undefined;
   /**
-   * The other columns or expressions from which it follows that this one has a single value. Empty for a constant or a
-   * parameter. Undefined while this one is not known to have a single value.
+   * The columns or expressions from which the shard key analysis has inferred that this expression has a single value.
+   * Empty for a constant or a parameter. Undefined until such an inference has been made.
    */
   #reasons: readonly Slot[] | undefined;
   readonly #waiting: Rule[] = [];
@@ -45,8 +45,9 @@ export class Slot {
   }
 
   /**
-   * Adds a rule: this column or expression is fixed to a constant or parameter once all the columns or expressions in
-   * `reasons` are. Does nothing if one of them is undefined or has an incompatible type.
+   * Adds an inference rule to the shard key analysis: if every column or expression in `reasons` is known to have a
+   * single value, then this one has a single value too. Does nothing if an element of `reasons` is undefined or has an
+   * incompatible type.
    */
   bindTo(reasons: readonly (Slot | undefined)[]): void {
     if (!reasons.every((reason) => reason !== undefined) || !reasons.every((reason) => this.#accepts(reason))) return;

@@ -17,8 +17,9 @@ export interface InList {
 }
 
 /**
- * Records which columns a SQL condition fixes to a constant or parameter. It can fix only `filtered`, the columns whose
- * rows it removes.
+ * Records the columns that a SQL condition requires to equal a constant or parameter. Only the columns in `filtered`
+ * count. They belong to the tables whose rows the condition can remove, which excludes the preserved side of an outer
+ * join.
  */
 export function applyCondition(
   condition: Node | undefined,
@@ -80,7 +81,8 @@ function* equalities(condition: Node): Generator<[Node, Node]> {
   const right = isOneOfOne ? rexpr.List.items![0]! : rexpr;
   if (!('RowExpr' in left && 'RowExpr' in right)) return yield [left, right];
   const [lefts, rights] = [left.RowExpr.args ?? [], right.RowExpr.args ?? []];
-  // Skip row constructors that contain `t.*`, which shifts the column positions.
+  // Do not pair the fields of two row constructors if either contains `t.*`. It expands to several columns, so fields
+  // at the same position need not correspond.
   if (lefts.length !== rights.length || [...lefts, ...rights].some(isStar)) return;
   for (const [index, each] of lefts.entries()) yield [each, rights[index]!];
 }

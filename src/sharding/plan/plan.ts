@@ -52,9 +52,9 @@ interface ReferencePlan {
   readonly route: 'reference';
   readonly deletes: boolean;
   /**
-   * Restricts the data that this write's triggers may access on each shard. `ownKeys` allows the sharded rows that the
-   * shard owns, but no unsharded tables. `noKey` allows no sharded tables. Absent if the triggers need both kinds of
-   * table.
+   * Restricts the data that the triggers of this write to a reference table may access on each shard. `ownKeys` allows
+   * the rows of sharded tables that the shard owns, but no unsharded tables. `noKey` allows no sharded tables. Absent
+   * if the triggers need both kinds of table.
    */
   readonly access?: 'ownKeys' | 'noKey';
 }
@@ -89,8 +89,8 @@ function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
-    // Every shard of the transaction runs a statement that calls `set_config`. The statement must therefore use no user
-    // tables, and call no other function that could have side effects.
+    // A statement that calls `set_config` is repeated on every shard of the transaction, so that their settings agree.
+    // It must therefore use no user tables, and call no other function that could have side effects.
     const isRepeatable = !usage.usesUserTables && !usage.callsVolatile && confirmed === undefined;
     if (isRepeatable) return { route: 'session', action: 'set' };
     const message = 'set_config in a statement with tables or other volatile functions is not supported';

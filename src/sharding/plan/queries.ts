@@ -66,8 +66,8 @@ export class Queries {
     const parent = this.with(withClause, outer);
     const scope = { from: this.from(fromClause, parent), parent };
     applyCondition(select.whereClause, scope, scope.from.slots, this.#usage.lists);
-    // In a VALUES query, a name in ORDER BY may refer to a column of the VALUES list. Add a placeholder for those
-    // columns to the scope.
+    // In `VALUES ... ORDER BY name`, the name may refer to a column of the VALUES list. Resolve ORDER BY as if there
+    // were columns with unknown names, so that the name is not mistaken for a column of an outer query.
     const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
     this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
     const isSetOperation = larg !== undefined && rarg !== undefined;
@@ -236,8 +236,9 @@ export class Queries {
       return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
     });
     const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
-    // USING or NATURAL merges two columns into one. If the planner does not know the name of one of the two, it cannot
-    // remove that column from `others`. The positions of the remaining columns are then uncertain.
+    // USING and NATURAL output each join column once, so both of its inputs must be absent from `others`, the remaining
+    // columns. An input whose name the planner does not know cannot be removed. The positions of the remaining columns
+    // are then unknown.
     const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
     const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
     if (join.alias !== undefined) {

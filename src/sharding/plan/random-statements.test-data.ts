@@ -45,7 +45,10 @@ export interface RandomStatement {
   readonly values: readonly string[];
 }
 
-/** The names of three integer columns. The first usually holds the shard key. */
+/**
+ * The names of the three integer columns of a table or subquery in a generated statement. The first usually holds the
+ * shard key.
+ */
 type Columns = readonly [key: string, id: string, x: string];
 
 interface Item {
@@ -161,7 +164,7 @@ export function randomStatement(random: Random): RandomStatement {
     return { sql: `(${left.sql} ${join} ${right.sql} ON ${hashable}${condition(tables, outer, 50, depth)})`, tables };
   };
 
-  /** Generates a query with the columns k, id and x. */
+  /** Generates a random query with three integer columns: `k` (usually the shard key), `id` and `x`. */
   const query = (outer: readonly Columns[], depth: number, isTop = false): string => {
     if (depth > 0 && chance(8)) {
       const [left, right] = [query(outer, depth - 1, isTop), query(outer, depth - 1, isTop)];
@@ -207,8 +210,8 @@ export function randomStatement(random: Random): RandomStatement {
         ? pick(['ON CONFLICT DO NOTHING', 'ON CONFLICT (k, id) DO UPDATE SET x = t.x + 1, k = excluded.k'])
         : '';
     const newKey = (): string => (chance(75) ? '' : `, k = ${pick([value, () => 't.k', () => 't.id + 10'])()}`);
-    // The generated FROM item `joined` may contain parameters, and every parameter must appear in the statement.
-    // Statements that do not use `joined` therefore include it in an unreferenced CTE.
+    // Postgres requires every bound parameter to appear in the statement, and the generated FROM item `joined` may
+    // contain some. A statement that does not otherwise use `joined` therefore includes it in an unreferenced CTE.
     const unused = joined ? `WITH unused AS (SELECT FROM ${joined.sql}) ` : '';
     return `${oneOf(
       () => `UPDATE ${table} t SET x = t.x + 1${newKey()} ${using('FROM')}`,

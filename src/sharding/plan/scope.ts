@@ -31,8 +31,8 @@ export interface From {
   /** The columns of the FROM clause, for resolving unqualified names and `*`. */
   readonly columns: readonly Column[];
   /**
-   * The `Slot` objects, which track shard key values, for the columns of this FROM clause. A condition at this query
-   * level filters these columns' rows, so it can restrict the columns to one value.
+   * The columns of this FROM clause, as the shard key analysis tracks them. Only these columns can be restricted to one
+   * value by a condition at this query level.
    */
   readonly slots: readonly Slot[];
 }
@@ -75,8 +75,8 @@ export function rename(columns: readonly Column[], newNames: readonly string[]):
 }
 
 /**
- * Returns the leading columns whose positions are certain: those before the first placeholder for an unknown number of
- * columns.
+ * Returns the leading columns whose positions are known. Stops at the first `UNKNOWN_COLUMNS` entry, which stands for
+ * any number of columns, such as those of a function in FROM.
  */
 export function knownPrefix(columns: readonly Column[]): readonly Column[] {
   const index = columns.indexOf(UNKNOWN_COLUMNS);
@@ -84,8 +84,8 @@ export function knownPrefix(columns: readonly Column[]): readonly Column[] {
 }
 
 /**
- * Returns copies of the columns for the shard key analysis. If an original is known to equal a single value, so is its
- * copy. The reverse does not hold: a condition on a copy says nothing about the original.
+ * Returns copies of the columns, such that the shard key analysis infers facts in one direction only. If an original is
+ * known to have a single value, so is its copy. A condition on a copy does not restrict the original.
  */
 export function copies(columns: readonly Column[]): Column[] {
   return columns.map((column) => {

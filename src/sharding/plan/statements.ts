@@ -29,7 +29,6 @@ export class Statements {
     this.queries = new Queries(usage, (statement, scope) => this.analyze(statement, scope));
   }
 
-  /** Analyzes a statement, and returns its result columns. */
   analyze(statement: Node, outer?: Scope): readonly Column[] {
     if ('SelectStmt' in statement) return this.queries.select(statement.SelectStmt, outer);
     if ('InsertStmt' in statement) return this.#insert(statement.InsertStmt, outer);
@@ -48,8 +47,8 @@ export class Statements {
     if (key !== undefined) {
       const columns = insert.cols?.map(resTarget) ?? table.columns;
       const value = knownPrefix(values)[columns.findIndex(({ name }) => name === key.name)];
-      // With OVERRIDING USER VALUE, Postgres ignores the value given for an identity column, so that value cannot bind
-      // the shard key.
+      // With OVERRIDING USER VALUE, Postgres ignores the value given for an identity column. The given value therefore
+      // cannot be taken as the row's shard key.
       if (insert.override !== 'OVERRIDING_USER_VALUE') key.slot.bindTo([value?.slot]);
       const message = `the INSERT into ${qualifiedName(table)} has no constant or parameter for ${key.name}`;
       this.#usage.keys.push({ slot: key.slot, rejection: () => new Rejection('ST-S003', message, location) });

@@ -21,7 +21,10 @@ const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
 const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
 const GENERATORS = /random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)/;
 const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role)/;
-/** Functions that may run on any shard, although they are volatile or their names look server-specific. */
+/**
+ * Functions that do not force a statement onto the home shard. Other functions do if they are volatile, or if their
+ * names match `SERVER_STATE`.
+ */
 const ANY_SERVER = new RegExp(`^(?:${GENERATORS.source}|${UTILITIES.source})$`);
 /** Limits that bound the analysis time, because each reference to a view or CTE analyzes it again. */
 const EXPANSIONS_MAX = 2000;
@@ -39,7 +42,10 @@ export class Usage {
    * restrict all these columns to the same single value.
    */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
-  /** The statement's IN lists. They determine a shard key only for columns that no equality condition fixes. */
+  /**
+   * The statement's `column IN (...)` conditions. The planner takes a shard key's value from one of them only if no
+   * equality condition gives that value.
+   */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
   /**

@@ -8,8 +8,9 @@ import type { A_Expr, Node, SelectStmt } from 'libpg-query';
 import { contains, names, parseStatements } from '../parse.ts';
 
 /**
- * Operators that never raise an error, even on another shard's leftover rows. Other operators are wrapped in a CASE
- * that checks the row's bucket first. These are not, because CASE would prevent index use.
+ * Operators that never raise an error, whatever the row. A scatter read evaluates other operators inside a CASE that
+ * first checks that the shard owns the row. The operators listed here are left unwrapped, because CASE would prevent
+ * index use.
  */
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
@@ -34,8 +35,8 @@ export function guarded(expression: Node, isOwned: Node): Node {
 }
 
 /**
- * Wraps the conditions of joins with the sharded table, and lateral subqueries, so that they are evaluated only for
- * rows that the shard owns.
+ * Rewrites a FROM item of a scatter read, so that its join conditions and lateral subqueries are evaluated only for
+ * rows that the shard owns. They could otherwise raise errors on rows that a shard split has left behind.
  */
 export function withGuardedJoins(item: Node, table: object, isOwned: Node): Node {
   if ('RangeSubselect' in item && item.RangeSubselect.lateral === true) {
@@ -68,7 +69,7 @@ function includes(item: Node, table: object): boolean {
   return 'RangeVar' in item && item.RangeVar === table;
 }
 
-/** Returns true if the node itself cannot raise an error. Its operands still may. */
+/** Returns true if the operation at this parse tree node cannot raise an error. Its operands are not checked. */
 function isSafe(node: Node): boolean {
   if ('A_Expr' in node) return isSafeOperation(node.A_Expr);
   if ('FuncCall' in node) return SAFE_FUNCTIONS.has(names(node.FuncCall.funcname).at(-1)!);

@@ -32,7 +32,10 @@ export interface ScatterPlan {
   readonly isCopy: boolean;
   /** True if each shard's COPY output starts with a header line, in its first CopyData message. */
   readonly hasHeader: boolean;
-  /** The text of the shard query, split at each place where a condition on `bucket` must be inserted. */
+  /**
+   * The text of the query that each shard runs, split wherever the condition that selects the shard's own buckets must
+   * be inserted. `bucket` is the SQL expression for a row's bucket.
+   */
   readonly pieces: readonly string[];
   readonly bucket: string;
   /**

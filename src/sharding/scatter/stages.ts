@@ -5,8 +5,8 @@
 import type { Aggregate } from './functions.ts';
 
 /**
- * How one column is merged from the shards' partial rows `p` into the rows `m`. `avg` is not an option, because it is
- * split into a `sum` and a `count`.
+ * How one column of the shards' rows is merged in a scatter read: `keep` passes it through, `group` groups by it, and
+ * any other value names the aggregate to apply. `avg` is absent, because it is split into a `sum` and a `count`.
  */
 export type Merge = 'keep' | 'group' | Exclude<Aggregate, 'avg'>;
 
@@ -16,7 +16,8 @@ export interface Stages {
   readonly shardTail: string;
   readonly merges: readonly Merge[];
   /**
-   * SQL expressions over the merged rows `m`: one for each output column, and in `sortValues` one for each sort key.
+   * SQL expressions that compute the result of a scatter read from the shards' merged rows (alias `m`). `values` has
+   * one for each output column, and `sortValues` one for each sort key.
    */
   readonly values: readonly string[];
   readonly sortValues: readonly string[];

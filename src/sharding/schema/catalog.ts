@@ -6,7 +6,10 @@ export interface Catalog {
   readonly searchPath?: readonly string[];
   readonly relations: readonly Relation[];
   readonly routines: readonly Routine[];
-  /** OIDs of the routines behind operators, casts, aggregates and domains, which run without being named. */
+  /**
+   * OIDs of the functions that a statement can call without naming them: those behind operators, casts, aggregates and
+   * domains.
+   */
   readonly implicitRoutines: readonly number[];
 }
 
@@ -27,7 +30,7 @@ export interface Relation {
   readonly hasDeleteTriggers: boolean;
   /** OIDs of the tables that this relation inherits from, or is a partition of. */
   readonly parents: readonly number[];
-  /** The query of a view. */
+  /** The SQL definition, if the relation is a view. */
   readonly query: string | null;
   /** The expressions of the table's row security policies. */
   readonly policies: readonly string[];

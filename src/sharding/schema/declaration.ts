@@ -208,8 +208,8 @@ export class ShardedSchema {
 }
 
 /**
- * Returns true for a user function that may access tables. An immutable function promises Postgres that it accesses
- * none.
+ * Returns true for a user function that may access tables. Functions declared IMMUTABLE are assumed to access none, as
+ * Postgres requires of them.
  */
 export function isOpaque({ isSystem, volatility }: Routine): boolean {
   return !isSystem && volatility !== 'i';
