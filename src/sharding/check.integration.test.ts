@@ -212,7 +212,7 @@ test('spellings of a shard key that Postgres treats as equal map to the same can
   assert.equal(resolveKey('integer', [{ parameter: 1 }], [null]), undefined);
 });
 
-test('oversized, too deep or exponential statements are rejected, and the parser survives', async () => {
+test('statements too large, deep or costly to plan are rejected, and the parser still works', async () => {
   const doubling = Array.from({ length: 40 }, (_, n) => `w${n + 1} AS (SELECT 1 FROM w${n} a, w${n} b)`);
   const { statements } = await checkShards(client, DECLARATION, [
     `SELECT '${'x'.repeat(STATEMENT_BYTES_MAX)}'`,
