@@ -27,7 +27,7 @@ import { formatLsn, type Lsn, lsnFromHex, lsnToHex, segmentStart, WAL_SEGMENT_SI
 export interface OffloadedHead extends TimelineIdentity {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
-  /** The entries of the term history that start before `endLsn`. */
+  /** The election terms that wrote the timeline's WAL before `endLsn`, each with its start LSN. */
   readonly history: TermHistory;
 }
 

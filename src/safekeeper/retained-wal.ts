@@ -71,7 +71,7 @@ export class RetainedWal {
   #isClosed = false;
   #feedback: PageserverFeedback | undefined;
 
-  /** `onLetGo` is called when a reader releases its hold on the WAL. */
+  /** `onLetGo` is called when a reader no longer prevents the deletion of local WAL. */
   constructor(directory: string, extent: WalExtent, onLetGo: () => void) {
     this.#directory = directory;
     this.#extent = extent;

@@ -174,7 +174,7 @@ class Connection implements ProposerLink {
     return this.#busy && this.#claims === undefined;
   }
 
-  // Part of `ProposerLink`, the interface through which a timeline reaches a proposer's connection.
+  // The following methods implement `ProposerLink`, through which a timeline sends messages to its proposer.
 
   send(message: AcceptorMessage): void {
     if (this.#socket.destroyed || this.#socket.write(encodeAcceptorMessage(message))) return;

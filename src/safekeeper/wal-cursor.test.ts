@@ -25,7 +25,7 @@ const WAL = makeWal(MID_SEGMENT_LSN, Array<number>(200).fill(100_000));
 /** The end LSN of the WAL record that spans the first and second segments. */
 const FIRST_END = WAL.ends.find((endLsn) => endLsn > LOCAL_START)!;
 
-/** Creates a log whose first segment has been deleted from disk. */
+/** Creates a timeline's WAL on disk, and then deletes its first segment. */
 async function trimmedLog(
   context: TestContext,
 ): Promise<{ directory: string; resume: (commitLsn: Lsn) => Promise<Lsn> }> {

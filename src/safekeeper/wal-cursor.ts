@@ -62,8 +62,9 @@ export class WalCursor {
   }
 
   /**
-   * Returns the next bytes, within one segment, or undefined if none are available yet. Throws if the timeline has
-   * failed or no longer follows the cursor's term.
+   * Returns the next WAL bytes, within one segment, or undefined if none are available yet. Throws if the timeline has
+   * failed. If the cursor reads for the leader of a term, also throws once this safekeeper's WAL no longer follows that
+   * leader.
    */
   async read(maxBytes: number): Promise<Buffer | undefined> {
     const endLsn = this.#readableEnd();

@@ -19,8 +19,8 @@ import { WalStore } from './wal-store.ts';
 const COPY_TIMEOUT_MS = 10 * 60_000;
 
 /**
- * Creates the local WAL of a log that ends at `endLsn`. Only the last segment is downloaded from the object store, and
- * nothing if the log is empty.
+ * Creates this safekeeper's local copy of a timeline's WAL, ending at `endLsn`. Downloads only the last segment from
+ * the object store, or nothing if the copy has no WAL yet.
  */
 export async function fetchWal(
   directory: string,

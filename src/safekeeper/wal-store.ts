@@ -62,9 +62,9 @@ const writtenBytes = counters(
 ).of();
 
 /**
- * The directory of the timeline whose WAL this process wrote last. It shows whether only one timeline is writing. Such
- * a timeline writes synchronously on the main thread, because blocking then delays no other timeline. That saves a
- * round trip to the thread pool, which takes about half as long as a flush of a fast disk.
+ * The directory of the timeline whose WAL this process wrote last. Consecutive writes to the same directory suggest
+ * that no other timeline is active. The write may then block the main thread, because that delays no other timeline.
+ * This saves a round trip to the thread pool, which takes about half as long as a flush of a fast disk.
  */
 let lastWriter: string | undefined;
 /**
