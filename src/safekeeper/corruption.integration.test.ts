@@ -97,7 +97,7 @@ const damages: Readonly<Record<string, { readonly at: (directory: string) => Pro
   };
 
 for (const [what, { at, says }] of Object.entries(damages)) {
-  test(`if a timeline's ${what}, it is not served until a proposer recreates it`, async (context) => {
+  test(`a timeline whose ${what} is not served until a proposer recreates it`, async (context) => {
     const served = await serve(context);
     const [timeline, sound] = [newTimeline(), newTimeline()];
     for (const each of [timeline, sound]) {

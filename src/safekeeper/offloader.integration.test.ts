@@ -317,7 +317,7 @@ class HeldStore extends FaultyStore {
 
 for (const isDeleted of [false, true]) {
   const what = isDeleted ? 'deleting a timeline removes' : 'retiring a timeline preserves';
-  test(`during a WAL upload, ${what} its uploaded segments`, async (context) => {
+  test(`${what} its segments in the object store, even during a WAL upload`, async (context) => {
     const { led, store, log } = await segmentsOnDisk(context);
     const held = new HeldStore(await FileSystemStore.open(store));
     const wal = new OffloadedWal(held);

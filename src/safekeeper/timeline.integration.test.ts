@@ -168,7 +168,7 @@ function failPool(context: TestContext): Restore {
 }
 
 for (const [where, { size, fail }] of Object.entries(failures)) {
-  test(`a write that fails ${where} stops acknowledgements until the disk recovers`, async (context) => {
+  test(`a safekeeper acknowledges no WAL after a write fails ${where}, until it recovers`, async (context) => {
     const served = await serve(context);
     const timeline = newTimeline();
     const { tenantId, timelineId } = timeline;
