@@ -21,7 +21,7 @@ export class ApiDescription {
   readonly #ajv = new Ajv({ strict: false, allErrors: true, inlineRefs: false });
   readonly #validators = new Map<object, ReturnType<Ajv['compile']>>();
 
-  /** `name` identifies the document in assertion messages. */
+  /** `name` identifies the OpenAPI document in assertion messages. */
   constructor(name: string, document: ApiDocument) {
     this.#name = name;
     this.#document = document;

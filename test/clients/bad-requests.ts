@@ -7,7 +7,7 @@ import { ROUTES } from '../../src/api/v2/routes.ts';
 
 export interface BadRequest {
   readonly method: string;
-  /** The URL, relative to /api/v2. */
+  /** The request's URL, relative to /api/v2. */
   readonly url: string;
   readonly body: string | undefined;
 }

@@ -32,7 +32,7 @@ export class Api implements AsyncDisposable {
   readonly world = new World();
   ready = true;
   readonly consumption = this.countConsumption();
-  /** The metrics that `history` records in its next sample. */
+  /** The metric values that the test supplies for the next sample of the metric history. */
   metrics: readonly Metric[] = [];
   readonly history = new MetricHistory({
     path: join(this.world.dataDirectory, 'metrics.db'),
@@ -44,7 +44,7 @@ export class Api implements AsyncDisposable {
   readonly key = readFileSync(join(this.world.dataDirectory, 'api-key'), 'utf8').trim();
   /** The server's routes under the Neon-compatible API prefix, such as `GET /projects/:project`. */
   readonly servedRoutes = new Set<string>();
-  /** The routes for which a request has succeeded. */
+  /** The API routes that have served at least one successful request. */
   readonly answeredRoutes = new Set<string>();
 
   /** If `counts` is true, the server also has the API routes that report resource consumption. */

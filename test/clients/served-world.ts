@@ -12,7 +12,7 @@ import type { CliContext } from '../../src/cli/client/context.ts';
 export class ServedWorld implements AsyncDisposable {
   readonly world = new World();
   readonly #server: FastifyInstance = createApiServer({ control: this.world.control, isReady: () => true });
-  /** The output of the last command. */
+  /** The text that the last CLI command printed. */
   printed = '';
   readonly context: CliContext = {
     print: (text) => (this.printed = text),

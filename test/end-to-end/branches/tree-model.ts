@@ -16,7 +16,7 @@ export interface Table {
 /** A transaction that has written to one table and has not ended. */
 export interface Pending {
   readonly table: string;
-  /** The table's rows if the transaction commits. */
+  /** The rows that the test expects in the table if this transaction commits. */
   readonly rows: Map<number, number>;
 }
 
@@ -28,7 +28,10 @@ export interface Contents {
    * as its global identifier.
    */
   prepared: Pending[];
-  /** The expected tables of the database named `copy`, or undefined if the test has not created that database. */
+  /**
+   * The tables and rows that the test expects in the database named `copy`. Undefined if the test has not created that
+   * database.
+   */
   copy: Table[] | undefined;
   lastSequenceValue: number;
 }
@@ -45,8 +48,8 @@ const INDEXES = [
   'brin (v) WITH (pages_per_range = 4)',
 ];
 /**
- * SQL conditions that all mean `v = $`, where `$` stands for a value. Each uses a different index type. For the first
- * one, Postgres' planner chooses among btree, hash and BRIN.
+ * Equivalent SQL conditions that compare the test column `v` with a value, written as `$`. They differ so that queries
+ * use different index types. For plain `v = $`, Postgres' planner chooses among btree, hash and BRIN.
  */
 export const INDEX_CONDITIONS = ['v = $', 'ARRAY[v] @> ARRAY[$]', 'int4range(v, v + 1) @> $', `v::text = '$'`];
 

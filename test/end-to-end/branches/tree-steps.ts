@@ -24,7 +24,7 @@ interface Branch {
   replica?: Endpoint;
   /** Start time of the postmaster that the last session connected to. */
   startedAt?: string;
-  /** True if the next compute starts without a cache, so that its unlogged table must be empty. */
+  /** True if the branch's next compute starts without a cache. The test then expects the unlogged table to be empty. */
   isCold: boolean;
 }
 

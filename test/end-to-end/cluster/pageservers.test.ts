@@ -221,7 +221,8 @@ void describe('projects move between pageservers without losing data', { skip: n
     const { endpoint } = await cluster.api<EndpointResponse>('POST', `/projects/${project.id}/endpoints`, body);
     const replica = uri.replaceAll(primary!.id, endpoint.id);
     assert.equal(await cluster.sql(replica, 'SELECT pg_is_in_recovery()'), 'true');
-    // Stop the agent first, because the first safekeeper group's computes could not suspend once that group is down.
+    // Stop the agent before the safekeepers. The agent suspends its computes when it stops, which needs their
+    // safekeepers to be up.
     await cluster.stop('agent-1');
     for (const id of [1, 2, 4, 5]) await cluster.kill(`safekeeper-${id}`);
     await cluster.start('agent-1');

@@ -1,6 +1,6 @@
 /**
- * Tests `strata extensions install` on a running platform. The tests depend on their order, and share the host's
- * download cache.
+ * Tests `strata extensions install` on a running platform. The tests must run in order, and use this machine's cache of
+ * downloaded packages.
  */
 import assert from 'node:assert/strict';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';

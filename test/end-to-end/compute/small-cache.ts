@@ -9,7 +9,10 @@ import { kill, TestPlatform } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
 const LIMIT_MB = 64;
-/** Allowance above the limit for reads in flight and for one eviction batch. */
+/**
+ * How far the test lets the compute's cache exceed its size limit. This allows for page reads in flight, and for one
+ * round of eviction.
+ */
 const SLACK_MB = 24;
 const TABLES = ['pgbench_accounts', 'pgbench_branches', 'pgbench_tellers', 'pgbench_history'];
 

@@ -252,8 +252,8 @@ describe('a branch subscribes to another Postgres, and applies each change once'
     const admin = await platform.connectAdmin(id);
     await admin.query('ALTER SUBSCRIPTION news ENABLE');
     await admin.end();
-    // Reset a password while the endpoint is suspended. The next start then checks the whole imported cluster again,
-    // and must leave the subscription enabled.
+    // Reset a password while the endpoint is suspended. That makes the next start repeat its checks of the imported
+    // Postgres cluster. Those checks must not disable the subscription again.
     await platform.cli(['endpoints', 'suspend', id, '--project', project]);
     const role = `/projects/${project}/branches/${branch}/roles/stratadb_owner`;
     assert.equal((await platform.api('POST', `${role}/reset_password`)).status, 200);

@@ -67,8 +67,9 @@ describe('one platform runs projects of different Postgres major versions', () =
     assert.match(await sql(advised), /Seq Scan on t/);
     await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
 
-    // Without --enable-logical-replication, a logical slot would be lost with the compute, so even a superuser cannot
-    // create one. This matters because a role from an imported cluster may have the privilege to create slots.
+    // Without --enable-logical-replication, a logical replication slot would be lost with the compute, so Strata
+    // rejects creating one. Check that with a superuser, because a role from an imported cluster may have the privilege
+    // to create slots.
     const admin = await platform.connectAdmin(place.endpointId);
     await assert.rejects(
       admin.query(`SELECT pg_create_logical_replication_slot('s', 'pgoutput')`),
