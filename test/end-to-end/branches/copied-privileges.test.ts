@@ -75,7 +75,7 @@ for (const [name, options, skip] of [
   ['dump', ['--pg-version', '19'], false],
   ['pg_upgrade', ['--pg-version', '17'], unlessAll],
 ] as const) {
-  test(`a branch copied by ${name} keeps all grants, with their grantors and options`, { skip }, async () => {
+  test(`a new branch made with the ${name} method keeps all grants, grantors and grant options`, { skip }, async () => {
     await platform.cli(['branches', 'create', name, ...options]);
     assert.deepEqual(await effectsOn(name), expected);
   });

@@ -100,7 +100,7 @@ function readIfPresent(path: string): Buffer | undefined {
   }
 }
 
-test('a schema copy runs user functions unprivileged, and needs no grants for object owners', async () => {
+test('a schema-only copy never runs user code as superuser, and keeps object ownership', async () => {
   await platform.cli(['databases', 'create', 'watched']);
   const watched = await uriOf('main', '--database', 'watched');
   await platform.psql(

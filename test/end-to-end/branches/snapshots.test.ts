@@ -11,7 +11,7 @@ after(async () => {
   await platform.destroy();
 });
 
-test('a snapshot taken before a crash can be restored, inspected and then finalized', async () => {
+test('after a crash, a snapshot is restored to a new branch, which then replaces the original', async () => {
   const main = (await platform.cli(['connection-string'])).stdout.trim();
   await platform.psql('CREATE TABLE kept AS SELECT n FROM generate_series(1, 1000) n');
   await platform.cli(['snapshots', 'create', '--name', 'v1']);

@@ -48,7 +48,7 @@ const CASES: readonly (readonly [string, readonly string[], Ending, number, RegE
 ];
 
 for (const [cause, [command = '', ...rest], end, exitCode, errors] of CASES) {
-  test(`${command} --at deletes its branch after ${cause}`, async () => {
+  test(`strata ${command} --at deletes its temporary branch after ${cause}`, async () => {
     const branchCount = async (): Promise<number> => (await platform.cliJson<unknown[]>(['branches', 'list'])).length;
     const countBefore = await branchCount();
     const child = spawn(executable, [command, '--at', lsn, ...rest], { env, detached: true });

@@ -59,7 +59,7 @@ for (const [name, version, skip] of [
   ['pg_upgrade', '16', false],
   ['dump', '19', unlessAll],
 ] as const) {
-  test(`after an upgrade with ${name}, owners can still grant, revoke, alter and drop roles`, { skip }, async () => {
+  test(`after a major upgrade by ${name}, project owners can still manage roles`, { skip }, async () => {
     const { stdout } = await platform.cli(['branches', 'create', name, '--pg-version', version]);
     assert.match(stdout, /its members \(deployer in stratadb_owner, deputy in second\)/);
     assert.deepEqual(await effectsOn(name), expected);

@@ -154,7 +154,7 @@ void describe('projects move between pageservers without losing data', { skip: n
     ],
   ];
   for (const [what, skip, lose, restore] of losses) {
-    test(`if a pageserver ${what}, its project moves, and it deletes its copy`, { skip }, (context) =>
+    test(`if a pageserver ${what}, its project moves, and its stale files are later deleted`, { skip }, (context) =>
       underLoad(async (readsOn) => {
         await allUp();
         const name = await ownerOf();

@@ -37,7 +37,7 @@ function buildNextRelease(directory: string): NodeJS.ProcessEnv {
 }
 
 test(
-  'a cluster is upgraded role by role, and can roll back until the upgrade is finalized',
+  'a rolling cluster upgrade can be rolled back until the upgrade is finalized',
   { skip: noMinio || (!hasNamespaces && unlessAll) },
   async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-next-'));

@@ -172,7 +172,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
   });
 });
 
-test('a preload library that breaks startup can be removed, and allowed output plugins work', async (context) => {
+test('a broken preload library can be unset, and only allowed decoding plugins load', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-library-'));
   cpSync(join(findPackage(17)!, 'native'), directory, { recursive: true, verbatimSymlinks: true });
   writeFileSync(join(directory, 'lib/postgresql/unfit.so'), 'no library');

@@ -16,7 +16,7 @@ const INSTALLED = [
 ] as const;
 
 for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
-  describe(`Strata runs on ${name} Postgres, selected with --pg-bin-dir`, { skip }, () => {
+  describe(`Strata runs on ${name} build of Postgres, selected with --pg-bin-dir`, { skip }, () => {
     let platform: TestPlatform;
 
     before(async () => {

@@ -44,7 +44,7 @@ function uriOf(database: string): string {
   return uri.href;
 }
 
-test('a project owner can run each allowed statement, and is told why others are rejected', async () => {
+test('a project owner can run the SQL that owner.sql allows, and gets a reason for the rest', async () => {
   const lines = readFileSync(join(import.meta.dirname, 'owner.sql'), 'utf8').split('\n');
   const wrong: string[] = [];
   await withClient(async (client) => {
@@ -273,7 +273,7 @@ test('outgoing connections can reach other branches, but no internal service', a
   rmSync(directory, { recursive: true });
 });
 
-test('missing owner privileges are restored, regardless of database-level settings', async () => {
+test("a project owner's missing privileges are granted again, even with read-only databases", async () => {
   await platform.psql('CREATE DATABASE archive');
   await platform.psql('CREATE ROLE reader; GRANT reader TO CURRENT_USER');
   await platform.psql(

@@ -25,7 +25,7 @@ for (const [name, args] of Object.entries({
   'one safekeeper': [],
   ...(testsAll ? { 'three safekeepers': QUORUM } : {}),
 })) {
-  describe(`a branch publishes its changes by logical replication, with ${name}`, () => {
+  describe(`a branch publishes its changes by logical replication, when it uses ${name}`, () => {
     let platform: TestPlatform;
     let subscriber: VanillaPostgres;
     let target: Client;

@@ -163,7 +163,7 @@ describe('a branch subscribes to another Postgres, and applies each change once'
     }
   });
 
-  test('a subscription loses no rows if a compute start fails before the safekeeper election', async () => {
+  test('a subscription loses no rows if the platform is killed while its compute is starting', async () => {
     const other = await TestPlatform.start();
     try {
       await other.psql('CREATE TABLE feed (id int, body text)');
