@@ -115,8 +115,8 @@ struct map_entry {
 };
 
 /*
- * The page cache's limit and counters. Each page read accesses the first 64 bytes of this structure, and each cache
- * miss writes the last 64.
+ * The page cache's limit and counters. The first 64 bytes hold the fields that every page read checks. The last 64 hold
+ * the counters that every cache miss updates.
  */
 struct map_use {
 	uint64_t limit;               /* maximum number of local pages; 0 means unlimited */
@@ -124,7 +124,7 @@ struct map_use {
 	_Atomic uint64_t fetch_lsn;   /* LSN at which absent pages are now fetched; 0 means the start LSN */
 	/* LSN at which the compute started from a kept cache; 0 if it started with a new cache */
 	uint64_t kept_lsn;
-	_Atomic uint64_t written_lsn; /* highest LSN of a page written since `kept_lsn` */
+	_Atomic uint64_t written_lsn; /* highest LSN of any page written since the compute started */
 	uint8_t zero[24];
 	_Atomic uint64_t pages;    /* number of locally cached pages in the files of the page map */
 	_Atomic uint64_t reads;    /* number of page reads */

@@ -70,8 +70,8 @@ test("a read changes only a page's hint bits, after committed and after aborted 
   }
   await run('BEGIN', 'SELECT FROM u FOR SHARE', 'SAVEPOINT s', 'SELECT FROM u FOR UPDATE', 'COMMIT');
   assert.equal(await effect('u', 'ANALYZE u'), 'h', 'a multixact of lockers has ended');
-  // Test pd_prune_xid as a hint. The aborted DELETE sets it. The read then tries to prune the full page, finds nothing
-  // to remove, and clears it.
+  // Check that a change to a page's pd_prune_xid counts only as a hint. The aborted DELETE sets that field. The
+  // following read tries to prune the full page, finds nothing to remove, and clears the field.
   await run('TRUNCATE u', 'INSERT INTO u SELECT generate_series(1, 226)', 'BEGIN', 'DELETE FROM u', 'ROLLBACK');
   assert.equal(await effect('u', 'TABLE u'), 'h');
 });
@@ -102,8 +102,8 @@ test('a data change that leaves the page LSN unchanged is not mistaken for a hin
   const sequence = await fileOf('s');
   await run(`SELECT nextval('s')`);
   const next = await fileOf('s');
-  // Copy the old page LSN, to simulate a nextval that writes no WAL. Only the first nextval after a checkpoint writes
-  // WAL.
+  // Overwrite the sequence page's new LSN with its old one, to simulate a nextval that writes no WAL. The real nextval
+  // above changed the LSN, because it was the first one after a checkpoint.
   sequence.copy(next, 0, 0, 8);
   assert.equal(compare(FORK_MAIN, sequence, next), 'X');
 
@@ -141,11 +141,13 @@ test('flipping any bit of a heap page other than a hint bit counts as a data cha
   const bits = (offset: number, first: number, count: number): number[] =>
     Array.from({ length: count }, (_, index) => 8 * offset + first + index);
   const expected = [
-    ...bits(8, 0, 16), // pd_checksum
-    ...bits(10, 1, 1), // PD_PAGE_FULL
-    ...bits(20, 0, 32), // pd_prune_xid
-    ...bits(rows[2]!.lp_off + 20, 8, 2), // The xmin hint bits of row 3, neither of which is set yet.
-    ...bits(rows[1]!.lp_off + 20, 10, 2), // The xmax of row 2 has no hint bit set.
+    ...bits(8, 0, 16), // the page header's pd_checksum field
+    ...bits(10, 1, 1), // the PD_PAGE_FULL flag in the page header
+    ...bits(20, 0, 32), // the page header's pd_prune_xid field
+    // Setting either xmin hint bit of the test table's row 3 is only a hint, because neither is set yet.
+    ...bits(rows[2]!.lp_off + 20, 8, 2),
+    // Setting either xmax hint bit of the test table's row 2 is only a hint, because neither is set yet.
+    ...bits(rows[1]!.lp_off + 20, 10, 2),
   ];
   assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));
   assert.equal(compare(FORK_FSM, page), '');

@@ -132,8 +132,8 @@ static enum verdict reserve(size_t size)
 	last_own_bytes = own;
 	untrimmed_bytes += growth;
 	/*
-	 * Skip the limit check for a small process. Also skip it for a small allocation if the process has not grown since
-	 * the last check, because it is then only reusing memory that it has freed.
+	 * Skip the memory limit check if the process uses little memory. Also skip it for a small allocation if the process
+	 * has not grown since the last check, because it is then only reusing memory that it has freed.
 	 */
 	if (own + size <= SMALL_PROCESS_BYTES || (growth == 0 && size < CHECK_STEP_BYTES))
 		return UNCHECKED_GROWTH;

@@ -114,8 +114,8 @@ EXPORT int shmctl(int id, int command, struct shmid_ds *buffer)
 		if (command == IPC_RMID)
 			return 0;
 		/*
-		 * The caller is checking for an earlier server's shared memory segment. That server has exited, so report that
-		 * the segment does not exist.
+		 * Postgres is checking whether an earlier server's shared memory segment is still in use. The shim's emulated
+		 * segment ends with its server, so report that it does not exist.
 		 */
 		errno = EINVAL;
 		return -1;

@@ -214,8 +214,9 @@ STRUCT(CreateExtensionStmt,
 	FIELD(int, type)
 	FIELD(const char *, extname))
 /*
- * owner.c casts every ALTER EXTENSION node to CreateExtensionStmt to read `extname`, so the offsets must agree. For SET
- * SCHEMA, that offset holds `relation`, which is NULL.
+ * owner.c casts the parse node of every ALTER EXTENSION statement to CreateExtensionStmt to read `extname`, so that
+ * field must have the same offset in all of them. The node for ALTER EXTENSION … SET SCHEMA has `relation` at that
+ * offset instead, which is NULL.
  */
 ASSUME(offsetof(AlterExtensionStmt, extname) == offsetof(CreateExtensionStmt, extname))
 ASSUME(offsetof(AlterExtensionContentsStmt, extname) == offsetof(CreateExtensionStmt, extname))
@@ -274,8 +275,8 @@ CALLBACK(void, ExecutorStart_hook_type, (void *query, int flags))
 CALLBACK(void, ExecutorFinish_hook_type, (void *query))
 
 /*
- * The entries that shard-guard.c needs to list a plan's tables, and to recognize the internal queries that enforce
- * foreign keys.
+ * The Postgres definitions that shard-guard.c needs to list the tables in a query plan, and to recognize the internal
+ * queries that enforce foreign keys.
  */
 CONSTANT(RTE_RELATION, 0)
 OFFSET(RangeTblEntry, int, rtekind, BY_MAJOR(4, 4, 24, 24, 24))
@@ -289,13 +290,16 @@ OFFSET(DestReceiver, int, mydest, 32)
 CONSTANT(DestSPI, 5)
 CONSTANT(SESSION_REPLICATION_ROLE_REPLICA, 1)
 
-/* The entries that shard-keys.c needs to read a scan's WHERE conditions and a trigger's row. */
+/*
+ * The Postgres definitions that shard-keys.c needs to read the WHERE conditions of a table scan, and the row that fired
+ * a trigger.
+ */
 CALLBACK(void, set_rel_pathlist_hook_type, (void *root, void *scan, unsigned index, void *entry))
 OFFSET(RelOptInfo, List *, baserestrictinfo, BY_MAJOR(280, 288, 296, 296, 320))
 STRUCT(RestrictInfo,
 	FIELD(int, type)
 	FIELD(void *, clause))
-/* The first field of these expression nodes is an Expr, which holds only the 4-byte node tag. */
+/* The fields of these expression nodes start at offset 4, after an Expr header that holds only the node tag. */
 OFFSET(OpExpr, Oid, opno, 4)
 OFFSET(OpExpr, Oid, inputcollid, 24)
 OFFSET(OpExpr, List *, args, 32)
@@ -385,8 +389,8 @@ STRUCT(TupleTableSlot,
 	FIELD(bool *, tts_isnull))
 
 /*
- * The caches of compiled functions: plpgsql.h, utils/funccache.h. The headers declare the types of the hash keys, but
- * not those of the hash entries.
+ * The layout of Postgres' caches of compiled functions (plpgsql.h, utils/funccache.h). The headers declare the types of
+ * the hash keys, but not those of the hash entries.
  */
 BEFORE(18,
 	PRIVATE_NAME(PLPGSQL_FUNCTION_TABLE, "PLpgSQL function hash")
@@ -539,8 +543,8 @@ VARYING(IDLE_SESSION_TIMEOUT, BY_MAJOR(8, 8, 9, 9, 9))
 CALLBACK(void, shmem_startup_hook_type, (void))
 CALLBACK(void, pg_on_exit_callback, (int code, Datum argument))
 /*
- * Determines the size of a shard's fence file, in which each backend records the shard key buckets that its transaction
- * uses (shard.c).
+ * Postgres' upper limit on backends. It sizes the file in which each backend of a shard records the shard key buckets
+ * that its transaction uses (shard.c).
  */
 CONSTANT(MAX_BACKENDS, (1 << 18) - 1)
 CONSTANT(POSTMASTER_FD_WATCH, 0)
@@ -617,12 +621,18 @@ SINCE(19, STRUCT(ReplOriginXactState,
 ASSUME(BLCKSZ == 8192 && MAIN_FORKNUM == 0 && FSM_FORKNUM == 1 && VISIBILITYMAP_FORKNUM == 2 && INIT_FORKNUM == 3)
 CONSTANT(SLRU_PAGES_PER_SEGMENT, 32)
 
-/* A buffer's header begins with five u32: the tablespace, database, relation, fork and block. */
+/*
+ * The shim assumes that a shared buffer's header begins with five u32: the tablespace, database, relation, fork and
+ * block.
+ */
 ASSUME(offsetof(BufferDesc, tag) == 0 && offsetof(BufferTag, forkNum) == 12 && offsetof(BufferTag, blockNum) == 16)
 BEFORE(16, ASSUME(offsetof(BufferTag, rnode.dbNode) == 4 && offsetof(BufferTag, rnode.relNode) == 8))
 SINCE(16, ASSUME(offsetof(BufferTag, dbOid) == 4 && offsetof(BufferTag, relNumber) == 8))
 DERIVED(BUFFER_HEADER_BYTES, 64, sizeof(BufferDescPadded))
-/* The buffer's state is a u32. From Postgres 19 on, it is the low half of a u64. */
+/*
+ * The offset of the state word in a shared buffer's header. The shim reads it as a u32, which from Postgres 19 on is
+ * the low half of a u64.
+ */
 DERIVED(BUFFER_STATE_OFFSET, 24, offsetof(BufferDesc, state))
 CONSTANT(BUF_USAGECOUNT_SHIFT, 18)
 CONSTANT(BUF_USAGECOUNT_MASK, 15 << 18)

@@ -120,7 +120,10 @@ FUNCTION(void, CallSyscacheCallbacks, (int cache, uint32_t hash))
 FUNCTION(void, RelationCacheInvalidateEntry, (Oid relation))
 VARIABLE(bool, creating_extension)
 VARIABLE(Oid, binary_upgrade_next_heap_pg_class_oid)
-/* Only some Postgres releases have this symbol. The shim only compares its address with NULL. */
+/*
+ * Only some Postgres releases have this variable, so it cannot be checked against a header. upgrade.c tests that its
+ * address is not NULL before using it.
+ */
 UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))
 
 /* --- Statements --- */
@@ -149,7 +152,7 @@ VARIABLE(ExecutorStart_hook_type, ExecutorStart_hook)
 FUNCTION(void, standard_ExecutorStart, (void *query, int flags))
 VARIABLE(ExecutorFinish_hook_type, ExecutorFinish_hook)
 FUNCTION(void, standard_ExecutorFinish, (void *query))
-/* The parameters of ExecutorCheckPerms_hook depend on the Postgres major (layouts.h). */
+/* Declared as `void *`, because the hook's parameters depend on the Postgres major (see layouts.h). */
 VARIABLE(void *, ExecutorCheckPerms_hook)
 VARIABLE(int, SessionReplicationRole)
 
@@ -164,7 +167,10 @@ FUNCTION(void *, makeFuncExpr, (Oid function, Oid type, List *arguments, Oid col
 FUNCTION(bool, contain_var_clause, (void *node))
 FUNCTION(bool, contain_volatile_functions, (void *node))
 FUNCTION(void, check_index_predicates, (void *root, void *scan))
-/* In Postgres 15, process_implied_equality has two more parameters, so the shim casts it there. */
+/*
+ * In Postgres 15, process_implied_equality has two more parameters than in later majors. On 15, the shim therefore
+ * casts the function to this type before calling it.
+ */
 BEFORE(16, ASSUME(__builtin_types_compatible_p(__typeof__(&process_implied_equality),
 	RestrictInfo *(*)(PlannerInfo *, Oid, Oid, Expr *, Expr *, Relids, Relids, Index, bool, bool))))
 SINCE(16,

@@ -32,7 +32,8 @@
 
 #define LOCK_WAIT_MS 100
 /*
- * Eviction stops when the base is this many pages below its limit, or a quarter of the limit below it if that is fewer.
+ * Once started, eviction continues until the base is this many pages below its size limit, or until a quarter of the
+ * limit is free if that comes first.
  */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024

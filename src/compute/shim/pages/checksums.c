@@ -39,8 +39,9 @@ static uint64_t blocks_in(off_t length) { return ((uint64_t)length + PAGE_SIZE_B
 /* --- checksum slots --- */
 
 /*
- * Returns a nonzero number that identifies the compute's current run, from a start to the next suspend. If two runs get
- * the same number, the only effect is that some corrupt pages are not repaired.
+ * Returns a nonzero ID for the period from the compute's latest start to its next suspend. Page checksums are stored
+ * with this ID, to tell which pages were modified in that period. If two periods get the same ID, the only effect is
+ * that some corrupt pages are not repaired.
  */
 static uint32_t current_run(void) { return (uint32_t)(map_use->kept_lsn / 4) | 1; }
 
@@ -240,8 +241,8 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
 		/*
-		 * Record in the checksum slot whether the page was modified since the compute started. A page that is only
-		 * being stored again after an eviction keeps its earlier mark.
+		 * Record in the block's checksum entry whether the page was modified since the compute started. If this write
+		 * only stores an evicted page again, keep what the entry already says.
 		 */
 		uint32_t run = is_change || run_of(slot) == current_run() ? current_run() : 0;
 		if (start >= 0 && start + PAGE_SIZE_BYTES <= (off_t)done) {

@@ -60,8 +60,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
 		/*
-		 * The page map may include an unlogged index that was added while it was being built. Mark its pages so that,
-		 * as for all unlogged relations, they are never evicted and do not count towards the cache limit.
+		 * An unlogged index cannot be recognized as unlogged while it is being built, so the page map may list it as
+		 * logged. Give its pages the state PAGE_CUT, so that they are never evicted and do not count towards the cache
+		 * limit, like those of other unlogged relations.
 		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;
@@ -78,9 +79,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until every `evict_hold` has been released, and returns false on timeout. This ensures that a page that
- * `pages_pin` pinned during a hold does not become evictable before the hold ends. A hold does not protect pages that
- * were pinned before it began.
+ * Waits until no process has suspended eviction with `evict_hold`, and returns false on timeout. A process calls
+ * `evict_hold`, pins pages with `pages_pin`, and later calls `evict_resume`. The wait ensures that those pages do not
+ * become evictable in between. Pages that were pinned before `evict_hold` are not protected.
  */
 static bool await_holds(void)
 {

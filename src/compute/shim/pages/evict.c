@@ -22,8 +22,8 @@
 #include "pages.h"
 
 /*
- * Eviction continues until the cache has this many free pages. For a small cache, it stops when a quarter of the limit
- * is free. This leaves room for several times the pages that one process can fetch at once.
+ * Once started, eviction continues until the cache is this many pages below its limit, or until a quarter of the limit
+ * is free if that comes first. This number is several times the pages that one process can fetch at once.
  */
 #define ROOM_PAGES 1024
 #define MAX_HOLE 1024
@@ -145,7 +145,7 @@ static bool evict_from(const struct map_entry *entry, uint64_t target)
 	uint32_t block = map_use->next_block;
 	while (works && block < entry->blocks && atomic_load(&map_use->pages) > target) {
 		if (block % 8 == 0 && atomic_load_explicit((_Atomic uint64_t *)&states[block], memory_order_relaxed) == 0) {
-			block += 8; /* skip eight absent pages at once */
+			block += 8; /* Skip these eight pages, because all of them are absent and need no eviction. */
 			continue;
 		}
 		uint8_t state = atomic_load_explicit(&states[block], memory_order_relaxed);
@@ -201,8 +201,8 @@ void evict_surplus(void)
 		}
 	}
 	/*
-	 * If the cache is still over its limit, the remaining pages cannot be evicted. Raise the page count at which
-	 * eviction starts, so that they are not scanned again at every fetch.
+	 * If the cache is still over its limit, its remaining pages are not evictable. In that case, raise the page count
+	 * that triggers the next eviction, so that every fetch does not scan those pages again.
 	 */
 	uint64_t pages = atomic_load(&map_use->pages);
 	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);

@@ -38,8 +38,9 @@ static unsigned item_offset(const uint8_t *page, unsigned item) { return read16(
 static unsigned item_state(const uint8_t *page, unsigned item) { return read16(page, item + 1) >> 7 & 3; }
 
 /*
- * Returns the hint bit that the tuple flags `written` add to `stored`. `pair` is the mask of a "committed" bit and its
- * "invalid" bit. Returns 0 unless `stored` has neither bit and `written` has exactly one.
+ * Compares a tuple's infomask before (`stored`) and after (`written`) a write, and returns the hint bit that the write
+ * added. `pair` masks the COMMITTED and INVALID bits of either xmin or xmax. Returns 0 unless `stored` has neither bit
+ * and `written` has exactly one.
  */
 static unsigned added_hint(unsigned stored, unsigned written, unsigned pair)
 {

@@ -52,7 +52,10 @@
 #include "pages.h"
 #include "warm.h"
 
-/* Disk space for the page map is reserved at load only up to this size. The map has one byte per 8 KiB of relations. */
+/*
+ * When the shim loads the page map, it preallocates the map's disk space only up to this size. The map has one byte per
+ * 8 KiB of relation data.
+ */
 #define MAX_RESERVED_BYTES (256 << 20)
 
 struct shim_config config;
@@ -607,7 +610,8 @@ static void unset_variables(void)
 		const char *entry = environ[i];
 		if (strncmp(entry, "STRATA_", 7) == 0 && sscanf(entry, "%255[^=]", name) == 1)
 			unsetenv(name);
-		if (environ[i] == entry) /* unsetenv() moves the later entries down */
+		/* Advance only if the entry was not removed. After a removal, the next variable is already at this index. */
+		if (environ[i] == entry)
 			i++;
 	}
 }

@@ -178,8 +178,9 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return clean_open(path);
 	if (is_relation(path)) {
 		/*
-		 * Protect the file's pages from eviction while stdio reads them. The hold is never released, because the shim
-		 * cannot tell when stdio has finished. From now on, no pinned or written page of any file becomes evictable.
+		 * Suspend eviction of this file's pages, because stdio reads bypass the shim. The shim cannot tell when stdio
+		 * has finished, so it never calls `evict_resume`. As a result, no pinned or modified page of any file becomes
+		 * evictable from now on.
 		 */
 		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';

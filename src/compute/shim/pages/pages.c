@@ -176,8 +176,8 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 }
 
 /*
- * The eviction counter and the page map entry's block count when this process last checked that pages were present.
- * Blocks past that count were not checked.
+ * The count of evicted pages, and the relation file's block count in the page map, when this process last checked that
+ * pages were cached. The check did not cover blocks past that block count.
  */
 static uint64_t seen_evictions;
 static uint32_t seen_blocks;
@@ -529,10 +529,13 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
 }
 
 /*
- * Returns true if the block's chunk has so many separate runs of cached pages that its other pages will probably be
- * read too. A scan leaves only one or two runs. The page states show what all backends have read, and the base shows
- * what other computes have read. Chunks are not fetched for small files, such as catalogs, so that a wake fetches no
- * extra pages. Nor are they fetched into a nearly full cache, where they would evict other pages.
+ * Decides whether to fetch the whole aligned chunk of MAX_RUN blocks around `block`. Returns true if the chunk has many
+ * separate ranges of cached pages, which suggests random reads that will reach its other pages too. A sequential scan
+ * leaves only one or two ranges. Pages that any backend has cached count, and so do those that other computes have put
+ * in the base.
+ *
+ * Returns false for small files, such as catalogs, so that a wake fetches no extra pages. Also returns false if the
+ * cache is nearly full, because the chunk would evict other pages.
  */
 static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing)
 {
@@ -592,9 +595,9 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
 		/*
-		 * If the reads look random, fetch the whole aligned chunk around the block. They look random if many scattered
-		 * pages of the chunk are cached and only a few consecutive pages are missing here. A scan over pages that
-		 * earlier reads have partly cached also meets this condition.
+		 * If reads of this file look random, fetch the whole aligned chunk around the block. They look random if many
+		 * scattered pages of the chunk are cached, and only a few consecutive pages are missing at this block. A
+		 * sequential scan also triggers this if earlier reads have cached scattered pages.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {
@@ -753,7 +756,11 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 	}
 	if (result != WIRE_OK)
 		no_prefetch_before_ms =
-		    now_ms() + 1000; /* after a failure, skip prefetching for a second rather than block on it */
+		    /*
+		     * After a failure, skip prefetching for one second, so that queries do not block on further failing
+		     * requests.
+		     */
+		    now_ms() + 1000;
 	evict_surplus();
 	restore_signals(&signals);
 	errno = saved;

@@ -119,8 +119,8 @@ static inline uint64_t page_lsn(const void *page)
 enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
 
 /*
- * Returns whether a block is in, or missing from, the base or the local file, or is claimed (IN_TRANSIT). `block` must
- * be within the page map entry's block count.
+ * Returns where a block is: in the local file, in the base, or missing from the one in which it will be stored. Returns
+ * IN_TRANSIT while a process is fetching, writing or evicting it. `block` must be below the entry's block count.
  */
 enum page_place pages_place(const struct map_entry *entry, uint32_t block);
 /*
@@ -146,8 +146,8 @@ bool pages_stayed(int fd);
 int pages_pin(int fd, uint32_t first, uint32_t end);
 
 /*
- * Set by a process whose cache misses do not predict further reads. Such a process never fetches the whole aligned
- * chunk around a missing page.
+ * True in the process that prewarms the cache (warm.c), whose cache misses do not predict further reads. It disables
+ * fetching the whole aligned chunk of blocks around a missing page.
  */
 extern bool fetches_exactly;
 
@@ -222,11 +222,17 @@ void base_evict(uint32_t most);
  * does.
  */
 bool base_covers(int fd, off_t offset);
-/* Like `checksums_read`, but also reads from the base. `length` is the sum of the parts' lengths, and must not be 0. */
+/*
+ * Like `checksums_read`, but also reads pages from the base. `length` is the total size of the buffers in `parts`, and
+ * must not be 0.
+ */
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
 /* Like posix_fadvise with POSIX_FADV_WILLNEED, for a range that may be in the base. */
 int base_advise(int fd, off_t offset, size_t length);
-/* True when the write only changes hints of a page that is in the base, and can be skipped. */
+/*
+ * Returns true if the write can be skipped, because the page is read from the base and the write changes only its hint
+ * bits.
+ */
 bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset);
 
 /* --- evict.c --- */

@@ -81,5 +81,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
-/* Installs the hook for the prefetch commands. Must be called after `owner_load`. */
+/*
+ * Installs the ProcessUtility hook that handles the shim's page prefetch commands. Must be called after `owner_load`.
+ */
 void prefetch_load(void) { next = hook_utility(on_utility); }

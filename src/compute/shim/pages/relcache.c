@@ -17,8 +17,9 @@
 bool relcache_stays(const char *path)
 {
 	/*
-	 * Skip only the deletion of pg_internal.init at startup. A deletion caused by a catalog change must go ahead. In
-	 * that case, the process is connected to a database or replaying WAL, and holds a lock.
+	 * Postgres deletes pg_internal.init at startup and after a catalog change, and only the deletion at startup may be
+	 * skipped. A catalog change is recognized because the process is connected to a database, is replaying WAL, or
+	 * holds a lock.
 	 */
 	if (!config.active || &InRecovery == NULL || InRecovery || MyDatabaseId != 0 || InterruptHoldoffCount > 0)
 		return false;
