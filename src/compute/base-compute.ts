@@ -1,6 +1,7 @@
 /**
  * The base class of a primary (compute.ts) and a read replica (replica.ts). It holds a running Postgres, the platform's
- * sessions and the lease on the compute's LSN. A compute ends through `suspend`, `kill` or `die`.
+ * sessions and the lease on the compute's LSN. A compute ends with a clean shutdown (`suspend`), on request with
+ * SIGKILL (`kill`), or after a failure (`die`).
  */
 import { join } from 'node:path';
 import type { Client } from 'pg';

@@ -101,8 +101,8 @@ export async function createOwnerGroup(client: Client, pgVersion: PgVersion): Pr
 }
 
 /**
- * The Postgres role and database in the project template. Each project renames them as requested and sets the role's
- * password. The platform therefore need not run CREATE DATABASE in a Postgres cluster that has been used.
+ * The names of the Postgres role and database in the template from which all projects branch. A new project renames
+ * them as the user requested, and sets the role's password. Creating a project therefore needs no CREATE DATABASE.
  */
 const TEMPLATE_ROLE = 'stratadb_owner';
 const TEMPLATE_DATABASE = 'stratadb';
@@ -116,7 +116,10 @@ export const NO_PASSWORD =
  */
 const USED_ROLES = `oid >= 16384 AND rolname <> '${OWNER_GROUP}' AND rolpassword IS DISTINCT FROM '${NO_PASSWORD}'`;
 
-/** Creates the template's role and database. Call after `createOwnerGroup`. */
+/**
+ * Creates the owner role and the database of the template, the Postgres cluster from which all projects branch. Call
+ * after `createOwnerGroup`.
+ */
 export async function createFirstDatabase(client: Client): Promise<void> {
   await createOwner(client, { name: TEMPLATE_ROLE, scramVerifier: NO_PASSWORD });
   await client.query(`CREATE DATABASE ${TEMPLATE_DATABASE} OWNER ${TEMPLATE_ROLE}`);

@@ -33,8 +33,8 @@ import { ADMIN_ROLE } from '../process/settings.ts';
 import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts';
 
 /**
- * Prefix of the COMMENT ON ROLE text of the platform's role. The rest of the text is the name of the role that takes
- * over the bootstrap superuser's objects.
+ * Adoption of an imported cluster stores a comment on the platform's superuser (COMMENT ON ROLE). It consists of this
+ * prefix and the name of the role that takes over the bootstrap superuser's objects.
  */
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
 /** The COMMENT ON ROLE text that is set on the owner group to mark an imported cluster's adoption as complete. */
@@ -333,8 +333,9 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
     await restoreDependentOwners(client);
     await openExtensions(client);
     if (database === ADMIN_DATABASE) {
-      // The platform remains the owner of its admin database. Grant access to the role that replaces the bootstrap
-      // superuser, because the imported cluster may have user tables in that database.
+      // The platform remains the owner of the database that it uses for administration (ADMIN_DATABASE). The imported
+      // cluster may have user tables there, so grant access to the ordinary role that replaces that cluster's bootstrap
+      // superuser.
       const name = escapeIdentifier(heir);
       await client.query(`GRANT ALL ON DATABASE ${ADMIN_DATABASE} TO ${name}`);
       await client.query(

@@ -80,13 +80,13 @@ async function createRole(client: Client, role: ClusterRole): Promise<void> {
 
 /** Strata's error code for each SQLSTATE (https://www.postgresql.org/docs/17/errcodes-appendix.html). */
 const CODES: Readonly<Record<string, ErrorCode>> = {
-  '42710': 'conflict', // the role already exists
-  '42P04': 'conflict', // the database already exists
-  '2BP01': 'conflict', // other objects depend on the role
-  '55006': 'conflict', // the database is in use
-  '42704': 'not-found', // the role does not exist
-  '3D000': 'not-found', // the database does not exist
-  '42809': 'bad-request', // the database is a template
+  '42710': 'conflict', // SQLSTATE duplicate_object: the Postgres role already exists
+  '42P04': 'conflict', // SQLSTATE duplicate_database
+  '2BP01': 'conflict', // SQLSTATE dependent_objects_still_exist, from DROP ROLE
+  '55006': 'conflict', // SQLSTATE object_in_use: the Postgres database is in use
+  '42704': 'not-found', // SQLSTATE undefined_object: the Postgres role does not exist
+  '3D000': 'not-found', // SQLSTATE invalid_catalog_name: the Postgres database does not exist
+  '42809': 'bad-request', // SQLSTATE wrong_object_type: the Postgres database is a template
   '55P03': 'locked',
   '57014': 'timeout',
 };

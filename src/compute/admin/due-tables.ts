@@ -8,8 +8,8 @@ import type { Client } from 'pg';
 import type { PgVersion } from '../../postgres/version.ts';
 
 /**
- * Returns the OIDs of the tables that are due for autovacuum. A vacuum or analyze that autovacuum has already run after
- * `since` does not count as due, even if the table still exceeds the threshold.
+ * Returns the OIDs of the tables that autovacuum should vacuum or analyze now. Work that autovacuum has already done on
+ * a table after the time `since` is not counted again, even if the table still exceeds its autovacuum threshold.
  */
 export async function findDueTables(client: Client, pgVersion: PgVersion, since: Date): Promise<number[]> {
   const { rows } = await client.query<{ oid: number }>(dueTablesQuery(pgVersion), [since]);

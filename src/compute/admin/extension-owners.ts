@@ -1,7 +1,8 @@
 /**
- * Restores the owners of extensions after a restore or pg_upgrade. SQL has no statement that sets an extension's owner,
- * so both leave every extension owned by the superuser, and project owners could neither update nor drop it. The same
- * applies to an extension's trusted language, to shell operators and, before Postgres 17, to multirange types.
+ * Restores the owners of extensions after a dump is restored or pg_upgrade has run. SQL has no statement that sets an
+ * extension's owner, so both leave every extension owned by the superuser. Project owners could then neither update nor
+ * drop it. Three other kinds of objects lose their owner too: an extension's trusted language, shell (placeholder)
+ * operators and, before Postgres 17, multirange types.
  */
 import type { Client } from 'pg';
 import type { UpgradeInventory } from '../../api/agent.ts';

@@ -102,7 +102,7 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
-/** Returns the path of each control file, keyed by extension name. */
+/** Returns the path of each extension's `.control` file in `shareDir`, keyed by extension name. */
 function controlFilesIn(shareDir: string): Map<string, string> {
   const directory = join(shareDir, 'extension');
   const files = existsSync(directory) ? readdirSync(directory).filter((file) => /^[^.]+\.control$/.test(file)) : [];

@@ -1,8 +1,10 @@
 /**
- * Copies the grants that pg_dump omits: role memberships, and privileges on databases and parameters.
+ * Copies the grants that pg_dump omits: role memberships, and privileges on databases and configuration parameters.
  *
- * REVOKE removes only the grants of one grantor, so each grant keeps its grantor. GRANT could reproduce that only in a
- * suitable order, and not at all after a grantor has lost its option. Such grants are written to the catalogs instead.
+ * Each copied grant keeps its grantor, because REVOKE removes only the grants of one grantor. GRANT statements could
+ * reproduce the grantors only if run in a suitable order, and not at all if a grantor has since lost its ADMIN or grant
+ * option. Database privileges, and memberships whose grantor matters, are therefore written directly to the system
+ * catalogs.
  */
 import { type Client, escapeIdentifier } from 'pg';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
@@ -89,7 +91,10 @@ export async function copyDatabasePrivileges(source: Client, target: Client, dat
   if (acl === '{}') await target.query(`REVOKE ALL ON DATABASE ${escapeIdentifier(database)} FROM PUBLIC, ${owner}`);
 }
 
-/** Omits grants on parameters that the target cluster's Postgres version has removed. */
+/**
+ * Copies the privileges on configuration parameters from one Postgres cluster to another. Skips parameters that the
+ * target's Postgres version has removed.
+ */
 export async function copyParameterPrivileges(source: Client, target: Client): Promise<void> {
   for (const { name, sql } of (await source.query<{ name: string; sql: string }>(PARAMETER_GRANTS)).rows) {
     const known = await target.query('SELECT WHERE current_setting($1, true) IS NOT NULL', [name]);

@@ -75,7 +75,10 @@ const DATABASES_QUERY = `
 
 export class Maintenance {
   readonly #options: MaintenanceOptions;
-  /** The start time of the last idle period in which `start` ran. It prevents a second run in the same idle period. */
+  /**
+   * When the compute became idle, as passed to the last `start` call that checked for autovacuum work. It prevents a
+   * second check in the same idle period.
+   */
   #idleSinceMs: number | undefined;
   #isRunning = false;
 
@@ -199,8 +202,8 @@ class DueWorkSearch {
     for (const { oid, name, version, nears_wraparound: nearsWraparound } of this.#databases) {
       signal.throwIfAborted();
       if (this.#checked.get(oid) === version) continue;
-      // A database that cannot be queried counts as due for a vacuum, because autovacuum also processes databases that
-      // accept no connections.
+      // If a database cannot be queried, assume that it needs a vacuum. It cannot be skipped, because autovacuum also
+      // processes databases that accept no connections.
       const tables = nearsWraparound
         ? undefined
         : await sessions.visit(name, (client) => findDueTables(client, pgVersion, this.#since)).catch(() => undefined);

@@ -16,8 +16,9 @@ import { letOwnersManageRoles, OWNERS } from './role-administration.ts';
 const IS_OPEN = 'datallowconn AND datconnlimit <> -2';
 
 /**
- * Selects the settings made with ALTER ROLE or ALTER DATABASE, with the roles and databases that have each. A string
- * setting gets one row, with only one of its values, because every role may have a different value.
+ * Selects the settings made with ALTER ROLE or ALTER DATABASE: one row per setting and value, with the roles and
+ * databases that set it. A setting of type string gets a single row with one sample value, because every role may have
+ * a different value.
  */
 const SETTINGS = `
   SELECT name, min(value) AS value, array_agg(holder ORDER BY holder) AS holders

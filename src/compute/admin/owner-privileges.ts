@@ -20,7 +20,10 @@ import { createNodesView } from '../pgdata/compute-nodes.ts';
 
 const MARK = `strata.rights=${PRIVILEGES_REVISION}`;
 
-/** Settings that owners may change. Those that a Postgres version lacks are skipped. */
+/**
+ * The superuser-only Postgres settings that project owners are allowed to change. Those that a Postgres version lacks
+ * are skipped.
+ */
 const SETTINGS = [
   'commit_delay',
   'compute_query_id',

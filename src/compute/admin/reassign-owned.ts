@@ -17,7 +17,10 @@ const LOCK_TIMEOUT_MS = 2_000;
 const LOCK_NOT_AVAILABLE = '55P03';
 const THIS_DATABASE = '(SELECT oid FROM pg_database WHERE datname = current_database())';
 const IS_USER_OBJECT = `oid >= ${FIRST_NORMAL_OID}`;
-/** Matches the grantee and the grantor of `grantee=privileges/grantor`. */
+/**
+ * Matches the platform's superuser as the grantee or the grantor in an ACL item, whose form is
+ * `grantee=privileges/grantor`.
+ */
 const ADMIN_IN_ACL = `^${ADMIN_ROLE}(?==)|(?<=/)${ADMIN_ROLE}$`;
 
 /**
@@ -43,7 +46,8 @@ const CONDITIONS: Readonly<Record<string, string>> = {
   pg_class: `${IS_USER_OBJECT} AND relkind NOT IN ('i', 'I') AND NOT (relkind = 'S' AND EXISTS (SELECT FROM pg_depend
     WHERE classid = o.tableoid AND objid = o.oid AND refclassid = o.tableoid AND deptype = 'a'))`,
   pg_extension: `extname <> 'plpgsql'`,
-  pg_largeobject_metadata: 'true', // Do not filter by OID, because users can choose any OID for a large object.
+  // Select all large objects. Their OIDs do not show whether a user created them, because users can choose any OID.
+  pg_largeobject_metadata: 'true',
   pg_namespace: `nspname = 'public' OR ${IS_USER_OBJECT} AND nspname !~ '^pg_'`,
   pg_subscription: `subdbid = ${THIS_DATABASE}`,
 };
@@ -95,8 +99,8 @@ function ownedObjects({ catalog, column }: CatalogColumn): string {
 }
 
 /**
- * Postgres transfers a foreign-data wrapper or an event trigger only to a superuser, so the new owner is made a
- * superuser until the commit.
+ * Makes the role `heir` the owner of `objects`. That role is a superuser for the duration of the transaction, because
+ * Postgres lets only a superuser own a foreign-data wrapper or an event trigger.
  */
 async function reassign(client: Client, objects: readonly OwnedObject[], heir: string) {
   const [holder, name] = [`strata_import_${randomBytes(8).toString('hex')}`, escapeIdentifier(heir)];

@@ -133,7 +133,8 @@ async function grantAdmin(client: Client): Promise<Map<string, string[]>> {
       const admins = adminsByRole.get(name)!;
       const isWanted = admin === OWNER_GROUP ? suitsGroup : !admins.includes(OWNER_GROUP);
       if (!isWanted) continue;
-      // Only a new membership gets INHERIT FALSE and SET FALSE. An existing membership keeps its options.
+      // If this GRANT creates the role membership, give it only the ADMIN option, without INHERIT and SET. If the
+      // membership exists, leave its INHERIT and SET options unchanged.
       const others = (await findGrant(client, name, admin)) === undefined ? ', INHERIT FALSE, SET FALSE' : '';
       if (await grantUnlessCircular(client, name, admin, `WITH ADMIN TRUE${others}`)) admins.push(admin);
     }
@@ -158,8 +159,9 @@ export async function grantUnlessCircular(
 }
 
 /**
- * Grants an existing role membership again, with the first of `admins` as the grantor. If the member is itself in
- * `admins`, it keeps the ADMIN option that the platform granted, and becomes its own grantor for INHERIT and SET.
+ * Replaces a role membership that the platform granted with one whose grantor is `admins[0]`. `admins` lists the roles
+ * that have the ADMIN option on the granted role. If the member is one of them, it keeps the ADMIN option from the
+ * platform, and is itself recorded as the grantor of its INHERIT and SET options.
  */
 async function grantAgain(client: Client, membership: Membership, admins: readonly string[]): Promise<void> {
   const isAdmin = admins.includes(membership.member);
@@ -177,7 +179,10 @@ async function grantAgain(client: Client, membership: Membership, admins: readon
   );
 }
 
-/** Looks up a membership's options. `grantor` defaults to the platform's role. */
+/**
+ * Returns the ADMIN, INHERIT and SET options with which `grantor` granted the Postgres role `role` to `member`, or
+ * undefined if it did not. `grantor` defaults to the platform's superuser.
+ */
 async function findGrant(client: Client, role: string, member: string, grantor?: string) {
   const { rows } = await client.query<Omit<Membership, 'role' | 'member'>>(
     `SELECT admin_option AS admin, inherit_option AS inherit, set_option AS set FROM pg_auth_members

@@ -23,8 +23,8 @@ export interface CgroupHierarchy {
    */
   limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
   /**
-   * Sets the cgroup's memory limit at which the kernel kills a process. Returns false if the memory in use still
-   * requires a higher limit.
+   * Sets the cgroup's hard memory limit, at which the kernel kills a process. If the memory in use does not fit in
+   * `limitBytes` with a margin, sets a higher limit instead and returns false.
    */
   capMemory(group: string, limitBytes: number | undefined): Promise<boolean>;
   usage(group: string): Promise<GroupUsage>;

@@ -140,8 +140,9 @@ export class Cgroups {
   }
 
   /**
-   * Applies a compute's memory limit, first in the shim and then in the cgroup. The cgroup's hard limit is computed
-   * from the memory in use, and the shim's limit keeps that from growing in the meantime.
+   * Applies a compute's memory limit, first in the shim and then as the cgroup's hard limit. The order matters: the
+   * hard limit is never set below the memory in use, and the shim's limit stops that usage from growing after it has
+   * been measured.
    */
   async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
     const statistics = held.place.memoryStatistics(group);

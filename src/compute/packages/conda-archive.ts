@@ -61,8 +61,9 @@ async function unzip(bytes: Buffer, part: 'info-' | 'pkg-', directory: string): 
 
 async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
   const filter = (path: string): boolean => path === PATHS_FILE || isWanted(path);
-  // `preservePaths` allows the chains of symlinks that libraries have. It is safe because the archive's hash is pinned.
-  // `sync` ensures that no write is still pending if a failure removes the directory.
+  // Options for tar extraction: `preservePaths` allows symlinks that point to other symlinks, as those of shared
+  // libraries do. That is safe because the archive was verified against a pinned hash. `sync` ensures that no write is
+  // still pending when the directory is removed after a failure.
   const output = extract({ cwd, filter, sync: true, strict: true, preserveOwner: false, preservePaths: true });
   await pipeline(input, decompress, output);
 }

@@ -10,7 +10,8 @@ import { isAbsolute, join, resolve } from 'node:path';
 import type { PackageName } from './catalog.ts';
 
 /**
- * The download cache of the root user is outside its home directory, so that the user who runs Postgres can read it.
+ * Returns the directory for cached downloads. For root, the default is outside the home directory, so that the
+ * unprivileged user who runs Postgres can read it.
  */
 export function cacheDirectory(): string {
   const { XDG_CACHE_HOME: chosen = '' } = process.env;

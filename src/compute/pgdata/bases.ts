@@ -44,7 +44,7 @@ export interface BaseStatus {
   readonly projectId: string;
   /** Disk space allocated to the base. */
   readonly bytes: number;
-  /** The time of the last use, in milliseconds since 1970. It is the current time while the base is in use. */
+  /** When a compute last used the base, in milliseconds since 1970. It is the current time while the base is in use. */
   readonly usedAtMs: number;
   readonly isInUse: boolean;
 }

@@ -113,7 +113,10 @@ export function discardInstance(instanceDir: string): void {
   void rm(putAside(instanceDir), { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
 }
 
-/** Removes the kept cache. No start can take it once this is called. Resolves to false if there is no kept cache. */
+/**
+ * Deletes the kept cache. From the moment of the call, no starting compute can reuse it. Resolves to false if there is
+ * no kept cache.
+ */
 export async function removeKeptCache(cacheDir: string): Promise<boolean> {
   const mark = readCacheMark(cacheDir);
   if (mark === undefined) return false;

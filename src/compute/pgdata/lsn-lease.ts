@@ -58,7 +58,7 @@ export class LsnLease {
     if (this.#isReleased) return;
     this.#isReleased = true;
     clearTimeout(this.#timer);
-    // Errors are ignored, because an unreleased lease expires.
+    // Ignore a failure to release the LSN lease, because it then expires by itself.
     this.#pageserver.releaseLsn(this.#timelineId, this.#holder).catch(() => {});
   }
 

@@ -63,8 +63,8 @@ suite('a size-limited cache evicts modified pages only after storage has their W
     const full = initCluster(root);
     const original = await startCluster(full);
     const maker = await connectTo(full);
-    // The cache can exceed its limit between eviction passes. The table must be larger than that excess, so that
-    // reading it is sure to evict pages.
+    // Make the table much larger than the cache limit, so that reading it is sure to evict pages. A slightly larger
+    // table would not do, because the cache can exceed its limit between eviction passes.
     await maker.query(`CREATE TABLE big AS SELECT repeat('x', 900) FROM generate_series(1, 50000)`);
     await maker.query('VACUUM');
     await maker.end();

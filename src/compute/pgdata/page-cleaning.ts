@@ -49,9 +49,9 @@ const LOOK_MS = 500;
  */
 const LOOK_MS_MAX = 10_000;
 /**
- * The fewest pages for which eviction work is worthwhile, as a fraction of the cache's size limit. If a pass makes
- * fewer pages evictable, the next pass is delayed. The page map is extended only after more pages than this have been
- * written to blocks that it does not cover.
+ * The minimum number of pages that justifies work to make modified pages evictable, as a fraction of the cache's size
+ * limit. If a pass makes fewer pages evictable, the next pass is delayed. Likewise, new blocks are added to the page
+ * map only after more than this many have been written.
  */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;

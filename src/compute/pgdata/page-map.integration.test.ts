@@ -47,7 +47,7 @@ test("the page map's bytes match the documented format", () => {
     [bytes.readUInt32LE(32), bytes.readUInt32LE(36), bytes.readUInt32LE(40), bytes.readUInt32LE(44)],
     [1, 16, 131_072, 8192],
   );
-  // the page map's header, entries and index end at byte 240, which is rounded up to a multiple of 64
+  // The page map's header, entries and index end at byte 240. The next section starts at the next multiple of 64.
   assert.equal(bytes.readBigUInt64LE(48), 256n);
   assert.equal(bytes.readBigUInt64LE(56), 448n);
   assert.equal(bytes.readBigUInt64LE(104), 320n);

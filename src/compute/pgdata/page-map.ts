@@ -171,8 +171,8 @@ export interface PageMapOptions {
    */
   readonly grows?: boolean;
   /**
-   * If true, a growable page map reserves space for fewer new files, and none for the growth of system catalogs. This
-   * keeps compute starts fast.
+   * If true, a page map that can grow reserves less space: room for fewer new relation files, and none for new blocks
+   * of system catalogs. The smaller map keeps compute starts fast.
    */
   readonly isCompact?: boolean;
   readonly owner?: FileOwner | undefined;

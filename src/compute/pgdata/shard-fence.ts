@@ -45,7 +45,10 @@ export class ShardFence {
     return this.#spec;
   }
 
-  /** Lets transactions use the buckets that the layout assigns to this shard, and blocks all other buckets. */
+  /**
+   * Lets transactions use the shard key buckets that `spec` assigns to this shard, and blocks transactions on all other
+   * buckets.
+   */
   assign(spec: ShardSpec): void {
     this.#spec = spec;
     const end = Buffer.alloc(4);
@@ -54,7 +57,10 @@ export class ShardFence {
     this.restrict(BUCKETS, false);
   }
 
-  /** Blocks new transactions on the shard's buckets numbered `from` or higher. */
+  /**
+   * Blocks new transactions on rows whose shard key hashes to bucket `from` or higher. With `allowsReads`, single
+   * read-only statements are still allowed.
+   */
   restrict(from: number, allowsReads: boolean): void {
     const { first, end } = this.#spec.buckets;
     const states = Buffer.alloc(BUCKETS).fill(STATE.open, first, end);
@@ -63,8 +69,8 @@ export class ShardFence {
   }
 
   /**
-   * Returns the process IDs of the backends whose transactions use a shard bucket numbered `from` or higher. With
-   * `allowsReads`, omits backends that only run a single read.
+   * Returns the process IDs of the backends whose transactions use shard key bucket `from` or a higher one. With
+   * `allowsReads`, omits backends that are only running a single read-only statement.
    */
   users(from: number, allowsReads: boolean): number[] {
     if (this.#fd === undefined) return [];

@@ -74,7 +74,8 @@ export async function moveUnloggedRelations(
  * splits, so it must never decrease.
  */
 function copyUnloggedLsn(fromDir: string, toDir: string): void {
-  // A kept cache from Strata's earliest releases has its control file inside the data directory.
+  // Fall back to the control file inside the data directory, where Strata's earliest releases stored it in a kept
+  // cache.
   const from = existsSync(controlFileOf(fromDir)) ? controlFileOf(fromDir) : join(fromDir, 'data', CONTROL_FILE_PATH);
   const { unloggedLsn } = decodeControlFile(readFileSync(from));
   const to = controlFileOf(toDir);

@@ -49,7 +49,8 @@ export function computeSettings(options: {
     timezone: 'UTC',
     log_timezone: 'UTC',
     datestyle: 'iso, mdy',
-    // Every machine has the C locale. Without lc_messages, the environment would decide the language of messages.
+    // Fix the language of Postgres' messages, which would otherwise depend on the environment. The C locale is used
+    // because every machine has it.
     lc_messages: 'C',
     default_text_search_config: 'pg_catalog.english',
     // Allow this many page requests in flight to the pageserver. Up to Postgres 17, the default is only 1.
@@ -120,9 +121,9 @@ export function replicationLimits(pgVersion: PgVersion, count: { origins: number
 }
 
 /**
- * Returns a hot standby's settings, which extend and override those of every compute. A standby sends no feedback, so
- * the primary's vacuum does not wait for its queries. Replay waits for a conflicting query for Postgres' default delay,
- * and then cancels it. A forgotten query thus cannot keep other sessions from seeing new data.
+ * Returns a hot standby's settings, which extend and override those of every compute. `hot_standby_feedback` is off, so
+ * vacuum on the primary does not wait for the standby's queries. A query that conflicts with WAL replay is cancelled
+ * after 30 seconds, Postgres' default. A forgotten query thus cannot keep other sessions from seeing new data.
  */
 export function standbySettings(options: {
   readonly pgVersion: PgVersion;
