@@ -175,7 +175,7 @@ test('a growable page map reserves sparse space for each logged relation file to
   for (const grows of [true, false]) assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows }).kind, 'ready');
 });
 
-test('isCompact lets a page map grow for user tables and large objects, but not for catalogs', () => {
+test('a compact page map reserves room to grow user tables and large objects, not catalogs', () => {
   const relations = [1259, 2613, 16_384].map((rel) => ({ ...table, rel, blocks: 10 }));
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations, grows: true, isCompact: true });
   const { entries, furtherEntries } = readPageMap(path);
