@@ -349,8 +349,8 @@ export class ComputeTable {
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
     const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
     if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
-    // Put an internal compute on an agent that already runs the project's computes. A diff or merge needs its computes
-    // on one agent, and would otherwise have to move them.
+    // A compute without clients serves a diff or merge. Prefer an agent that already runs the project's computes for
+    // it. A diff or merge needs all its computes on one agent, and would otherwise have to move them.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
     return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
   }

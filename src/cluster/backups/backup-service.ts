@@ -33,7 +33,8 @@ export function serveBackups(options: BackupServiceOptions): ServedBackups {
 }
 
 /**
- * Connects to the bucket on demand, because the control plane must be able to start while the bucket is unreachable.
+ * Verifies and opens the cluster's object store. Call it only when the store is needed, because the control plane must
+ * be able to start while the S3 bucket is unreachable.
  */
 export async function openBucket({ url, id }: ClusterObjectStore): Promise<ObjectStore> {
   await verifyObjectStore(url, id).catch((error: StrataError) => {

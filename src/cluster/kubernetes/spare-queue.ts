@@ -10,8 +10,8 @@ export class SpareQueue {
   lastRejectedAtMs: number | undefined;
   readonly #waiting = new Set<{ readonly projectId: string | undefined }>();
   /**
-   * Maps a project to the round-robin turn in which it last got a spare pod while other projects waited. A higher
-   * number is later.
+   * For each project, a sequence number that records when it last got a spare pod while other projects waited. The
+   * waiting project with the lowest number gets the next spare.
    */
   readonly #turns = new Map<string, number>();
   #turnCount = 0;

@@ -64,7 +64,10 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   #server: RpcServer | undefined;
   #timer: NodeJS.Timeout | undefined;
 
-  /** Known nodes start as unreachable, not as down, so they have five heartbeat intervals to reconnect. */
+  /**
+   * Loads the cluster's nodes from the metadata database. Each starts in the state `unreachable` rather than `down`,
+   * which gives it five heartbeat intervals to reconnect.
+   */
   constructor(options: LinkServerOptions) {
     super();
     this.setMaxListeners(0);

@@ -70,7 +70,8 @@ export function decideEnrollment(
   if (resident !== undefined && (known !== undefined || resident.role !== role)) {
     throw new StrataError('conflict', `${address} is the address of ${resident.id}: choose another --host or --port`);
   }
-  // A safekeeper that has enrolled before cannot get a new name, because its WAL belongs to its old ID.
+  // Reject a safekeeper that already has a node name but is not recognized. It must not enroll under a new name,
+  // because the WAL on its disk belongs to its old ID.
   if (role === 'safekeeper' && applicant.name !== undefined) throw unknownNode(role);
   const predecessor = known ?? resident;
   if (predecessor !== undefined) {

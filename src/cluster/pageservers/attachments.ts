@@ -36,7 +36,7 @@ export interface AttachmentsOptions {
   readonly table: AttachmentTable;
   readonly routes: Pick<PageserverRoutes, 'set' | 'clear'>;
   readonly nodes: () => readonly PageserverNode[];
-  /** The tenants that have a compute. */
+  /** Returns the IDs of the tenants that have a running compute. */
   readonly awake: () => ReadonlySet<string>;
   /** Tells the agents that run the project's computes which pageserver now serves the project. Never rejects. */
   readonly announce: (route: StorageRoute) => Promise<void>;
@@ -64,8 +64,8 @@ interface Failure {
   readonly count: number;
   readonly retryAtTick: number;
   /**
-   * True if the project was still being served when the attachment failed, as in a planned move. The retry delay for
-   * such a failure does not apply to a later failover.
+   * True if the project was still assigned to a usable pageserver when attaching it to another one failed, as in a
+   * planned move. If the project then loses its pageserver, the failover does not wait for this failure's retry delay.
    */
   readonly wasServed: boolean;
 }

@@ -177,9 +177,10 @@ export class ClusterPageservers {
   }
 
   /**
-   * Adds the timelines of one pageserver to `listed`, and returns the tenants that the listing covers. All `routes`
-   * must lead to that pageserver. The request uses the route of the project that was attached first. If it succeeds,
-   * the pageserver has not restarted since that attachment, so it still has the projects that were attached later.
+   * Adds the timelines of one pageserver to `listed`, and returns the IDs of the tenants whose timelines were listed.
+   * All `routes` must lead to that pageserver. One request serves all of them, and is sent for the project with the
+   * lowest generation, which was attached first. A success shows that the pageserver has not restarted since then, so
+   * it still has the projects that were attached later.
    */
   async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));

@@ -76,8 +76,8 @@ function rebalance(
   const fewest = loads.of(loads.least(stable));
   if (room <= 0 || stable.every(({ name }) => loads.of(name) <= fewest + 1)) return moves;
   const movable = projects.filter(({ state, isPinned }) => state === 'attached' && !isPinned);
-  // Projects to move are taken from the end of the list. Sort those whose move has failed to the front, so that they do
-  // not block the others.
+  // Rebalancing takes projects from the end of this list. Sort the projects whose last move failed to the front, so
+  // that they are tried last and do not block the others.
   movable.sort((a, b) => Number(a.failedOn === undefined) - Number(b.failedOn === undefined));
   const byNode = Map.groupBy(movable, ({ node }) => node);
   while (moves.length < room) {

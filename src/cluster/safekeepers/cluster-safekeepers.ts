@@ -100,7 +100,10 @@ export class ClusterSafekeepers {
     }
   }
 
-  /** Forms a new safekeeper group from the spare safekeepers that were started with the next group's number. */
+  /**
+   * Forms additional safekeeper groups. A safekeeper can be started with the number of the group that it should join.
+   * The next group is formed once enough spare safekeepers have asked for its number.
+   */
   #formRequestedGroups(): void {
     while (this.#formGroup((node) => this.isSpare(node) && node.session?.group === this.#groups.length + 1));
   }
