@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SpareQueue } from './spare-queue.ts';
 
-test('a project that just got a spare pod gets no other until other waiting projects have one', async () => {
+test('projects that are waiting for spare compute pods take turns to claim one', async () => {
   const queue = new SpareQueue();
   const deadline = Promise.withResolvers<void>();
   const waits = ['busy', 'busy', 'quiet'].map((projectId) => queue.wait(projectId, 'wake it', () => deadline.promise));

@@ -104,6 +104,6 @@ test('a project whose move to another pageserver failed does not block rebalanci
 });
 
 const skip = PROJECTS === 0 && 'set STRATA_TEST_SIMULATED_PROJECTS';
-test('a cluster of 100 nodes survives the loss of a pageserver and of the leader', { skip }, (context) =>
+test('a 100-node cluster survives the loss of a pageserver and of the leading control plane', { skip }, (context) =>
   measureScale(temporaryState(context), PROJECTS, (line) => context.diagnostic(line)),
 );
