@@ -16,8 +16,8 @@ export interface RequestedPoint {
   /** The LSN or timestamp in the API's format. */
   readonly value: string;
   /**
-   * The user's time as it was parsed, with its time zone. Text output always echoes it, so that the user can check the
-   * interpretation.
+   * The time that the user entered, formatted as the CLI understood it, with its time zone. Text output always shows
+   * it, so that the user can spot a misreading.
    */
   readonly shownTime?: string;
 }

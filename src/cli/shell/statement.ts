@@ -83,7 +83,8 @@ class Statement implements Submittable {
   #isSubmitted = false;
   #error: ServerMessage | undefined;
   /**
-   * Resolves once all COPY input is consumed, even after a server error, because the next statement follows that input.
+   * Resolves once all data for COPY FROM STDIN has been read. The data is read to its end even after a server error,
+   * because the script's next statement comes after it.
    */
   #copying: Promise<void> = Promise.resolve();
 
