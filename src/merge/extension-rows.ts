@@ -36,8 +36,9 @@ const EXTENSIONS = `SELECT extname, extversion, nspname FROM pg_extension e
 const NOT_COMPARED = "changes to the extension's own rows are not merged: repeat them in the target branch if needed";
 
 /**
- * Finds the rows of an extension's tables that a user edited in the merge's source. The merge base must be writable,
- * and `role` is its session's role. `tables` are those of the base and of the source.
+ * Finds the rows of an extension's tables that a user edited in the merge's source. The session to the merge base must
+ * be writable, and `role` is the temporary Postgres role of that session. `before` and `after` are the tables of the
+ * base and of the source.
  */
 export async function findEditedRows(
   { base, theirs }: MergedSides,

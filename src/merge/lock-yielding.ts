@@ -14,8 +14,8 @@ import { StrataError } from '../base/errors.ts';
 /** How long clients may wait for a merge's locks during its first attempt, if the request has no `max_wait_ms`. */
 const FIRST_WAIT_MS = 100;
 /**
- * The part of a client's allowed wait for merge locks that is reserved for terminating the merge's sessions or
- * committing them.
+ * A client may wait only a limited time for a merge's locks. This much of that time is set aside for releasing the
+ * locks, by committing the merge or by terminating its sessions.
  */
 const RESERVE_MS = 50;
 /**

@@ -46,7 +46,9 @@ export async function mergeDatabases(
   }
 }
 
-/** Watches for clients that wait for the merge's locks. Absent in a preview. */
+/**
+ * The means to detect clients of the target branch that wait for the merge's locks. A merge preview does not use it.
+ */
 interface LiveTarget {
   readonly watch: Watch;
   /** The session that polls for clients blocked by the merge. It is free for other work once the polling has ended. */
@@ -81,7 +83,7 @@ async function tryMerge(
         continue;
       }
       if (!base.databases.includes(database)) {
-        // Both sides created the database, so use an empty database as the base.
+        // Both sides created this database after they diverged, so create an empty one to serve as its merge base.
         await execute(base, `CREATE DATABASE ${quoteName(database)} TEMPLATE template0`);
         made.push(() => execute(base, `DROP DATABASE ${quoteName(database)}`));
       }
@@ -107,8 +109,8 @@ async function tryMerge(
     }
     const idle = merged.filter(({ client }) => client !== undefined).map(({ idleRules }) => idleRules);
     const { rules = new Map<string, never>(), optionalRules = [], isOneOfSeveral } = merges[0] ?? {};
-    // Reject merge rules that match no table or column, unless only one of several databases is merged: the rules may
-    // be for another.
+    // Reject merge rules that match no table or column. Skip this check if just one of the branch's several databases
+    // is being merged, because the rules may be meant for another database.
     if (merges.length > 1 || isOneOfSeveral !== true) {
       rejectUnmatchedRules(new Map([...rules].filter(([name]) => !optionalRules.includes(name))), idle);
     }
@@ -157,7 +159,7 @@ function refuseAtEnd(error: Error): never {
   });
 }
 
-/** The result for one database. `client` is absent if the database is not merged. */
+/** The merge's result for one database. `client` is absent if the merge skips that database. */
 interface Merged extends Partial<OpenMerge> {
   readonly outcome: MergeOutcome;
   /** The target's session, whose transaction is still open. */
@@ -165,7 +167,10 @@ interface Merged extends Partial<OpenMerge> {
   readonly refresh?: (() => Promise<readonly string[]>) | undefined;
 }
 
-/** Returns the outcome for a database that only one side has, or undefined if both have it and it must be merged. */
+/**
+ * Returns the merge's outcome for a database that the source or the target lacks. Returns undefined if both have the
+ * database, which must then be merged.
+ */
 function withoutSide(
   { base, theirs, ours }: Record<'base' | 'theirs' | 'ours', ComparedCluster>,
   database: string,

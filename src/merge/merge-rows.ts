@@ -261,7 +261,10 @@ class Merger {
     if (this.#derived.statements.length > 0) await this.#scope?.refresh();
   }
 
-  /** Returns true if a trial merge with exactly these statements gave the expected schema on a copy of the target. */
+  /**
+   * Returns true if a trial merge into a copy of the target has already run exactly the same statements and produced
+   * the expected schema.
+   */
   #isVerified(after: readonly string[]): boolean {
     return isDeepStrictEqual(this.#statements(after), this.#merge.verifiedStatements);
   }
@@ -330,8 +333,9 @@ class Merger {
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
-      // Apply the renames across the base, source and target again. A partition that was just detached no longer
-      // follows its parent's column names, so its columns must be matched separately.
+      // Give objects the same names in the base, the source and the target a second time. Renaming a parent table's
+      // column no longer affects a partition that was just detached, so the columns of that partition must be renamed
+      // separately.
       const own = await alignNames(sides, lineage);
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);
@@ -372,8 +376,8 @@ class Merger {
   }
 
   /**
-   * Runs the merge's schema statements one at a time, so that each failure is reported as a conflict. If `isFirstLast`
-   * is true, no further statements run after the first failure.
+   * Runs the merge's schema statements one at a time, and reports each failure as a conflict. `isFirstLast` means that
+   * the first failure ends the run, so that no further statements are tried.
    */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
     await this.#role?.actAsMergeRoleWithoutFunctions();
@@ -453,7 +457,10 @@ class Merger {
   }
 }
 
-/** Returns the database's files that were written on either side, or undefined if they are unknown. */
+/**
+ * Returns the names of the database's files that were written in either of the two compared branches, or undefined if
+ * they are unknown.
+ */
 function writtenFiles(
   { changed }: RowMerge['comparison'],
   [before, after]: readonly [number, number],

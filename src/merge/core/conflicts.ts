@@ -31,7 +31,10 @@ export class Conflicts {
 
   readonly #database: string | undefined;
 
-  /** `database` is given if the branch has several databases, so that their conflicts get distinct IDs. */
+  /**
+   * `database` names the database being merged. It is given if the branch has several, so that conflicts in different
+   * databases get different IDs.
+   */
   constructor(
     settled: ReadonlyMap<string, Settlement>,
     prefer: 'ours' | 'theirs' | undefined,

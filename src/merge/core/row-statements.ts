@@ -5,7 +5,10 @@ import { hasKey, type KeyColumn } from './by-keys.ts';
 import type { Column, Table } from './tables.ts';
 import type { MergedCell } from './three-way.ts';
 
-/** The SQL for one row. Rows with the same `head` and `tail` are combined into one statement. */
+/**
+ * The SQL that writes one row: its values (`row`), and the statement text before (`head`) and after them (`tail`). Rows
+ * with the same `head` and `tail` are combined into one statement.
+ */
 export interface RowSql {
   readonly head: string;
   readonly row: string;
@@ -23,7 +26,10 @@ export type PlacedCells = ReadonlyMap<number, MergedCell>;
 
 type Frame = Omit<RowSql, 'row'>;
 
-/** Caches the SQL text before and after the row values of a statement, by verb and column list. */
+/**
+ * Caches the SQL that precedes and follows the row values in a multi-row statement, for each table, statement type and
+ * column list.
+ */
 const frames = new WeakMap<KeyedTable, Map<string, Frame>>();
 
 /** Builds an INSERT. For a table without a key, it returns the `ctid`, so that the row can be found again. */

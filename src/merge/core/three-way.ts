@@ -117,7 +117,8 @@ function mergeCells(
     const given = rules.get(column);
     const rule = was === AS_PICKED && (given?.rule === 'json' || given?.rule === 'sum') ? undefined : given;
     const is = ours[column]!;
-    // Equal values are still two changes under `sum`: if each side adds 1, the result must add 2.
+    // Under the `sum` merge rule, equal new values on both sides are two separate changes: if each side adds 1, the
+    // merge must add 2.
     const areTwo = is !== null && (rule?.rule === 'sum' || typeof rule?.rule === 'object');
     if (cell === was || (cell === is && !areTwo)) return;
     const joined = is !== was && rule?.rule === 'json' ? mergeJson(was ?? null, is, cell, rule.prefer) : undefined;

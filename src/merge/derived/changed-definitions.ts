@@ -55,7 +55,9 @@ export async function hasNewLabels({ base, theirs }: MergedSides): Promise<boole
   return after!.some(([type, count]) => Number(count) > (counts.get(type) ?? Infinity));
 }
 
-/** Reads the definitions in the merge's scope, which are the only ones that it can change. */
+/**
+ * Reads the definitions of the functions, relations and types in the merge's scope. The merge cannot change any others.
+ */
 export async function readDefinitions(client: Client): Promise<Definition[]> {
   return (await client.query<Definition>(inScope(client, DEFINITIONS))).rows;
 }

@@ -146,7 +146,7 @@ export async function readRelations(client: Client, names: readonly string[]): P
 /** The changed objects and their dependents. */
 export class Dependents {
   readonly #objects = new Map<string, DatabaseObject>();
-  /** For each object in this set of changed objects and their dependents, the other members that it depends on. */
+  /** Maps each object to the objects that it depends on, among the changed objects and their dependents. */
   readonly #inputs = new Map<string, string[]>();
   readonly #opaque = new Set<string>();
 

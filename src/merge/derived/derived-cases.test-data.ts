@@ -352,8 +352,8 @@ const TEXT_SEARCH = `CREATE TEXT SEARCH DICTIONARY stems (TEMPLATE = simple);
 const NEW_MAPPING = 'ALTER TEXT SEARCH CONFIGURATION own DROP MAPPING FOR host; REINDEX INDEX i';
 
 /**
- * Test cases that each run in a separate merge. They have a function whose dependencies are unknown, which a merge
- * treats as affected by any change, including those of other cases.
+ * Test cases that each need a merge of their own. Each has a function whose dependencies are unknown. A merge treats
+ * such a function as affected by every change, so other cases in the same merge would alter the result.
  */
 export const MERGED_ALONE: Readonly<Record<string, MergedCase>> = {
   'an index function reads a merged table through dynamic SQL': {

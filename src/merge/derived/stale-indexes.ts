@@ -7,7 +7,7 @@ import type { Client } from 'pg';
 import type { Owned } from '../core/owners-path.ts';
 
 export interface StaleIndex {
-  /** The table of the index. */
+  /** The table on which the index is defined. */
   readonly table: Owned;
   /**
    * The statements to run before the rows are merged. They drop the index, or run REINDEX on it if it must not be
@@ -25,8 +25,8 @@ export const IS_MAINTAINED = `c.relpersistence <> 't' AND NOT EXISTS (
   SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e' OFFSET 0)`;
 
 /**
- * Selects the unique indexes on recomputed generated columns. They must be dropped, or new values could collide with
- * old ones.
+ * Selects the unique indexes on the generated columns that the merge recomputes. These indexes must be dropped first,
+ * because a recomputed value could collide with one that is not recomputed yet.
  */
 const UNIQUE_ON_GENERATED = `SELECT indexrelid FROM pg_attrdef a JOIN pg_index ON indrelid = adrelid
   WHERE a.oid = ANY ($2) AND (indisunique OR indisexclusion)

@@ -12,7 +12,7 @@ export interface StaleRows {
   readonly root: Owned;
   /** The name of the column or the constraint. Null for a partition key. */
   readonly name: string | null;
-  /** A FROM item that yields the rows to check. */
+  /** SQL for a FROM clause that yields the rows to check against a changed definition. */
   readonly rows: string;
   /**
    * A SQL condition that matches rows which no longer satisfy a changed definition. It is opaque to the planner, which
@@ -40,8 +40,9 @@ const named = (oid: string): string =>
     FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = ${oid})`;
 
 /**
- * Wraps a query that describes how to find rows that no longer satisfy a changed definition, adding each table's name
- * and partition root. `query` must return the table, the name, the condition, the assignment and the path.
+ * `query` lists checks for rows that no longer satisfy a changed definition, such as a generated column's expression.
+ * Returns a query that adds the name and the partition root of each check's table. `query` must return five columns:
+ * `relation`, `name`, `condition`, `assignment` and `path`.
  */
 const inTables = (query: string): string =>
   `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,

@@ -310,8 +310,8 @@ export async function renameOne(client: Client, { object, to, fromSchema }: Rena
 }
 
 /**
- * Creates the schema unless it exists. It gets the same placeholder owner in the merge's base, source and target, and
- * the schema merge sets the real one.
+ * Creates a SQL schema unless it exists. Its owner is `pg_database_owner` in the merge's base, source and target alike,
+ * until the merge applies the schema changes and sets the real owner.
  */
 export async function makeSchema(client: Client, name: string): Promise<Renaming[]> {
   const { rowCount } = await client.query('SELECT FROM pg_namespace WHERE nspname = $1', [name]);

@@ -13,11 +13,14 @@ import type { UserPrivileges } from '../core/user-privileges.ts';
 export interface ComparedCluster {
   /** The names of the databases that accept connections. */
   readonly databases: readonly string[];
-  /** The database OIDs by name, if known. */
+  /** Maps the name of each database in this Postgres cluster to its OID. Absent if the OIDs are unknown. */
   readonly oids?: ReadonlyMap<string, number | undefined>;
   /** Opens a superuser session whose search path has no user functions ahead of the built-in ones. */
   open(database: string): Promise<Client>;
-  /** Switches the sessions to a role with only user privileges. If absent, they act as superuser throughout. */
+  /**
+   * Used to switch sessions on this Postgres cluster to a role that has only user privileges. If absent, the sessions
+   * stay superuser.
+   */
   readonly rights?: UserPrivileges;
 }
 
@@ -69,8 +72,8 @@ function isUntouched(
 }
 
 /**
- * Compares one database's rows and sequences between two clusters. Returns true if the database has the table that the
- * caller asked for.
+ * Compares the rows and sequences of one database in two Postgres clusters. Returns true if that database contains the
+ * table that the caller asked to compare.
  */
 async function compareDatabase(
   database: string,

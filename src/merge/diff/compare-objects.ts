@@ -24,8 +24,8 @@ export interface ComparedSchemas {
   readonly before: ComparedCluster;
   readonly after: ComparedCluster;
   /**
-   * The common ancestor of the two compared clusters, which is needed to detect renames. `either` means that one of
-   * them is the ancestor of the other. If undefined, objects are matched by name.
+   * The common ancestor of the two compared Postgres clusters, which is needed to detect renames. The value `either`
+   * means that one of the two is itself the ancestor of the other. If undefined, objects are matched by name.
    */
   readonly origin: ComparedCluster | 'either' | undefined;
 }
@@ -165,8 +165,9 @@ async function readObjects(
 }
 
 /**
- * Adds the properties that pg-delta does not read to the schema objects. If pg-delta does not list an item at all, such
- * as a view's column, it is added as an object if it has properties in either compared database.
+ * Extends the schema objects that the pg-delta library has read with the properties that it omits. Some items, such as
+ * a view's columns, are missing from its list altogether. Such an item is added if it has properties in either compared
+ * database.
  */
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);

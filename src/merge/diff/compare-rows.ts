@@ -124,7 +124,10 @@ async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<
   return new Map((await client.query<[string, string]>({ text, rowMode: 'array' })).rows);
 }
 
-/** Reads rows in hash order through a cursor, prefetching the next batch while the current one is processed. */
+/**
+ * Reads a table's rows through a cursor, ordered by the hash of their key. It fetches the next rows while the current
+ * ones are processed.
+ */
 class HashedRows {
   readonly #client: Client;
   readonly #declare: () => Promise<unknown>;
@@ -139,7 +142,7 @@ class HashedRows {
    */
   #end = 0;
 
-  /** `rows` is the subquery, built by `rowsOf()`, that the cursor reads. */
+  /** Prepares a cursor over `rows`, a SQL subquery from `rowsOf()` that selects the table rows to compare. */
   constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
     this.#client = client;
     const text = `DECLARE compared NO SCROLL CURSOR FOR

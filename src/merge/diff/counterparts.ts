@@ -16,16 +16,18 @@ import type { Named } from './named.ts';
  */
 const ALL_OTHERS = '*';
 /**
- * A special key in the mapping from source objects to target objects. A merge with a scope lists only the objects in
- * that scope, and stores an OID under this key. An unlisted object with an OID up to that one has the same ID on both
- * sides.
+ * A special key in a merge's mapping from source objects to target objects. A merge that reads only some schema objects
+ * (its scope) lists only those, and stores an OID limit under this key. An unlisted object whose OID is at most that
+ * limit has the same ID in the source and the target.
  */
 const SAME_UP_TO = '<=';
 
 /**
- * How to match the merge base's objects with those of another database. A list has the object mappings that the merges
- * in between recorded. `past` means that the database descends from the base, so objects match by OID. Undefined means
- * that they match by name.
+ * Says how to match the merge base's schema objects with those of another database:
+ *
+ * - A list: apply these object mappings, which the merges between the two databases recorded.
+ * - `past`: match by OID, because the database descends from the base.
+ * - Undefined: match by name.
  */
 export type Correspondence = readonly Counterparts[] | 'past' | undefined;
 
@@ -93,8 +95,8 @@ export function withUnchanged(
 }
 
 /**
- * Maps the ID of an object in the merge base to its ID in the source or target that `known` describes. Returns null if
- * the object has no known counterpart there.
+ * Maps an object's ID in the merge base to its ID in the source or the target. `known` says how that side's objects
+ * correspond to the base's. Returns null if the object has no known counterpart on that side.
  */
 export function idInSide(known: Correspondence, id: string): string | null {
   return known === undefined ? null : known === 'past' ? id : known.reduce(counterpartOf, id);

@@ -33,8 +33,9 @@ export async function extensionUpdates({ base, theirs, ours }: MergedSides, conf
        WHERE path IS NOT NULL
          AND (source, target) IN ((${literal(own)}, ${literal(version)}), (${literal(version)}, ${literal(own)}))`,
     );
-    // Update the extension if there is a path from the target's version to the source's, even if there is also one in
-    // the opposite direction. With only the opposite path, the target's version is newer, and stays.
+    // Update the extension if Postgres has an update path from the target's version to the source's, even if it also
+    // has one in the opposite direction. If only the opposite path exists, the target's version is newer and is left
+    // unchanged.
     if (rows.some(({ source }) => source === own)) {
       statements.push(`ALTER EXTENSION ${quoteName(name)} UPDATE TO ${literal(version)}`);
     } else if (rows.length === 0) {

@@ -13,7 +13,7 @@ export interface Place {
   readonly name: string;
   /** The schema of the object, or of its table. */
   readonly schema: string | undefined;
-  /** True if one of the sides has dropped the object. */
+  /** True if the merge's source or target has dropped the object. */
   readonly isDropped: boolean;
 }
 
@@ -51,7 +51,10 @@ export function resolveNameCollisions(
   });
 }
 
-/** Returns an unused name with a suffix, such as `total_dropped` or `total_dropped2`. */
+/**
+ * Returns `name` with the suffix `word`, plus a number if that name is in `taken`: for example, `total_dropped` or
+ * `total_dropped2`.
+ */
 export function freeName(name: string, word: string, taken: ReadonlySet<string>): string {
   for (let count = 1; ; count++) {
     const suffix = `_${word}${count === 1 ? '' : count}`;

@@ -27,8 +27,8 @@ export const PREFETCH_MIN = 16;
  */
 const PAGES_PER_ROW = 2;
 /**
- * Above this number of changed rows, do not prefetch the target's pages early, because the merge may still be rejected
- * as too large.
+ * The maximum number of changed rows for which the target's pages are prefetched while the changes are still being
+ * read. With more rows, the merge may yet be rejected as too large.
  */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
@@ -80,8 +80,8 @@ export async function prefetchAhead(
 }
 
 /**
- * Prefetches the rows with these keys, wherever they are now. It uses a bitmap scan, which fetches pages in batches,
- * whereas an UPDATE fetches them one by one. `keys` must be sorted.
+ * Prefetches the table pages that currently hold the rows with these keys. It uses a bitmap scan, which fetches many
+ * pages at once, whereas an UPDATE fetches them one by one. `keys` must be sorted.
  */
 export async function prefetchRows(client: Client, { table, key }: KeyedTable, keys: readonly Cells[]): Promise<void> {
   const fetch = async (some: readonly Cells[]): Promise<number> => {

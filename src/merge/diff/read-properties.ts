@@ -115,9 +115,9 @@ const stateOf = (trigger: string): string =>
 const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
 /**
- * Selects the identity that an inheriting table adds to an inherited column, with the statements that add and drop it.
- * A change to such an identity becomes a merge conflict, because Postgres rejects ADD GENERATED AS IDENTITY on a column
- * that already has one.
+ * Selects the identity property (GENERATED AS IDENTITY) that a child table has added to an inherited column, with the
+ * statements that add and drop it. Changing that property causes a merge conflict, because Postgres rejects ADD
+ * GENERATED AS IDENTITY on a column that is already an identity column.
  */
 const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
     format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'

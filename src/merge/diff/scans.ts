@@ -13,7 +13,7 @@ export interface Scans {
   readonly isWhole: boolean;
   /** SELECT statements that read the possibly changed rows from one of the two compared databases. */
   readonly texts: readonly string[];
-  /** The blocks of the rows that are read by `ctid`. */
+  /** The table blocks that contain the rows which these scans read by `ctid`. */
   readonly blocks: readonly FileBlocks[];
 }
 

@@ -21,7 +21,10 @@ export interface ReadPart {
  */
 export interface Side {
   readonly columns: readonly string[];
-  /** SQL expressions for the compared columns that this database's table lacks or has with a different type. */
+  /**
+   * SQL expressions to read in place of the compared columns that are missing from this version of the table or have a
+   * different type in it.
+   */
   readonly read?: ReadonlyMap<string, string>;
   readonly key: readonly string[];
   readonly parts: readonly ReadPart[];
@@ -29,12 +32,14 @@ export interface Side {
 
 export interface TablePair {
   readonly table: ComparedTable;
-  /** The table in the first database. Undefined if the table is new. */
+  /** The table's definition in the first of the two compared databases. Undefined if only the second has the table. */
   readonly beforeTable: Table | undefined;
   readonly afterTable: Table;
   readonly before: Side;
   readonly after: Side;
-  /** The compared columns that only the target has (`PairOptions.own`). Their cells never count as changed. */
+  /**
+   * The compared columns that exist only in the merge's target (`PairOptions.own`). Their cells never count as changed.
+   */
   readonly ownColumns: readonly string[];
   /** True if the key is a single integer column on both sides, and also after any cast to the target's type. */
   readonly isKeyInteger: boolean;
@@ -46,14 +51,15 @@ export interface PairOptions {
   readonly changed: ChangedPages | string;
   readonly isBase: boolean;
   /**
-   * Set in a merge: returns the target's definition of a column. The compared values are cast to its type. Setting it
-   * also adds the columns that only the second database has to the comparison. Without it, values are compared in their
-   * own types.
+   * Set only when tables are compared for a merge. Returns a column's definition in the merge's target, and the
+   * compared values are cast to that type. The comparison then also includes the columns that only the second compared
+   * database has. If unset, values are compared in their own types.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
   /**
-   * For a merge: the target's tables before the merge. The columns that only the target has are added to the
-   * comparison, with their initial value in both the base and the source.
+   * Set only for a merge: the target's table definitions from before the merge. A column that only the target has is
+   * added to the comparison of the base and the source. Both are read as if they had that column, with the value that
+   * existing rows got when it was added.
    */
   readonly own?: ReadonlyMap<string, Table>;
   /** If true, a value that is too long for the target's column is truncated, as by a cast. */
@@ -142,9 +148,9 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // A column that only the second table has may still have had values in the first: an undo of a merge can restore a
-  // dropped column, and a generated column can become a plain one. The changed pages do not show how such a column
-  // differs, so the table may need a full scan.
+  // A column that seems to be added in the second version of the table may have had values in the first: undoing a
+  // merge can restore a dropped column, and a generated column can become a plain one. Its values can then differ even
+  // on unchanged pages, so the table may need a full scan.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
@@ -178,10 +184,12 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
     };
     for (const column of extra) {
       if (which === 'after') names.push(quoteName(column.name));
-      // The column was a generated column in the base, and is now a plain one. Use the values that it had in the base.
+      // The column is generated in the merge base, and is a plain column in the source. Compare the source's values
+      // with the base's generated values.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // For any other added column, use the value that existing rows got when it was added. If its default computed a
-      // separate value for each row, use a value that no row has, so that every row counts as changed.
+      // The first compared database lacks this added column, so substitute the value that existing rows got when the
+      // column was added. If the default computed a separate value for each row, substitute a value that no row has, so
+      // that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);
@@ -218,8 +226,8 @@ function ownCells(before: Table, after: Table, target: Table | undefined): Reado
   const known = new Set([...before.columns, ...after.columns].map(({ name }) => name));
   return new Map(
     (target?.columns ?? []).flatMap((column) => {
-      // If the column is generated in the base and the source but the target has dropped its expression, use the
-      // generated values.
+      // The column is generated in the merge base and the source, but is a plain column in the target. Read the
+      // generated values from the base and the source.
       if ([before, after].every(({ generated }) => generated.includes(column.name)))
         return [[column.name, quoteName(column.name)] as const];
       const cell = known.has(column.name) ? undefined : oldCellOf(before, target!, column);
@@ -250,7 +258,10 @@ interface ColumnPairs {
   /** The columns that only the second of the two compared tables has. */
   readonly added: readonly Column[];
   readonly notes: string[];
-  /** True if two matched columns were created independently, so that even unwritten rows may differ in them. */
+  /**
+   * True if a column's two compared versions were created separately, as when it was dropped and added again. Its
+   * values may then differ even in rows that were never written.
+   */
   readonly isAnyOther: boolean;
 }
 

@@ -13,7 +13,7 @@ import { AS_PICKED, type ResolutionPolicy, SUMMED_AS } from '../core/three-way.t
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findMoves } from './moved-rows.ts';
 
-/** Describes the compared columns. Each array is indexed by column position. */
+/** Describes the columns that a merge compares in one table. Each array has one entry per column, in order. */
 export interface ComparedColumns {
   /** For each compared column, the target's column, if the target has it. */
   readonly inTarget: readonly (Column | undefined)[];

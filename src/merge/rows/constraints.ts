@@ -71,7 +71,8 @@ interface Exclusion {
 }
 
 /**
- * Foreign keys are checked in large batches, because each batch scans the table if the referencing column has no index.
+ * The number of rows whose foreign keys one query checks. It is large because each query scans the whole table if the
+ * referencing column has no index.
  */
 const BATCH_ROWS = 25_000;
 const SHOWN = 100;

@@ -21,8 +21,8 @@ const UNKNOWN = '\0';
 const HASH_CHARACTERS = 11;
 
 /**
- * A cherry-picked row's recorded cells (see `CherryPickedCells`), by index in the compared columns. Null if the row was
- * deleted.
+ * The cells that a cherry-pick recorded for a row (see `CherryPickedCells`), keyed by their position among the compared
+ * columns. Null if the cherry-pick deleted the row.
  */
 type PickedRow = ReadonlyMap<number, string | null> | null;
 
@@ -50,7 +50,7 @@ export function withKnownCells<T extends RowChange>(change: T, ours: Cells | und
  * key.
  */
 export class EarlierCherryPicks {
-  /** True if it is unknown which rows were cherry-picked. */
+  /** True if the merge cannot tell which of the table's rows earlier cherry-picks copied. */
   readonly isUnsure: boolean = false;
   readonly #pair: TablePair;
   readonly #target: Table;

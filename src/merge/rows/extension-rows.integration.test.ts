@@ -66,7 +66,8 @@ test(
       { schema: 'public', name: 'spatial_ref_sys', inserted: 1, updated: 0, deleted: 0 },
     ]);
 
-    // No extension script ran between `created` and `target`, so the differing row counts as a user's change.
+    // No extension script ran between the test databases `created` and `target`, so the diff must report the edited
+    // PostGIS row as a user's change.
     assert.deepEqual(await diff('created', 'target'), ['update 4326']);
 
     // Simulate an extension update, because Debian has only one version of PostGIS.

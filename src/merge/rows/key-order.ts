@@ -11,7 +11,8 @@ const SAMPLED_ROWS = 2000;
 type Place = number | string;
 
 /**
- * Returns the changes in sorted batches. `at` is the index of the key's first column, or negative if there is no key.
+ * Sorts row changes approximately by key, and returns them in batches. `at` is the position of the key's first column
+ * in a row, or negative if the table has no key.
  */
 export async function inKeyOrder<T extends RowChange>(
   batches: readonly (readonly T[])[],

@@ -21,7 +21,7 @@ export class KeylessDeletes<T> {
   /** For each column, the text values of the rows to delete. NULL is an empty string, as `format()` prints it. */
   readonly #texts: readonly Set<string>[];
 
-  /** `columns` are the columns that distinguish rows. */
+  /** The table has no key, so the rows to delete are identified by their values in `columns`. */
   constructor(table: Table, columns: readonly string[]) {
     this.#table = ownRows(table);
     this.#columns = columns.map((name) => quoteName(name));

@@ -103,11 +103,11 @@ export interface ChangesToMerge {
   readonly own: ReadonlyMap<string, Table>;
 }
 
-/** A batch of one table's changes. */
+/** A group of row changes that the merge applies to one table in one step. */
 interface Batch {
   readonly pair: TablePair;
   readonly merging: TableMerge;
-  /** The changes in this batch. Undefined marks the end of the table's changes. */
+  /** The next row changes to merge into the table. Undefined once the table has no more changes. */
   readonly changes: readonly MergedChange[] | undefined;
 }
 
@@ -154,7 +154,10 @@ export class ChangeMerge {
     this.#changesMax = context.merge.changesMax ?? CHANGES_MAX;
   }
 
-  /** Merges the rows. `before` and `after` are the tables of the base and of the source. */
+  /**
+   * Merges the source's row changes into the target. `before` has the table definitions of the merge base, and `after`
+   * those of the source.
+   */
   async run(before: readonly Table[], after: readonly Table[], databaseOids: readonly [number, number]): Promise<void> {
     const { sides, merge, conflicts, role } = this.#context;
     this.#targets = new Map(
@@ -162,9 +165,9 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // An earlier merge into the target may have merged a newer state of the source than this merge does (`isOfLater`).
-    // Copy its record of renumbered IDs into this merge's record. Future merges ignore the records from before their
-    // merge base, so they would otherwise lose those IDs.
+    // Future merges ignore what was recorded before their merge base, which this merge sets. An earlier merge into the
+    // target may have merged a newer state of the source than this one does (`isOfLater`). Copy the IDs that it
+    // renumbered into this merge's record, so that future merges still know them.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -323,8 +326,8 @@ export class ChangeMerge {
     const fetched = isIdle ? prefetchAhead(sides.ours, target, pair, merge.comparison.changed) : undefined;
     // Avoid an unhandled rejection. An error of the prefetch is thrown when `fetched` is awaited.
     fetched?.catch(() => {});
-    // Use large batches when looking for already merged rows in a table without a key, because each batch scans the
-    // table in the base and the target.
+    // In a table without a key, finding the rows that an earlier merge already copied takes a full scan in the base and
+    // in the target. Process many changes at a time, so that fewer scans are needed.
     const compared = come === undefined ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
       const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
@@ -423,8 +426,8 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // Count the changes against the limit on changed rows. A cherry-pick counts only inserts. It counts even those
-        // that it may not copy, because the cherry-picked rows are not known yet and may reference any of them.
+        // Count these changes towards the limit on the rows that one merge may change. For a cherry-pick, count only
+        // inserts, but all of them: the rows to cherry-pick are not known yet, and may reference any inserted row.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message =
@@ -440,9 +443,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if the merge may treat two rows as one when both sides inserted them with equal values but different
-   * keys. This needs the user's consent, through `--ours`, `--theirs` or the `renumber` rule, because a later merge in
-   * the opposite direction changes those rows' keys in the source.
+   * Returns true if the merge may combine two rows that the source and the target inserted with equal values but
+   * different keys. The combined row has the target's key, and a later merge in the opposite direction changes the key
+   * in the source too. The user must therefore consent, with `--ours`, `--theirs` or the `renumber` rule.
    */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
@@ -515,9 +518,10 @@ export class ChangeMerge {
   }
 
   /**
-   * Checks a merge that goes in the opposite direction of an earlier merge that renumbered rows. This merge changes
-   * those rows to their new IDs in the target, and gives their old IDs to other rows (renumber.ts). If the target has
-   * written rows under the old IDs since, reports a conflict and returns true.
+   * An earlier merge in the opposite direction may have copied rows of this merge's target and given them new IDs. This
+   * merge then changes those rows to the new IDs in the target too, and other rows take the old IDs (renumber.ts). That
+   * is unsafe if the target has since written rows under the old IDs, in which case this method reports a conflict and
+   * returns true.
    */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;

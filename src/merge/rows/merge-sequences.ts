@@ -178,7 +178,8 @@ async function byColumns(
   for (const [key, column] of numbered.hasStatements ? await readNumberedColumns(sides.ours) : numbered.ours) {
     if (!hasAnother(numbered, key, column)) continue;
     const [sequence, { isRising, isCyclic, min, max }] = [nameOf(column.sequence), column.sequence];
-    // Ignore a side's sequence that counts in the other direction, because it shares no values with this one.
+    // Ignore the source's or the target's sequence if it counts in the opposite direction to the column's merged
+    // sequence, because the two share no values.
     const [their, our] = [numbered.theirs, numbered.ours].map((side) =>
       side.get(key)?.sequence.isRising === isRising ? side.get(key)!.sequence : undefined,
     );

@@ -80,7 +80,10 @@ const BY_NUMBER = new Intl.Collator('en', { numeric: true });
 
 /** A row change from the merge's source, with renumbered IDs translated to the target's. */
 export type MergedChange = RowChange & {
-  /** The row change with the source's original IDs, if the merge renumbered them for the target. */
+  /**
+   * The same row change with the IDs that it has in the source. Set only if the merge gave it different IDs for the
+   * target.
+   */
   readonly source?: RowChange;
   /** True if the change is relative to an earlier cherry-pick rather than to the base (earlier-cherry-picks.ts). */
   readonly isPicked?: boolean;
@@ -122,8 +125,8 @@ export class TableMerge {
   /** For each compared column, whether this merge adds it to the target. Its cells there never count as changed. */
   readonly #isNew: readonly boolean[];
   /**
-   * For each compared column, the only side that has it, if any. That side's cell wins, even in a row that both sides
-   * inserted.
+   * For each compared column that only the source or only the target has, which of the two has it. The merged row takes
+   * its value from that side, even if both sides inserted the row.
    */
   readonly #onlyIn: readonly (MergeSide | undefined)[];
   readonly #keyAt: readonly number[];

@@ -145,9 +145,9 @@ const TOOL_TABLES: readonly ToolTable[] = [
               'because Drizzle runs a regenerated migration again',
           ],
   },
-  // Knex's migrations table and lock table. A Knex rollback reverts the highest batch, so the source's batches are
-  // numbered after the target's. The lock table must have exactly one row, so its rows on all branches count as the
-  // same row.
+  // Knex's migrations table and lock table. Knex gives the migrations of one run the same batch number, and a rollback
+  // reverts those with the highest number. A merge therefore numbers the source's runs after the target's. The lock
+  // table must have exactly one row, so its rows on all branches count as the same row.
   {
     columns: ['id', 'name', 'batch', 'migration_time'],
     identity: by('name'),

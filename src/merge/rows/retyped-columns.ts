@@ -53,7 +53,10 @@ interface Retyped {
   readonly tables: Readonly<Record<Place, Table>>;
   readonly columns: Readonly<Record<Place, Column>>;
   readonly name: string;
-  /** True if the column identifies rows: it is part of the key, or the table has no key. */
+  /**
+   * True if the merge matches rows by this column's value: the column is part of the table's key, or the table has no
+   * key.
+   */
   readonly isIdentity: boolean;
   /** The sides that dropped and recreated the column. */
   readonly remadeIn: readonly MergeSide[];
@@ -161,8 +164,8 @@ class RetypedCheck implements RetypedColumns {
     const mayNotCast = theirs?.size !== 0 || columns.theirs.bareType.includes('.');
     if (mayNotCast && (await this.#isUnwritten(retyped)))
       this.unwritten.set(columnKey(schema, table, name), retyped.isIdentity ? 'table' : 'column');
-    // There is no conflict if both sides converted the values in the same way, because they then ran the same
-    // migration.
+    // If both sides of the merge changed the column's type and converted its values in the same way, they ran the same
+    // migration, so report no conflict.
     if (theirs === undefined ? ours === undefined : ours !== undefined && [...theirs].some((each) => ours.has(each)))
       return;
     for (const [side, other, conversions] of [
@@ -219,8 +222,8 @@ class RetypedCheck implements RetypedColumns {
   async #isUnwritten(retyped: Retyped): Promise<boolean> {
     const { tables, columns, remadeIn } = retyped;
     const isOnlyTheirs = columns.ours.type === columns.base.type && columns.theirs.type !== columns.base.type;
-    // The target's values can be replaced only if the merge reads all of the source's rows. It does that if the source
-    // rewrote the table or recreated the column.
+    // The source's values can replace the target's only if the merge reads every row of the source's table. It does so
+    // if the source rewrote the table or recreated the column.
     const isReadWhole = remadeIn.includes('theirs') || !hasOldFile(tables.base, tables.theirs);
     if (!isOnlyTheirs || !isReadWhole) return false;
     await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
@@ -279,9 +282,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Reports a conflict if one side replaced this column with a new one, and the other side still has what looks like
-   * that new column under a separate name. This happens when both sides began the same migration and only one finished
-   * it.
+   * Detects a column replacement that both sides of the merge began and only one finished, and reports it as a
+   * conflict. The finished side has replaced the old column with a new one of the same name. The other side still has
+   * what looks like that new column, under a different name.
    */
   #lookForSuccessor({ tables, columns, name, remadeIn }: Retyped): void {
     const [side, both] = remadeIn;
@@ -316,7 +319,8 @@ class RetypedCheck implements RetypedColumns {
     const [was, is] = [tables.base, tables[side]].map((table) => withoutOthers(table, name)!);
     const pair = this.#pair(was!, is!, WHOLE, columns[side]);
     const at = pair.table.columns.indexOf(name);
-    // If the column whose type changed identifies rows, a row with a converted value appears as a delete and an insert.
+    // True if rows are matched by the column whose type changed. A row whose value was converted then appears as a
+    // delete and an insert, not as an update.
     const isIdentity = pair.table.key.length === 0 || pair.table.key.includes(name);
     const found = new Set<string>();
     let isAnyGone = false;
@@ -355,8 +359,8 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Builds the row comparison of two versions of a table. `as` is the definition of the column whose type changed, and
-   * that column is compared in the type of `as`. The other columns are compared in their types in `is`.
+   * Builds the row comparison between two versions of a table, `was` and `is`. The column whose type changed is cast to
+   * the type in the column definition `as`. Every other column is cast to the type that it has in the version `is`.
    */
   #pair(was: Table, is: Table, options: PairOptions, as: Column): TablePair {
     const columnIn = ({ schema, name: table, columns }: Table, name: string): Column | undefined => {

@@ -14,7 +14,7 @@ interface Case {
   readonly theirs: string;
   /** A query that returns one column. */
   readonly query: string;
-  /** The expected rows of `query` in the target, separated by commas. */
+  /** The rows that `query` must return in the target after the merge, separated by commas. */
   readonly merged: string;
   /** The expected rows in the source after a reverse merge. Defaults to `merged`. */
   readonly mergedBack?: string;

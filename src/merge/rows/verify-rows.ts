@@ -95,8 +95,8 @@ export class RowVerifier {
   }
 
   /**
-   * Returns the expected rows that differ from the table's actual rows. All `rows` must have the same columns
-   * (`places`).
+   * Reads rows back from the table, and returns those of the expected `rows` that do not match. All `rows` must cover
+   * the same columns (`places`).
    */
   async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
     const { table, key } = this.#keyed;

@@ -70,7 +70,10 @@ function isRedefined(ours: FactBase, merged: FactBase, fact: Fact): boolean {
   return payload['type'] !== 'p' || !merged.facts().some((each) => each.id.kind === 'publication');
 }
 
-/** A new index becomes the replica identity only after the rows are merged, because it does not exist before. */
+/**
+ * Returns the table with the replica identity to use while rows are merged. A new index cannot be the replica identity
+ * yet, because it is created only after the rows are merged.
+ */
 function withEarlyIdentity(
   merged: FactBase,
   table: Fact,

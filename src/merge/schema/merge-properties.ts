@@ -18,7 +18,7 @@ export interface MergedProperties {
   readonly ours: ReadonlyMap<string, Holder>;
   /** The OIDs of the target's relations whose properties must change. */
   readonly differing: readonly number[];
-  /** The grantees of the grants that the target lacks. */
+  /** The roles that receive the grants which the merge must add to the target. */
   readonly grantees: ReadonlySet<string>;
 }
 
@@ -122,9 +122,9 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // The merge may have treated the table as standalone and attached it as a partition afterwards (align-partitions.ts).
-  // The wanted properties of a standalone table omit its grants and the column properties in `OF_OWN_COLUMNS`, so do
-  // not reset those.
+  // The merge may have planned the table's properties as for a standalone table, and attached it as a partition
+  // afterwards (align-partitions.ts). `wanted` then lacks the table's grants and the column properties in
+  // `OF_OWN_COLUMNS`. Do not reset those just because they are missing from `wanted`.
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);

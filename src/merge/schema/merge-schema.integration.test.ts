@@ -120,7 +120,7 @@ test("the source's schema changes of many kinds are merged together with its row
       { id: 5, title: 'name 5', visits: '1.00', level: 2, code: 'c5' },
     ],
   );
-  // Values that came from a random or clock-based default must equal the source's.
+  // Check that the target has the source's values in the columns whose default is random or depends on the clock.
   const made =
     `SELECT id, token, since, (SELECT string_agg(i::text, ' ' ORDER BY id) FROM shop.items i) ` +
     'FROM customers ORDER BY id';

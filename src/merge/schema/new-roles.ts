@@ -19,8 +19,9 @@ interface Membership {
 }
 
 /**
- * Selects the members of the source's role `$1`. `$2` lists the roles of the merge's target. If the target lacks the
- * role that created `$1`, the role that created that one gets ADMIN on `$1` instead.
+ * Selects the members of the role `$1` in the merge's source. `$2` lists the roles that exist in the target. The
+ * creator of a role has ADMIN on it. If the target lacks the creator of `$1`, the query gives ADMIN to the role that
+ * created this creator instead.
  */
 const MEMBERSHIPS = `WITH RECURSIVE memberships AS (
     SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member, admin_option AS admin, inherit, set,

@@ -46,8 +46,8 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
 }
 
 /**
- * Runs `work`, which renames and adds enum labels. If a new label took a name that another label had before, it then
- * gets a temporary name. The renames can then be reverted without a name collision.
+ * Runs `work`, which renames and adds enum labels. Afterwards, gives a temporary name to each added label that reuses
+ * the old name of a renamed label. The renames can then be reverted without a name collision.
  */
 export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));

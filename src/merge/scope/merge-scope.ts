@@ -9,7 +9,7 @@ import { withUnchanged } from '../diff/counterparts.ts';
 import { findScope, type Scope } from './find-scope.ts';
 
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
-  /** Adds the objects that the merge has created in the target to the scope. */
+  /** Extends the merge's scope with the objects that the merge has created in the target. */
   refresh(): Promise<void>;
   /**
    * Returns a function that completes the merge's source-to-target object mapping with the objects outside the merge's

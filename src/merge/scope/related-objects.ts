@@ -27,8 +27,9 @@ export interface RelatedObject extends Root {
 export interface Roots {
   readonly objects: readonly Root[];
   /**
-   * Names from which the search for related objects starts. Each selects the schema of that name, and the objects of
-   * that name in `schemas`. The value says whether the merge may alter those objects or only reads them.
+   * The names from which the search for related objects starts. A name selects the schema with that name, and the
+   * objects with that name in `schemas`. Its value is true if the merge may alter those objects, and false if it only
+   * reads them.
    */
   readonly names: ReadonlyMap<string, boolean>;
   readonly schemas: ReadonlySet<string>;

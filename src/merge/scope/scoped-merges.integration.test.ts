@@ -22,7 +22,10 @@ const RUNS = rounds(1, 100);
 const AT_ONCE = 10;
 const PG_AM = 2601;
 
-/** A scenario in its own database: the source changes, is merged, changes again and is merged again. */
+/**
+ * A merge test scenario with its own database. The source branch changes and is merged, and then changes and is merged
+ * again.
+ */
 interface History {
   readonly database: string;
   readonly prefer: RowMerge['prefer'];

@@ -8,7 +8,7 @@
 import { Dice, KEYS, type RandomSchema, TYPES } from './random-schemas.test-data.ts';
 
 export interface DisjointSchema extends RandomSchema {
-  /** The statements that the second branch runs after it has been merged once. */
+  /** The statements that the second generated branch runs between its first merge and its second. */
   readonly later: readonly string[];
   /**
    * The statements of all branches, including those run after the first merge (`later`). Running them in one database
@@ -108,7 +108,10 @@ function hasKey({ key }: ApartTable): boolean {
 }
 
 class Side {
-  /** This branch's statements, written with the table and column names from before any rename. */
+  /**
+   * The statements that this generated branch has run, rewritten with the original table and column names from before
+   * any rename.
+   */
   readonly done: string[] = [];
   readonly renames: string[] = [];
   readonly #dice: Dice;

@@ -4,8 +4,8 @@ export interface ToolMigration {
   readonly base?: string;
   readonly theirs: string;
   /**
-   * The target's changes, by default `OURS`. The reference database, which gives the expected merge result, runs them
-   * before `theirs`.
+   * The SQL that the merge's target runs, by default `OURS`. To get the expected merge result, the test runs this SQL
+   * and then `theirs` in a separate database.
    */
   readonly ours?: string;
   /** A table that the merge is expected to rewrite, although running the migration directly does not rewrite it. */

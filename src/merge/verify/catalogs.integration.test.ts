@@ -66,8 +66,8 @@ async function merge(
   };
   const [outcome] = await mergeDatabases(side('ours'), [all], { isPreview: false, willCommit: () => {} });
   assert.deepEqual(outcome!.conflicts, []);
-  // The only conflicts that `--ours` may have resolved are those for changed text search objects. The merge adds its
-  // notes about them only once they are resolved.
+  // Assert that `--ours` resolved no conflicts other than those about changed text search objects. The test must
+  // resolve those, because the merge adds its notes about such objects only then.
   assert.deepEqual(
     outcome!.resolved!.filter(({ message }) => !/^the \w+ of text search /.test(message!)),
     [],

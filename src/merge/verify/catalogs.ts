@@ -40,8 +40,9 @@ export interface Reported {
    */
   readonly aspect?: string;
   /**
-   * Set if a merge does apply a change that resets these catalog columns to their default, although it only reports
-   * other changes to them. After a reset, the catalog row no longer matches the condition `where`.
+   * A merge normally does not apply changes to these catalog columns, and reports them in a note. This flag marks an
+   * exception: the merge does apply a reset to the default, after which the catalog row no longer matches the condition
+   * `where`.
    */
   readonly isResetMerged?: true;
   /**

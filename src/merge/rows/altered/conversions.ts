@@ -51,7 +51,10 @@ const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned
   WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
 
 export class Conversions {
-  /** The statements to run after the rows are merged. */
+  /**
+   * The SET NOT NULL statements to run after the rows are merged, for columns that a fallback type conversion
+   * temporarily set to NULL.
+   */
   readonly restoring: string[] = [];
   /**
    * The fallback conversion that was used for each column whose plain cast to its new type failed, by `columnKey()`.

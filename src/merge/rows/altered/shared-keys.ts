@@ -29,8 +29,8 @@ export class SharedKeys {
   }
 
   /**
-   * Returns the table's base, source and target definitions with a key that all three share. Undefined if the key
-   * already chosen works, or if there is no common key.
+   * Looks for a key that is unique in the table's base, source and target versions, and returns those three definitions
+   * with that key. Returns undefined if there is none, or if the target already has the key that `pair` uses.
    */
   async find(pair: TablePair, target: Table): Promise<Record<keyof MergedSides, Table> | undefined> {
     const { beforeTable, afterTable } = pair;
