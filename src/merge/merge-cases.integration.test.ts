@@ -1160,7 +1160,7 @@ async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('these changes merge without a conflict and give the expected rows', () => {
+describe('compatible changes on two branches merge without a conflict and give the expected rows', () => {
   const cases = Object.entries(MERGED);
   let outcome: MergeOutcome;
   before(async () => {
@@ -1199,7 +1199,7 @@ for (const [group, refused] of Object.entries({
   values: REFUSED_VALUES,
   writes: REFUSED_WRITES,
 })) {
-  describe(`a merge reports the expected conflict for each case about ${group}`, () => {
+  describe(`a merge reports the expected conflict for each test case in the group "${group}"`, () => {
     const cases = Object.entries(refused);
     let outcome: MergeOutcome;
     before(async () => {
@@ -1460,7 +1460,7 @@ describe('a merge combines the rows that one migration inserted on both sides wi
   ];
 
   for (const prefer of ['ours', 'theirs'] as const) {
-    test(`with --${prefer}, equal rows that both sides inserted under different IDs become one`, async () => {
+    test(`a merge with --${prefer} combines equal rows inserted on both sides with different IDs`, async () => {
       assert.notDeepEqual((await merge(`twice_${prefer}`, cases)).conflicts, []);
       const { conflicts, notes } = await mergeAgain(`twice_${prefer}`, { prefer });
       assert.deepEqual(conflicts, []);

@@ -141,7 +141,7 @@ async function check(schemas: readonly RandomSchema[], tally: Tally): Promise<vo
   }
 }
 
-test(`merging a tool's migrations equals running them on the target (seeds from ${SEED})`, async (t) => {
+test(`merging a migration tool's changes equals running its SQL (seeds from ${SEED})`, async (t) => {
   const tally = new Tally(ROUNDS);
   for (let start = 0; start < ROUNDS; start += AT_ONCE) {
     const seeds = Array.from({ length: Math.min(AT_ONCE, ROUNDS - start) }, (_, at) => SEED + start + at);

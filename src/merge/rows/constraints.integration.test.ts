@@ -242,7 +242,7 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
 }
 
 for (const [at, [name, each]] of Object.entries(CASES).entries()) {
-  test(`${name}: ${each.breaks.length === 0 ? 'the merge succeeds' : 'the merge conflicts'}`, async () => {
+  test(`when ${name}, ${each.breaks.length === 0 ? 'the merge succeeds' : 'the merge conflicts'}`, async () => {
     const { other, outcome, isWaiting } = await merge(`case_${at}`, each);
     const [{ conflicts }] = await Promise.all([outcome, isWaiting.then(() => other.query('COMMIT'))]);
     assert.deepEqual(
@@ -259,7 +259,7 @@ for (const [at, [name, theirs]] of Object.entries({
     "UPDATE parent SET code = 'b' WHERE id = 1",
   "changes the row's identity value": "DELETE FROM parent WHERE id = 1; INSERT INTO parent VALUES (1, 'a')",
 }).entries()) {
-  test(`a client can reference a row while a merge ${name}, and both succeed`, async () => {
+  test(`a concurrent foreign key check on a row succeeds while a merge ${name}`, async () => {
     const { other, outcome, isWaiting } = await merge(`referred_${at}`, {
       base: `CREATE TABLE parent (id int PRIMARY KEY, code text UNIQUE, number int GENERATED ALWAYS AS IDENTITY);
         CREATE TABLE child (parent int REFERENCES parent); CREATE TABLE unrelated (id int PRIMARY KEY, a int);

@@ -125,7 +125,7 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       );
     });
 
-    test('preferring a side does not resolve two new large objects with the same OID', async () => {
+    test('two new large objects with the same OID conflict even with --ours or --theirs', async () => {
       const file = (id: number, text: string) =>
         `INSERT INTO files VALUES (${id}, lo_from_bytea(10, '${text}')), (${id + 1}, lo_from_bytea(11, 'same'))`;
       await sidesOf('number', {

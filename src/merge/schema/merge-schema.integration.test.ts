@@ -211,7 +211,7 @@ test('a schema conflict shows both definitions, and taking one side resolves it'
   assert.deepEqual(await run('both_ours', OBJECTS), await run('both_theirs', OBJECTS));
 });
 
-test("if one side drops what the other wrote to, a merge with --ours keeps the target's version", async () => {
+test("a merge with --ours keeps the target's table or column if a drop conflicts with a write", async () => {
   await sidesOf(
     'kept',
     `ALTER TABLE customers DROP old; UPDATE customers SET email = 'x' WHERE id = 3; DROP TABLE unused; ` +
@@ -254,7 +254,7 @@ test("a merge reports every new source constraint that the target's rows violate
   assert.deepEqual(await run('rules_ours', OBJECTS), await run('rules_theirs', OBJECTS));
 });
 
-test('a merge skips a row update that violates a constraint if resolved for the target', async () => {
+test('a merge skips a row update that violates a constraint if the user chooses --ours', async () => {
   await sidesOf(
     'stays',
     `UPDATE customers SET email = CASE id WHEN 3 THEN 'new@example.com' WHEN 4 THEN '3@example.com'
@@ -354,7 +354,7 @@ for (const [name, theirs, ours, side] of [
   ['theirs', IN_CENTS, IN_EUROS, 'ours'],
   ['ours', IN_EUROS, IN_CENTS, 'theirs'],
 ] as const) {
-  test(`a USING type change on the "${name}" side conflicts with the other side's new values`, async () => {
+  test(`a type change with USING on the "${name}" side conflicts with the other side's writes`, async () => {
     await sidesOf(`using_${name}`, theirs, ours, PRICES);
     const columns = ['added.price', 'keyless.price', 'nulled.price', 'rekeyed.id', 'written.price'];
     assert.deepEqual(
@@ -446,7 +446,7 @@ for (const [name, theirs, ours] of [
   ['theirs', REPARTITIONED, IN_PARTITIONS],
   ['ours', IN_PARTITIONS, REPARTITIONED],
 ] as const) {
-  test(`rows merge into the right table after "${name}" attached and detached partitions`, async () => {
+  test(`rows merge correctly after the "${name}" side attached and detached partitions`, async () => {
     await sidesOf(`partitions_${name}`, theirs, ours, PARTS);
     assert.deepEqual(told(await merge(`partitions_${name}`)), []);
     assert.equal(await rowsOf(`partitions_${name}_ours`, 't'), '(1,,) (21,a,b) (31,,) (32,,) (77,,)');
@@ -625,7 +625,7 @@ test('a merge recognizes a renamed partitioned table as the same table', async (
   assert.deepEqual((await merge('root')).statements, ['ALTER TABLE t RENAME TO events']);
 });
 
-test('rows without a key are not merged twice, even if the target dropped a column since', async () => {
+test("a keyless table's rows are not merged twice, even if the target dropped a column", async () => {
   await sidesOf(
     'once',
     'INSERT INTO keyless VALUES (3)',

@@ -212,7 +212,7 @@ test('of the tables that reference a changed one, a merge reads only those with 
   assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
 });
 
-test("limiting a merge's scope does not alter the result of tools' migrations", { skip: unlessAll }, async () => {
+test('migrations merge the same with a limited scope as with the whole schema', { skip: unlessAll }, async () => {
   await compareMerges(
     Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
       ...{ database: `tool${at}`, prefer: undefined, base: [TABLES, base], source: [[theirs]], target: [[ours]] },

@@ -165,7 +165,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`Postgres ${version} catalog changes merge`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`a merge applies or reports each kind of catalog change on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
     test('a merge applies each catalog change that it claims to support, and adds no note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
@@ -207,7 +207,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('a merge that reads only changed objects applies or notes each catalog change', { skip: unlessAll }, async () => {
+test('a merge with a limited scope applies or reports each catalog change', { skip: unlessAll }, async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,
