@@ -115,8 +115,8 @@ test("an old metadata schema is backed up to a file, then migrated to match a ne
   first.close();
   const { database, metadata } = open(earlier);
   assert.deepEqual(await definitionsOf(earlier), await definitionsOf(fresh));
-  // Copy the metadata before the migration too. The copy after the migration must then work although statements were
-  // prepared for the old schema.
+  // Copy the metadata once before the migration, so that statements are prepared for the old schema. This tests that
+  // they do not break the copy after the migration.
   database.copyTo(join(directory, 'copy'), MIGRATIONS);
   database.migrate([...MIGRATIONS, more]);
   assert.equal(database.version, MIGRATIONS.length + 1);

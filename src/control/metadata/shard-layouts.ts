@@ -23,8 +23,8 @@ export interface Layout {
   readonly version: number;
   readonly sinceUs: number;
   /**
-   * Set in the first shard layout of a branch that was copied from a sharded branch: the timeline that has the earlier
-   * layouts.
+   * If the branch was copied from a sharded branch, its first shard layout stores here the ID of the timeline that has
+   * the earlier layouts.
    */
   readonly sourceTimelineId: string | null;
   readonly database: ShardSpec['database'];

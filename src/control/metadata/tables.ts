@@ -93,8 +93,8 @@ interface BranchesTable {
    */
   readonly catalog_is_seen: number;
   /**
-   * 1 if the branch may have enabled logical replication subscriptions that were copied from the branch that its data
-   * came from. The next compute start disables them.
+   * 1 if the branch may have inherited enabled logical replication subscriptions along with its data. The next compute
+   * start disables them.
    */
   readonly copies_subscriptions: number;
   /**
@@ -130,10 +130,7 @@ interface BranchesTable {
   readonly restore_status: 'restored' | 'finalized' | null;
   /** The schedule of automatic snapshots: `ScheduleItem[]` as JSON. */
   readonly backup_schedule: string;
-  /**
-   * The time up to which the snapshot schedule has been processed. No snapshot that was due by then is still to be
-   * taken.
-   */
+  /** All scheduled snapshots of the branch that were due up to this time have been processed. */
   readonly backed_up_at: number | null;
   /** The time of the branch's last in-place restore. */
   readonly last_reset_at: number | null;
@@ -186,7 +183,10 @@ interface MergesTable {
 
 interface IdsMovesTable {
   readonly timeline_id: string;
-  /** Up to this LSN, the timeline's sequences were `ids_ahead` steps ahead of those of the project's first branch. */
+  /**
+   * The LSN up to which the timeline's disjoint sequences had the offset `ids_ahead`. The offset counts fixed-size
+   * ranges of values, relative to the project's first branch.
+   */
   readonly lsn: number;
   readonly ids_ahead: number;
 }

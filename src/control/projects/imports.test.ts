@@ -69,7 +69,9 @@ test('an import is not abandoned if its compute first fails to start for lack of
 test('a restart abandons an import that is reading files, and resumes one starting its compute', async () => {
   await using world = new World();
   const importTimeline = world.storage.importTimeline.bind(world.storage);
-  world.storage.importTimeline = () => new Promise(() => {}); // The import never finishes, as if the process had died.
+  // This import never finishes, because storage is stubbed to hang. That simulates a process that died during the
+  // import.
+  world.storage.importTimeline = () => new Promise(() => {});
   const reading = await world.control.imports.begin(DIRECTORY);
   world.storage.importTimeline = importTimeline;
   await world.restart();

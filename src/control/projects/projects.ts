@@ -178,8 +178,8 @@ export class Projects {
   }
 
   /**
-   * Inserts a project whose first branch is yet to be imported. `also` runs in the same transaction. The project's
-   * databases are known only after the adoption.
+   * Inserts the metadata of a project whose first branch is yet to be imported. The callback `also` runs in the same
+   * transaction. The project's databases are known only after the first start of the imported Postgres cluster.
    */
   async insertImported(
     options: ProjectCreateOptions & { readonly pg_version: number },

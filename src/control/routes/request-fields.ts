@@ -13,7 +13,10 @@ export interface Fields {
   readonly [name: string]: Field;
 }
 
-/** `served` means that the handler implements or stores the field, and validates it itself. */
+/**
+ * How the API treats a request field. `served` means that the route's handler validates the field, and implements or
+ * stores it.
+ */
 type Field = 'served' | Fields | UnsupportedField;
 
 interface UnsupportedField {

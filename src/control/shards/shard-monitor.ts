@@ -44,8 +44,8 @@ export class ShardMonitor {
   /** The shard monitor's running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
   readonly #running = new Set<string>();
   /**
-   * For each shard endpoint ID, its number of compute starts when the monitor last told it to stop recording row
-   * changes for a move between shards (`endMove`).
+   * Maps a shard's endpoint ID to its compute's start count at the monitor's last `endMove` call. That call tells the
+   * shard to stop recording row changes for a move of rows between shards.
    */
   readonly #endedMoves = new Map<string, number>();
 

@@ -20,7 +20,7 @@ export interface ShardedBranch {
   readonly layout: Layout;
 }
 
-/** A shard whose primary is prevented from suspending. */
+/** A shard whose primary compute is running and is being kept from suspending. */
 export interface AwakeShard {
   readonly branch: BranchRow;
   readonly endpointId: string;
