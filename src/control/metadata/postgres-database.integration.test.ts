@@ -204,7 +204,7 @@ test('a lost metadata database session is replaced, and each transaction commits
   await relay.terminate();
 });
 
-test('a platform that lost the metadata database to another is notified and stops writing', async () => {
+test('a platform is notified and stops writing if another took over its metadata database', async () => {
   const schema = schemas.pop()!;
   const lost = Promise.withResolvers<string>();
   const { metadata } = open(schema, lost.resolve);

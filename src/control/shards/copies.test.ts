@@ -42,7 +42,7 @@ test("branching a sharded branch pauses two-phase commits and reads the home sha
   assert.equal(world.metadata.byId('endpoints', writerId!)!.branch_id, copy.id);
 });
 
-test('a branch includes a commit that the suspended home shard got meanwhile, and wakes nothing', async () => {
+test('branching includes a concurrent commit on a stopped home shard, without waking it', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   world.computes.crash(shop.homeId);
