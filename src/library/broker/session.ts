@@ -1,7 +1,7 @@
 /** The interfaces between the broker, which provides test databases, and its clients and the platform. */
 import type { RowDifference } from '../../api/v2/diffs.ts';
 
-/** A branch with an endpoint. */
+/** A test database: a branch together with the endpoint through which it is reached. */
 export interface Database {
   readonly id: string;
   readonly name: string;
