@@ -17,7 +17,10 @@ const WRITERS = 4;
 const ACCOUNTS = 10;
 const MONEY = 1_000;
 const XID = 'pg_current_xact_id()::xid::text AS xid';
-/** Maximum number of list items in one row. Each append rewrites the row, and this is enough for it to be TOASTed. */
+/**
+ * Maximum number of items that one row stores of a writer's append-only list. Each append rewrites the row. This many
+ * items are enough for Postgres to TOAST the value.
+ */
 const PART_ITEMS = 1024;
 
 interface Transaction {

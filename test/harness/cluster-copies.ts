@@ -14,8 +14,8 @@ export class ClusterCopies implements AsyncDisposable {
   readonly #all: VanillaPostgres[] = [];
 
   /**
-   * Starts a copy of the cluster `parent`, or a new cluster if there is no parent. The parent is stopped during the
-   * copy, and then started again.
+   * Starts a copy of the Postgres cluster `parent`, or a new Postgres cluster if there is no parent. The parent is
+   * stopped during the copy, and then started again.
    */
   async create(parent?: VanillaPostgres): Promise<VanillaPostgres> {
     const postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] || 17));
@@ -36,8 +36,8 @@ export class ClusterCopies implements AsyncDisposable {
 }
 
 /**
- * Computes the changed pages of two copies of a cluster, in place of the pageserver's change tracking. Returns the
- * relation files that differ, and the positions of the rows that differ.
+ * Compares the pages of two copies of a Postgres cluster, as a substitute for the pageserver's change tracking. Returns
+ * the relation files that differ, and the positions of the rows that differ.
  */
 export async function changedPagesOf(
   clusters: readonly [VanillaPostgres, VanillaPostgres],

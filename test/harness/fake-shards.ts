@@ -1,6 +1,6 @@
 /**
- * An in-memory fake of the agent's shard operations, for fake-world.ts. It checks layout versions, and records its
- * calls.
+ * An in-memory fake of the compute agent's shard operations, for fake-world.ts. It checks the version numbers of shard
+ * layouts, and records its calls.
  */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
@@ -21,11 +21,17 @@ export class FakeShards implements ComputeShards {
   readonly callsOfVersion7 = new Set<string>();
   /** A hook that a test can set. It runs before each call to the fake agent takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
-  /** The blocking sessions that the next attempts to drain a shard report, in order. */
+  /**
+   * For each upcoming attempt to drain a shard, in order: the sessions that the fake agent reports as blocking the
+   * attempt.
+   */
   readonly blockers: string[][] = [];
   /** The names of prepared transactions, by timeline. */
   readonly preparedNames = new Map<string, string[]>();
-  /** Commit decisions by transaction name. The default is `rollback`. */
+  /**
+   * The outcome that the fake agent reports for each two-phase commit, by prepared transaction name. The default is
+   * `rollback`.
+   */
   readonly decisions = new Map<string, Decision>();
   /**
    * By timeline: how many more calls of `clean` report that rows of other shards remain. `clean` deletes such rows

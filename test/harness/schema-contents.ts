@@ -10,8 +10,8 @@ const grants = (acl: string): string =>
   `(SELECT string_agg(grantee::regrole || privilege_type, ' ' ORDER BY grantee, privilege_type) ` +
   `FROM aclexplode(${acl}))`;
 /**
- * A table's effective replica identity. One whose index was dropped counts as NOTHING, which is how it behaves
- * according to the Postgres manual.
+ * SQL for a table's effective replica identity. REPLICA IDENTITY USING INDEX counts as NOTHING if the index was
+ * dropped, because the Postgres manual says that it behaves that way.
  */
 const REPLICA_IDENTITY = `CASE WHEN relreplident = 'i' AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid
   AND indisreplident)

@@ -1,4 +1,6 @@
-/** Tests the clients of a Helm release in production mode, where each endpoint has a host name under a domain. */
+/**
+ * Tests client connections to a Helm release in production mode, where each endpoint has a host name under a domain.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ShardChange } from '../../src/api/v2/shards.ts';

@@ -66,7 +66,7 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
   assert(!isMisplaced(await release.leader()));
 }
 
-/** Kills the node, and returns the seconds until the next commit. */
+/** Kills a Kubernetes node, and returns the seconds until the next commit succeeds. */
 async function lose(node: string, whileLost?: () => Promise<void>): Promise<number> {
   await load.progress();
   const startMs = performance.now();

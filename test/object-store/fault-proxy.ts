@@ -30,7 +30,7 @@ export type ProxyFault =
 
 export class FaultProxy {
   readonly port: number;
-  /** Request lines, in order of arrival. */
+  /** The HTTP request lines that the fault proxy has received, in order of arrival. */
   readonly requests: string[] = [];
   /** Chooses the fault for a request, given its request line, such as `PUT /bucket/name?query HTTP/1.1`. */
   chooseFault: (requestLine: string) => ProxyFault | undefined = () => undefined;

@@ -163,7 +163,7 @@ export interface ListAnswer {
   readonly sizeOf?: (key: string) => number;
   /** Overrides `KeyCount`. Defaults to the number of keys. */
   readonly keyCount?: number;
-  /** The continuation token. Defaults to the last key if the listing is truncated. */
+  /** The continuation token of the S3 listing. Defaults to the last object key if the listing is truncated. */
   readonly token?: string;
 }
 

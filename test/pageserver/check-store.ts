@@ -21,7 +21,10 @@ export function newModel(): ModelTimeline {
   return model;
 }
 
-/** Advances the model with the records that a writer with this seed writes up to `lsn`. */
+/**
+ * Brings `model`, the in-memory timeline with the expected contents, up to `lsn`. It appends the records that the crash
+ * test's writer process generates from `seed`.
+ */
 export function advanceModel(model: ModelTimeline, seed: number, lsn: number): void {
   while (model.lastRecordLsn < lsn) {
     model.lastRecordLsn += RECORD_BYTES;
@@ -47,7 +50,10 @@ export interface LeftStore {
   readonly what: string;
 }
 
-/** Asserts that the store equals the model at some record at or after the confirmed LSN, and has no orphan files. */
+/**
+ * Asserts that the page store in `directory` has every record up to `confirmedLsn`, and that its contents equal those
+ * of `model`, the in-memory reference timeline. Also asserts that it has no files that its layer indexes do not list.
+ */
 export async function checkStore(directory: string, { seed, confirmedLsn, model, what }: LeftStore): Promise<void> {
   const log = createLog({ name: 'test', level: 'error' });
   const timelines = await Timelines.open(directory, { replay: replayPoke, log });

@@ -29,7 +29,7 @@ export const RECORD_BYTES = 8;
  * reinitialized when it grows again (see ingest.ts).
  */
 const BLOCKS = 40;
-/** One in this many records replaces all blocks of `COPIED_REL`. */
+/** The interval, in synthetic WAL records, between records that replace all blocks of the relation `COPIED_REL`. */
 const BULK_EVERY = 331;
 const COPIED_REL = 16385;
 /** The amount of history to retain, in bytes of WAL. */
@@ -44,7 +44,10 @@ export const IMPORTED: readonly [Key, Buffer][] = [
   ]),
 ];
 
-/** Returns the key-value writes of the record that ends at `lsn`, with the bulk writes first. */
+/**
+ * Returns the key-value writes that `seed` generates for the synthetic WAL record that ends at `lsn`. If the record
+ * replaces all blocks of a relation (see `bulkOf`), those writes come first.
+ */
 export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
   const bulk = bulkOf(seed, lsn);
   const isApart = ([{ kind, rel }]: [Key, Buffer]): boolean =>
@@ -53,8 +56,8 @@ export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
 }
 
 /**
- * Returns the bulk key-value writes of the record that ends at `lsn`: usually none, and occasionally all blocks of one
- * relation.
+ * Occasionally, the synthetic WAL record that ends at `lsn` replaces all blocks of one relation. Returns the key-value
+ * writes for those blocks, or an empty list for any other record.
  */
 function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   if ((lsn / RECORD_BYTES + seed) % BULK_EVERY !== 0) return [];
@@ -176,7 +179,10 @@ async function write(directory: string, seed: number, dieAtStep: string, dieAtCo
   }
 }
 
-/** Compares some blocks with the model. A read may fail, but must never return wrong data. */
+/**
+ * Reads some blocks from the timeline `root`, and compares them with `model`, the in-memory copy of the expected
+ * contents. A read is allowed to fail, but must never return wrong data.
+ */
 function check(root: Timeline, model: ModelTimeline): void {
   for (const lsn of [root.oldestLsn, root.lastRecordLsn - 100 * RECORD_BYTES, root.lastRecordLsn]) {
     for (const blk of [0, 7, 23]) {

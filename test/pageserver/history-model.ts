@@ -19,8 +19,8 @@ interface Put {
 }
 
 /**
- * Encodes a poke, the tests' small page edit, as a derived change, a WAL record, or a record that first zeroes the
- * page.
+ * Encodes a "poke", the tests' small page edit that sets the byte at `offset` and increments the next. `how` selects
+ * the stored form: a derived change, a WAL record, or (`init`) a WAL record that first zeroes the page.
  */
 export function encodePoke(how: 'derived' | 'record' | 'init', offset: number, byte: number): Buffer {
   const poke = Buffer.from([offset & 0xff, offset >> 8, byte]);

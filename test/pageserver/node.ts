@@ -129,7 +129,7 @@ export class TestNode {
     return readWithRepair(() => this.timelines.get(timelineId).getImage(key, lsn), this.timelines.repair);
   }
 
-  /** Stops the node cleanly. */
+  /** Stops the test pageserver cleanly. */
   async close(): Promise<void> {
     await this.timelines.close();
     await this.remote.settled(20_000);
@@ -141,7 +141,8 @@ export class TestNode {
   }
 
   /**
-   * Simulates a kill as far as one process can: the node takes no further step, and flushes and uploads nothing more.
+   * Simulates a kill of this test pageserver without ending the process. The pageserver stops its storage work, and
+   * flushes and uploads nothing more.
    */
   async abandon(): Promise<void> {
     this.#life.isOver = true;

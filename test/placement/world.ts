@@ -70,8 +70,8 @@ export class World {
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;
   /**
-   * Every attachment to a pageserver that the control plane has requested. Maps the attachment's generation to the
-   * project's tenant ID.
+   * Every attachment of a project to a pageserver that the control plane has requested, as a map from generation number
+   * to tenant ID.
    */
   readonly issued = new Map<number, string>();
   readonly #metadata: Metadata;

@@ -162,9 +162,9 @@ function replayBlock(
 }
 
 /**
- * Compares the replayed pages with the files that Postgres wrote at shutdown. Compares their masked contents, and also
- * their LSNs, which the masks hide. Skips pages that were not last changed by a record of `rmid`. Returns the
- * differences and the number of pages compared.
+ * Compares the replayed pages with the files that Postgres wrote at shutdown. Contents are compared after masking the
+ * bytes that redo need not reproduce. Page LSNs are compared separately, because the masks hide them. Skips pages that
+ * were last changed by a resource manager other than `rmid`. Returns the differences and the number of pages compared.
  */
 export function compareWithFiles(
   pages: ReadonlyMap<string, ReplayedPage>,

@@ -35,7 +35,7 @@ async function postingTrees(sql: Sql): Promise<void> {
 }
 
 /**
- * Exercises the pending list of a GIN index, which is flushed when it is full, by VACUUM, and by
+ * Exercises the three ways in which a GIN index flushes its pending list: when the list is full, by VACUUM, and by
  * `gin_clean_pending_list`.
  */
 async function pendingList(sql: Sql): Promise<void> {
@@ -50,7 +50,10 @@ async function pendingList(sql: Sql): Promise<void> {
   await sql(`VACUUM gin_pending`);
 }
 
-/** Uses many keys, to split the entry tree on all levels. Some keys lose all their rows. */
+/**
+ * Inserts many keys into a GIN index, so that pages split on all levels of its entry tree. Then deletes all rows of
+ * some keys.
+ */
 async function entryTree(sql: Sql): Promise<void> {
   await sql(`CREATE TABLE gin_entry (id int, k text[])`);
   await sql(`CREATE INDEX gin_entry_k ON gin_entry USING gin (k) WITH (fastupdate = off)`);

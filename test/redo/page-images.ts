@@ -65,8 +65,8 @@ export function imagesOf(record: WalRecord): Image[] {
 
 /**
  * Describes how two pages differ, or returns undefined if they are equal. Ignores the bytes that Postgres masks in its
- * WAL consistency checks. `isSettled` means that no change is in progress, so visibility map pages must have identical
- * bits.
+ * WAL consistency checks. Pass `isSettled` if Postgres has finished changing the page; visibility map pages must then
+ * have identical bits.
  */
 export function differenceOf(
   ours: Buffer,

@@ -10,8 +10,8 @@ import { describe } from 'node:test';
 const FILES_PER_BATCH = 30;
 
 /**
- * Writes one entry file per batch, and returns their paths. Neighbouring files share a batch, because they load the
- * same modules.
+ * Divides the unit test files into batches, each of which runs in one process. Writes a script that runs each batch,
+ * and returns the scripts' paths. Neighbouring files share a batch, because they load the same modules.
  */
 export function writeBatches(files: readonly string[], directory: string): string[] {
   const batches = Map.groupBy(files, (_, index) => Math.floor(index / FILES_PER_BATCH));

@@ -49,7 +49,7 @@ const OPTIONS = {
  */
 const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
 const TEST_TIMEOUT_MS = 600_000;
-/** Files that need an idle machine. They run last, one at a time. */
+/** Test files that need an idle machine. They run last, one at a time. */
 const ALONE = new Set([
   // This autoscaling test needs a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
   'test/end-to-end/compute/compute-size.test.ts',
@@ -113,7 +113,8 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
   // Make the directory writable for all users, like /tmp, because Postgres may run as another user.
   chmodSync(scratch, 0o1777);
   process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
-  // The default SIGINT action would skip the exit handler that removes the directory.
+  // Exit explicitly on SIGINT, because the default action would skip the exit handler that removes the scratch
+  // directory.
   process.once('SIGINT', () => process.exit(130));
   process.env['STRATA_TEST_SCRATCH'] = scratch;
   process.env['STRATA_TEST_SEED'] ??= '1';

@@ -40,8 +40,8 @@ export function planRun(request: Request): Plan {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
     const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
     if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-    // `--save-commit` records this commit as fully tested, after which CI selects no tests for earlier changes. If
-    // those changes require tests on other Postgres major versions, this run must therefore include them.
+    // `--save-commit` records this commit as fully tested, and CI then selects tests only for later changes. This run
+    // must therefore include the tests on other Postgres major versions that the changes up to this commit require.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
   }

@@ -100,7 +100,7 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   readonly #removal: Random;
   readonly #acceptors: SimulatedAcceptor[] = [];
   readonly #proposers = new Map<string, SimulatedProposer>();
-  /** The acceptor (simulated safekeeper) at the end of each proposer connection. */
+  /** Maps each proposer connection to the index of the acceptor (simulated safekeeper) that it leads to. */
   readonly #connections = new Map<string, number>();
   /**
    * The pairs that a network partition separates, each as `proposer/acceptor`. A proposer of `*` means all proposers.
@@ -332,8 +332,9 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * Wipes the disk of a random acceptor. A member is wiped only if all other members have their complete logs, and
-   * every member set that it belongs to has at least three members. A non-member may be wiped at any time.
+   * Wipes the disk of a random acceptor, unless that could lose committed WAL. A member of the configuration is wiped
+   * only if all other members have complete logs, and it is in no set of fewer than three members (a joint
+   * configuration has two sets). A non-member may be wiped at any time.
    */
   #wipeOne(): void {
     const acceptor = this.random.pick(this.#acceptors);

@@ -55,7 +55,7 @@ test('committed WAL is never lost or changed under faults, and commits resume af
 const REGRESSION_SEEDS = [
   // With this seed, the message that announced a new configuration was lost.
   11_243,
-  // With this seed, WAL that a proposer had requested from another safekeeper in an earlier term arrived after its next
+  // With this seed, a proposer requested WAL from a safekeeper, and the reply arrived only after the proposer's next
   // election.
   90_043,
 ];

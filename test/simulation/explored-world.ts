@@ -15,21 +15,23 @@ import { Violation } from './invariants.ts';
 export interface Bounds {
   readonly acceptors: number;
   readonly proposers: number;
-  /** The highest term to explore. States with a higher term are skipped. */
+  /** The highest election term that the model checker explores. States with a higher term are skipped. */
   readonly terms: number;
   /** Maximum number of log entries. */
   readonly entries: number;
-  /** Maximum number of delayed replies. */
+  /** Maximum number of acceptor replies that the model checker delays instead of delivering at once. */
   readonly delays: number;
   readonly crashes: number;
   readonly breaks: number;
   /** Maximum number of times that a proposer is replaced by a new one. */
   readonly restarts: number;
-  /** Whether acceptors may prune the term history of committed entries at any time. */
+  /**
+   * Whether an acceptor may, at any time, drop the part of its term history that describes only committed log entries.
+   */
   readonly prunes: boolean;
   /**
-   * The sets of acceptors that the membership moves through, in order. A single empty set means that all acceptors are
-   * always members.
+   * The successive sets of acceptors that the model checker makes members. A single empty set means that all acceptors
+   * are always members.
    */
   readonly memberSets: readonly (readonly number[])[];
   readonly maxStates: number;
@@ -84,7 +86,7 @@ export class ExploredWorld {
   #proposers: ProposerSide[] = [];
   /** Every entry that was ever committed, with the lowest term whose leader committed it. */
   #committed: readonly Committed[] = [];
-  /** For each term, the log that its leader began with. */
+  /** For each election term, the log that the term's leader had when it was elected. */
   #led: readonly Led[] = [];
   #delays = 0;
   #crashes = 0;
@@ -207,7 +209,10 @@ export class ExploredWorld {
     return steps;
   }
 
-  /** Returns a hash that is equal for states that differ only in the names of nodes. */
+  /**
+   * Returns a hash of the model checker's state. States that differ only in the names of proposers or acceptors get the
+   * same hash.
+   */
   hash(): number {
     const orders =
       this.#proposers.length === 2
@@ -272,8 +277,8 @@ export class ExploredWorld {
     this.#crashes++;
     const { machine } = this.#acceptors[a]!;
     const { history, commitLsn, flushLsn } = machine;
-    // With the planted bug, a restarted acceptor forgets the term in which it last voted, and falls back to the last
-    // term of its log.
+    // With the planted bug `vote-without-persisting`, a restarted acceptor forgets the term in which it last voted. It
+    // uses the last term of its log instead.
     const term = this.#bug === 'vote-without-persisting' ? history[history.length - 1]!.term : machine.term;
     this.#acceptors[a]!.machine = new Acceptor<number>({
       nodeId: a,

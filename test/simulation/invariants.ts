@@ -50,7 +50,10 @@ export class Invariants {
     this.#votes.set(key, proposer);
   }
 
-  /** Records and checks that a leader's log, which begins at LOG_START, is committed up to `lsn`. */
+  /**
+   * Records that a leader has committed its log up to `lsn`, and checks that this agrees with all earlier commits.
+   * `log` begins at the LSN LOG_START.
+   */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
     // A leader's first commit must include everything that was committed in lower terms. Commits of higher terms are
     // not checked, because a deposed leader can still commit the LSN at which its own term began, though nothing beyond

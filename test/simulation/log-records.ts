@@ -30,7 +30,7 @@ export function makeRecord(previousStart: number, random: Random): Buffer {
 
 export interface LogEnd {
   readonly endLsn: number;
-  /** Start of the last record, or `previousStart` if there is no record. */
+  /** The LSN at which the last record starts. If `findEnd` found no record, this is its argument `previousStart`. */
   readonly lastStart: number;
 }
 

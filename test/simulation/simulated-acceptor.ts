@@ -175,12 +175,15 @@ export class SimulatedAcceptor {
     disk.removeBefore(lsn);
   }
 
-  /** Makes the acceptor drop the entries of its term history that only describe committed WAL. */
+  /**
+   * Makes the acceptor prune its term history, the list of election terms and the LSNs at which they began. Entries
+   * that describe only committed WAL are dropped.
+   */
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
-    // With the planted bug, pruning goes one byte past the commit LSN. A term that begins exactly there is then wrongly
-    // treated as partly committed.
+    // With the planted bug `prune-at-commit`, the term history is pruned up to one byte past the commit LSN. A term
+    // that begins exactly at the commit LSN is then wrongly treated as partly committed.
     acceptor.prune(acceptor.commitLsn + (this.#world.bug === 'prune-at-commit' ? 1 : 0));
   }
 

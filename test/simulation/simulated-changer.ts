@@ -40,7 +40,10 @@ export interface ChangerWorld {
   readonly bug: Bug | undefined;
   readonly trace: Trace;
   readonly isHealing: boolean;
-  /** If true, acceptors remove old WAL, and a new log begins where the other members' WAL begins. */
+  /**
+   * If true, acceptors remove old WAL. A new member's log then begins at the oldest WAL that the other members still
+   * have.
+   */
   readonly removesWal: boolean;
   /**
    * The current safekeeper membership configuration, as stored by the simulated control plane, which assigns its
@@ -101,8 +104,8 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      // Do not begin the membership change until every safekeeper that stays a member has the timeline's WAL. If the
-      // new set of members is small, it could not recreate that WAL on such a safekeeper afterwards.
+      // Do not begin the membership change until every safekeeper that stays a member has the timeline's WAL. After the
+      // change, a small set of members would be unable to restore the WAL of a safekeeper that lacks it.
       yield;
       continue;
     }

@@ -40,7 +40,7 @@ export interface ProposerWorld {
   send(connection: string, acceptor: number, message: ToAcceptor): void;
   /** Called when the leader has settled a safekeeper configuration, so that another set of members may follow. */
   settled(proposer: SimulatedProposer, version: number): void;
-  /** Called when the proposer becomes leader, and when its start position is committed. */
+  /** Called when the proposer becomes leader, and again when it has committed the LSN at which its term begins. */
   advanced(proposer: SimulatedProposer): void;
 }
 
@@ -48,7 +48,8 @@ export class SimulatedProposer {
   readonly name: string;
   readonly #world: ProposerWorld;
   readonly #state: ProposerState;
-  // The connection to each peer. All per-peer arrays of this class use the same peer index.
+  // The connection to each acceptor, indexed by the proposer's peer index for that acceptor. The other per-acceptor
+  // arrays of this class use the same index.
   readonly #connections: string[] = [];
   readonly #heardAt: number[] = [];
   readonly #reading: boolean[] = [];
@@ -57,7 +58,7 @@ export class SimulatedProposer {
    * configuration.
    */
   readonly #unconfirmedCounts: number[] = [];
-  /** The WAL that each acceptor sent with its last vote. */
+  /** The copy of its log that each simulated acceptor attached to its last vote. */
   readonly #images: Buffer[] = [];
   /**
    * For each acceptor: a request to create its log that has not been sent yet. The request waits until another acceptor
@@ -65,8 +66,8 @@ export class SimulatedProposer {
    */
   readonly #creating: (CreateAction | undefined)[] = [];
   /**
-   * The simulated proposer's whole log. It does not send the part below `#memoryStart`, but reads that part from
-   * another acceptor, because a real proposer would not have it in memory.
+   * The simulated proposer's whole log. A real proposer would not have the part below `#memoryStart` in memory. To send
+   * that part, the simulated proposer therefore reads it from an acceptor instead of from this buffer.
    */
   readonly #log = Buffer.alloc(LOG_CAPACITY);
   #memoryStart = LOG_START;
@@ -125,7 +126,7 @@ export class SimulatedProposer {
     return this.#state.history;
   }
 
-  /** The log up to its current end. `[0]` is at LOG_START. */
+  /** The simulated proposer's log, up to its current end. Its first byte is at the LSN LOG_START. */
   get log(): Buffer {
     return this.#log.subarray(0, this.#endLsn - LOG_START);
   }
@@ -141,7 +142,7 @@ export class SimulatedProposer {
     for (const peer of this.#peers()) this.#pump(peer);
   }
 
-  /** Tells the proposer about a newer configuration. */
+  /** Tells the proposer about a newer safekeeper membership configuration. */
   configure(configuration: Configuration): void {
     if (this.#stopped) return;
     this.#perform(this.#state.configure(this.#doctored(configuration)));
@@ -166,7 +167,8 @@ export class SimulatedProposer {
     if (this.#stopped || peer < 0) return;
     this.#heardAt[peer] = this.#world.scheduler.now;
     this.#world.trace(this.name, () => `hears a${this.#nodeOf(peer)}: ${describe(message)}`);
-    // `deliverRead` and `deliverResumePoint` handle the replies to read and resume requests.
+    // Skip the replies that carry WAL from an acceptor, or the LSN at which a lost log can be recreated. `deliverRead`
+    // and `deliverResumePoint` handle those.
     if (message.kind === 'read-reply' || message.kind === 'resume-reply') return;
     if (message.kind === 'greeting-reply') {
       this.#perform(this.#state.greeted(peer, message));
@@ -182,8 +184,8 @@ export class SimulatedProposer {
   }
 
   /**
-   * Forwards WAL that was read from another acceptor to the peer. Drops a reply from an earlier term of this proposer,
-   * because it may belong to a different log.
+   * Forwards WAL that was read from another acceptor to the acceptor `peer`. Drops the reply if the read was requested
+   * in an earlier term, because the log may have changed since then.
    */
   deliverRead(peer: number, { term, lsn, bytes }: Extract<FromAcceptor, { kind: 'read-reply' }>): void {
     this.#reading[peer] = false;
@@ -194,8 +196,8 @@ export class SimulatedProposer {
   }
 
   /**
-   * Receives the LSN at which a peer's lost log may be recreated, and asks the peer to create the log. Chooses the
-   * start LSN as proposer/proposer-peer.ts does.
+   * Receives the LSN at which the lost log of the acceptor `peer` may be recreated, and asks that acceptor to create
+   * the log. Chooses the start LSN as proposer/proposer-peer.ts does.
    */
   deliverResumePoint(peer: number, lsn: number): void {
     const create = this.#creating[peer];
@@ -207,7 +209,7 @@ export class SimulatedProposer {
     this.#send(peer, isLater ? { ...create, state: { ...state, commitLsn: lsn, history } } : create);
   }
 
-  /** Called when the acceptor that was being read from has lost its log. */
+  /** Called when this proposer tried to read WAL from an acceptor that has lost its log. */
   readRefused(acceptor: number): void {
     const peer = this.#peers().find((each) => this.#nodeOf(each) === acceptor);
     if (peer === undefined || this.#stopped) return;

@@ -151,7 +151,8 @@ describe('proxies reach computes through the gateways of the agents', () => {
     const { control } = network.world;
     const { branch } = await control.branches.create(control.projects.get(projectId), {}, [{}]);
     const asleep = control.endpoints.records.ofBranch(branch.id)[0]!.id;
-    // Simulate a crash of the control plane while it has the gateway hold back new clients for a suspend.
+    // Make the gateway hold back new clients, as the control plane does during a suspend. Then simulate a crash of the
+    // control plane.
     await network.gateways.hold(endpointId, true);
     network.unlink();
     const waking = network.connect(named(asleep));

@@ -25,7 +25,10 @@ describe('HTTP and WebSocket clients are authenticated, and get clear errors', (
   });
   after(async () => platform.destroy());
 
-  /** Returns one query function per path: HTTP and WebSocket, on the Postgres port and on the API port. */
+  /**
+   * Returns four functions that run `query`: over HTTP and over WebSocket, each on the Postgres port and on the API
+   * port.
+   */
   function ways(connectionString: string, query: string): (() => Promise<unknown>)[] {
     const port = (isApi: boolean): string => (isApi ? `127.0.0.1:${platform.httpPort}` : new URL(url).host);
     return [false, true].flatMap((isApi) => [

@@ -290,8 +290,8 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
     await waitUntil(async () => (await runningSleeps()) === 1, 'the batch runs');
     gone.abort();
     await left;
-    // Run the batch again, to check that the two aborted batches left nothing. Its inserts would conflict with their
-    // rows, or wait for their open transactions.
+    // Send the inserts again, to check that the two aborted requests left nothing behind. Otherwise the inserts would
+    // conflict with leftover rows, or wait for a transaction that is still open.
     const { status, json } = await post({ queries: inserts });
     assert.deepEqual([status, (json as { results: unknown[] }).results.length], [200, inserts.length]);
     assert.deepEqual((await direct.query('SELECT count(*)::int FROM batched')).rows, [{ count: inserts.length }]);

@@ -54,8 +54,8 @@ const REFERENCES = `
    WHERE pktable = 'pg_authid'::regclass AND fktable::text NOT IN ('pg_auth_members', 'pg_db_role_setting')`;
 
 /**
- * Matches the catalog rows that may refer to Strata's own role. A range type's constructors always belong to the
- * bootstrap superuser, and Strata itself creates the view in `neon_local_pg`.
+ * Matches the only catalog rows that are allowed to refer to Strata's own Postgres role after an import. A range type's
+ * constructors always belong to the bootstrap superuser, and Strata itself creates the view in `neon_local_pg`.
  */
 const EXPECTED = /^pg_proc\|function span|^pg_type\|type neon_local_pg\./;
 

@@ -30,7 +30,7 @@ async function branches(prefix: string, project = 'strata-tests'): Promise<Branc
   return (body as BranchList).branches.filter(({ name }) => name.startsWith(prefix));
 }
 
-/** Makes a branch expire in `leftMs`, as if its holder had stopped renewing it. */
+/** Makes a branch expire in `leftMs`, as if the process that leased it had stopped renewing the lease. */
 async function age({ id, project_id: projectId }: Branch, leftMs: number): Promise<void> {
   const branch = { expires_at: new Date(Date.now() + leftMs).toISOString() };
   assert.equal((await platform.api('PATCH', `/projects/${projectId}/branches/${id}`, { branch })).status, 200);

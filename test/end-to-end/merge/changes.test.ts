@@ -262,7 +262,8 @@ describe('the pageserver reports which pages and tables have changed', () => {
     const endpoint = endpoints.find((each) => each.branch_id === id)!.id;
     await platform.cli(['endpoints', 'suspend', endpoint]);
     const numbers = await platform.cliJson<Side>(['branches', 'changes', 'side', '--no-wake']);
-    // The parent branch's running compute supplies the names of the tables that existed at the branch point.
+    // This branch is suspended, so its changed tables are named by the parent's running compute. That compute knows
+    // only the tables that existed at the branch point.
     assert.deepEqual(names(numbers), ['public.quiet']);
     assert(numbers.tables.some(({ name, notes }) => /^file \d+$/.test(name) && notes.includes('new')));
     const after = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);

@@ -4,7 +4,10 @@
  */
 import type { Client } from 'pg';
 
-/** Stored values, keyed by schema, table OID and column number. Column 0 holds whole rows. */
+/**
+ * The values in a database's tables, as text, keyed by schema, table OID and column number. Column number 0 stands for
+ * the text of entire rows.
+ */
 export type StoredValues = ReadonlyMap<string, readonly string[]>;
 
 const QUERIES = `SELECT string_agg(format('SELECT %L, ARRAY(SELECT %s::text FROM ONLY %s AS whole_row)', concat_ws(' ',

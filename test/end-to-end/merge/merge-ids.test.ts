@@ -35,9 +35,9 @@ test('later merges recognize renumbered rows while the source still has their ol
   await merge('posting', '--rule', 'posts.id=renumber');
   assert.equal(await shown('main'), 'a, b on b');
 
-  // The merge gave the post a new ID in `main`, but the branch `posting` still has it under the old ID. A value that
-  // `posting` writes to a new column would stay with the old ID. Merging `main` into `posting` must therefore report a
-  // conflict.
+  // The merge renumbered a row of `posts` in `main`, but the branch `posting` still has the row under its old ID. If
+  // `posting` now writes that row's value in a new column, the value would stay with the old ID instead of moving with
+  // the row. Merging `main` into `posting` must therefore report a conflict.
   const back = { into: 'posting', preview: true };
   await branches.run(
     'posting',
@@ -48,8 +48,8 @@ test('later merges recognize renumbered rows while the source still has their ol
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Later merges remember the renumbering, so they need no `renumber` rule. That holds even if the branch `posting`
-  // inserts a row with the new ID that its earlier post was given in `main`.
+  // Later merges remember which rows were given new IDs, so they need no `renumber` rule. That holds even if the branch
+  // `posting` inserts a row with the same ID that a merge assigned to another row in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);

@@ -1,4 +1,4 @@
-/** Kills the platform at each step of a merge of several databases. */
+/** Tests a merge that spans several databases, by killing the platform at each of its steps. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
@@ -133,7 +133,8 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     );
     assert.deepEqual(await onBoth((client) => count(client, 'SELECT FROM pg_prepared_xacts')), [0, 0], when);
     assert.deepEqual(await onBoth(amcheck), [[], []], when);
-    // The merge's temporary roles may remain until the next merge drops them. They must be hidden and unable to log in.
+    // The temporary Postgres roles of the killed merge may remain until the next merge drops them. They must be unable
+    // to log in, and the API must not list them.
     assert.deepEqual(await onBoth((client) => count(client, `${leftRoles} AND rolcanlogin`)), [0, 0], when);
     const shown = (await platform.api('GET', roles)).body as { roles: { name: string }[] };
     assert.deepEqual(

@@ -26,8 +26,8 @@ const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const SCHEMAS = rounds(0, 200);
 const AT_ONCE = 50;
 /**
- * Matches the kind and message of a conflict in which one side dropped what the other side wrote to. If the target
- * dropped a partition, the conflict says that the row is missing, or that it has no partition.
+ * Matches the kind and message of a merge conflict in which one branch dropped an object that the other branch wrote
+ * to. If the target dropped a partition, the conflict says that the row is missing, or that it has no partition.
  */
 const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed|^update_missing|no partition of relation/;
 

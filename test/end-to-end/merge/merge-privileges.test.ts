@@ -221,8 +221,9 @@ test("a merge runs each schema change that calls functions as the object's owner
     ),
     'looked|temp|t|7\nwages|temp|f|7',
   );
-  // The merge must report a conflict for this view. Parsing its array literal would run the domain's check function
-  // with the combined privileges of all Postgres roles, instead of those of one owner.
+  // The merge must report a conflict for this view, because a merge runs user code only with the privileges of one
+  // owner. Parsing the view's array literal would run the domain's check function with the combined privileges of all
+  // Postgres roles.
   await platform.psql(`CREATE VIEW bureau.texts AS SELECT '{1}'::bureau.number[] AS numbers`, asTemp(temps));
   const { conflicts } = await merge('temps', '--preview');
   assert.deepEqual(

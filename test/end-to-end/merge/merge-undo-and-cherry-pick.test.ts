@@ -167,13 +167,13 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked'), '1117 1111 1103');
   assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
 
-  // Cherry-pick an increment of the source through a child of the source. The source and the target then both have the
-  // increment, but their merge base does not.
+  // Increment a value in the source branch, and cherry-pick that row into the target from a child of the source. The
+  // source and the target then both have the increment, but their merge base does not.
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
   assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
-  // Deleting the branch `liked-too` must not erase the record of the cherry-pick from it. The next merge must report a
-  // conflict instead of adding the same increment twice.
+  // Deleting the branch `liked-too` must not erase the record that rows were cherry-picked from it. The next merge with
+  // the `sum` rule must report a conflict instead of adding the same increment twice.
   await branches.remove('liked-too');
   const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);

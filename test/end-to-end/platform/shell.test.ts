@@ -118,7 +118,10 @@ const SCRIPTS: readonly string[] = [
   'SELECT 1 \\; SELECT 2;',
   "SELECT 'unfinished",
 ];
-/** Further command lines. `FILE` stands for a script whose last statement fails. */
+/**
+ * Further command lines on which the shell is compared with psql. `FILE` stands for a script whose last statement
+ * fails.
+ */
 const ARGUMENTS: readonly (readonly string[])[] = [
   ['-c', '\\i none.sql'],
   ['-c', '\\echo a', '-c', 'SELECT 1', '-f', 'FILE', '-c', 'SELECT 2'],

@@ -178,7 +178,10 @@ async function run(client: Client, statements: readonly string[], queryMode?: 'e
 
 const MARKS = 'SELECT count(*) FROM marks';
 
-/** Runs the statements. Returns their result and the number of new rows in `marks` that the client then sees. */
+/**
+ * Runs the statements. Returns their result, and how many rows they added to the table `marks`, as seen by the same
+ * client afterwards.
+ */
 async function outcome(client: Client, statements: readonly string[], queryMode?: 'extended'): Promise<string> {
   const before = Number(await run(client, [MARKS]));
   const result = await run(client, statements, queryMode);
@@ -198,8 +201,9 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
       const isSimple = statements.some((text) => !text.startsWith('DO') && text.includes(';'));
       for (const queryMode of isSimple ? [undefined] : [undefined, 'extended' as const]) {
         const expected = await outcome(primary, statements, queryMode);
-        // Commit an empty transaction on the primary. The client's next read on the replica then waits for all earlier
-        // WAL, which includes the writes of the session `primary`.
+        // Make the client commit an empty transaction on the primary. The pool lets a client read its own writes, so
+        // the client's next read waits until the replica has replayed all earlier WAL. That includes the writes of the
+        // session `primary`.
         await client.query('BEGIN READ WRITE; COMMIT');
         assert.equal(await outcome(client, statements, queryMode), expected, `${queryMode}: ${statements.join(' | ')}`);
       }
@@ -327,7 +331,8 @@ test('a statement that has contacted another server is not executed again on the
   await platform.psql('CREATE EXTENSION dblink; CREATE TABLE calls (n int)');
   const call = `dblink_exec('${platform.connectionString}', 'INSERT INTO calls VALUES (1)')`;
   await withClient(async (client) => {
-    await client.query('BEGIN READ WRITE; COMMIT'); // Makes the next read wait until the replica has the extension.
+    // After this commit on the primary, the client's next read waits until the replica has the dblink extension.
+    await client.query('BEGIN READ WRITE; COMMIT');
     await assert.rejects(client.query(`SELECT ${call}, mark()`), { code: '25006', hint: /another server|dblink/ });
   });
   assert.equal(await platform.psql('SELECT count(*) FROM calls'), '1');

@@ -56,8 +56,8 @@ test(`random pipelines get the responses of plain Postgres (seed ${SEED}, ${ROUN
       // End the round if a transaction has failed. A later Execute could run the portal of the failed Query, and stock
       // Postgres would then read freed memory.
       if (answers[0]!.includes('Z E') && messages.some((bytes) => bytes[0] !== QUERY)) break;
-      // Let a second client change a setting and run a query between the batches. That must not affect the first
-      // client.
+      // Let a second pooled client change a setting and run a query between the first client's pipelines. That must not
+      // affect the first client.
       through[1]!.send(encodeMessage('Q', cstring(`SET application_name = 'stranger'; SELECT 1`)));
       await through[1]!.until(1);
     }

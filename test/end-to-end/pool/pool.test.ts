@@ -94,8 +94,8 @@ test("pg_cancel_backend with a pooled client's process ID works only for the sam
     assert.equal(await ask(other, values), true);
     await sleeping;
   }
-  // Wait until pg_cancel_backend finds no backend for `slow`. That client keeps its server connection until Postgres
-  // has closed the cancel request's connection.
+  // Repeat pg_cancel_backend until it finds no backend for the client `slow`. The pool releases that client's backend
+  // only after Postgres has closed the connection that carried the cancel request.
   while (await ask(other));
   await Promise.all([slow, other, eve].map((client) => client.end()));
 });

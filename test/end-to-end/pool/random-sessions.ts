@@ -116,9 +116,10 @@ const PREPARED = {
 const COPIES: readonly (readonly [string, number])[] = [
   ['COPY public.loaded FROM STDIN', 1],
   ['COPY public.loaded FROM STDIN', 1],
-  ['COPY public.deferred FROM STDIN', 1], // This COPY fails at commit.
-  ['COPY public.missing FROM STDIN', 1], // This COPY fails before CopyInResponse.
-  ['COPY public.loaded FROM STDIN (FREEZE)', 1], // This COPY fails after CopyInResponse, before reading data.
+  ['COPY public.deferred FROM STDIN', 1], // The COPY into `deferred` fails at commit.
+  ['COPY public.missing FROM STDIN', 1], // The COPY into `missing` fails before CopyInResponse.
+  // The COPY with FREEZE fails after CopyInResponse, before reading data.
+  ['COPY public.loaded FROM STDIN (FREEZE)', 1],
   ['COPY public.loaded FROM STDIN; SELECT 1; COPY public.loaded FROM STDIN', 2],
   ['COPY (SELECT 6 / n FROM generate_series(3, 0, -1) AS n) TO STDOUT', 0],
   ['COPY (SELECT 1) TO STDOUT', 1],
@@ -143,7 +144,10 @@ export class RandomSteps {
     return from[this.random(from.length)]!;
   }
 
-  /** Returns the next random messages. They leave no COPY and no batch unfinished. */
+  /**
+   * Returns the next random protocol messages. They finish every COPY that they start, and every extended-query
+   * sequence ends with a Sync.
+   */
   next(isInTransaction: boolean): Buffer[] {
     if (isInTransaction && this.random(4) === 0) return this.#statement(this.pick(['COMMIT', 'COMMIT', 'ROLLBACK']));
     const messages = this.pick([

@@ -48,8 +48,8 @@ export class TwinSession {
 
   /**
    * Sends the messages on the direct and the pooled connection, asserts that the responses are the same, and returns
-   * them. The pool gets the bytes in two parts, divided at `cutAt`. The messages must not leave a COPY unfinished, or a
-   * failed batch without its Sync.
+   * them. The pool gets the bytes in two parts, divided at `cutAt`. The messages must finish every COPY, and a Sync
+   * must follow any extended-query message that fails.
    */
   async run(messages: readonly Buffer[], cutAt = 0): Promise<string[]> {
     const bytes = Buffer.concat(messages);

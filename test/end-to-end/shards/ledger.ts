@@ -46,7 +46,10 @@ export class LedgerWriters {
     this.#running.catch(() => {}); // Avoid an unhandled rejection. `stop` reports a writer's error.
   }
 
-  /** Waits until both writers have committed again, and returns the acknowledged counts. */
+  /**
+   * Waits until the writer of payments and the writer of rates have each committed again. Returns the number of
+   * acknowledged commits of each.
+   */
   async progress(): Promise<Counts> {
     const { payments, rates } = this.acknowledged;
     const hasAdvanced = () => this.acknowledged.payments > payments && this.acknowledged.rates > rates;
@@ -61,8 +64,9 @@ export class LedgerWriters {
 }
 
 /**
- * Asserts that every commit is visible for all shard key values, that at least the acknowledged commits counted in
- * `atLeast` are present, and that no ID is used twice. Closes the client.
+ * Asserts that no commit is partial: every shard key value must show the same number of payments and the same version
+ * of the `rates` table. Also asserts that both numbers reach the acknowledged counts in `atLeast`, and that no ID is
+ * used twice. Closes the client.
  */
 export async function assertWhole(client: Client, atLeast: Counts): Promise<void> {
   const text = `SELECT balance, version, ARRAY(SELECT id FROM entries WHERE tenant_id = $1) AS ids
@@ -80,8 +84,8 @@ export async function assertWhole(client: Client, atLeast: Counts): Promise<void
 }
 
 /**
- * Asserts that the sharded database accepts one more payment and rate update, and is consistent afterwards. Closes the
- * client.
+ * Asserts that the sharded database accepts one more commit of each of the workload's transactions (a payment and an
+ * update of `rates`), and is consistent afterwards. Closes the client.
  */
 export async function assertWritable(client: Client): Promise<void> {
   await client.query('SET strata.multi_shard = on');

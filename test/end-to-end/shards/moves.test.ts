@@ -156,7 +156,10 @@ test('a running read completes although undoing a split removes its shard', asyn
   await client.end();
 });
 
-/** The steps of a split and of an undo. The last step of each comes after the new layout was stored. */
+/**
+ * The steps at which the test pauses a shard split, and the undoing of a split. The last step of each comes after the
+ * new shard layout was stored.
+ */
 const STEPS = {
   split: ['drainWrites', 'adopt', 'drainReads', 'drainReads assign'],
   undo: [

@@ -8,7 +8,7 @@ import { TwinSession } from '../pool/twin-session.ts';
 export class TwinDatabases {
   readonly platform: TestPlatform;
   readonly oracleUrl: string;
-  /** The connection string of the sharded database. Set by `shard`. */
+  /** The connection string of the sharded database. It is empty until the method `shard` has run. */
   url = '';
   #shardCount = 1;
 

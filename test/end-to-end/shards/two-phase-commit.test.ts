@@ -19,7 +19,10 @@ let round = 100;
 
 interface Work {
   write(client: Client): Promise<unknown>;
-  /** Returns a query whose result is 1 if the effect of `write` is visible on the tenant's shard, and otherwise 0. */
+  /**
+   * Returns a query whose result is 1 if the effect of `write` is visible on the shard that owns the shard key value
+   * `tenant`, and otherwise 0.
+   */
   count(tenant: number): string;
 }
 
@@ -181,8 +184,9 @@ test('the home shard prunes two-phase commit decisions, except those that a shar
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);
-  // Simulate a router that died after the home shard stored the commit decision. The platform's next poll prunes old
-  // decisions before the prepared transaction counts as abandoned. It must keep this transaction's decision.
+  // Simulate a router that died during a two-phase commit, after the home shard stored the commit decision. The
+  // platform's next periodic check deletes old decisions, but does not yet treat the prepared transaction as abandoned.
+  // It must keep this transaction's decision, so that the transaction can be committed later.
   await home!.query(`BEGIN; INSERT INTO strata_shards.commits SELECT 'strata shards ' || generate_series(1, 100)`);
   await other!.query(
     `BEGIN; INSERT INTO public.journal VALUES (${shards[2]!.tenant}, -1); PREPARE TRANSACTION 'strata shards 7'`,

@@ -1,4 +1,7 @@
-/** Runs a few rounds of log-faults.ts. For many, run `bin/node test/end-to-end/storage/log-faults.ts --rounds 200`. */
+/**
+ * Checks that no acknowledged commit is lost in a few rounds of random faults, such as crashes and network partitions.
+ * For many rounds, run `bin/node test/end-to-end/storage/log-faults.ts --rounds 200`.
+ */
 import { test, type TestContext } from 'node:test';
 import { testsAll } from '../../extent.ts';
 import { type FaultOptions, type FaultReport, runFaults } from './log-faults.ts';

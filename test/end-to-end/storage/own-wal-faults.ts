@@ -203,7 +203,7 @@ class World {
         this.#stopSafekeeper();
         await sleep(2 * pauseMs);
         await platform.killEverything();
-        // Ignore the failure of this start, which the test kills on purpose.
+        // Ignore the failure of this platform start, because the test kills the platform while it starts.
         const starting = platform.start().catch(() => {});
         await sleep(200 + 4 * pauseMs);
         await platform.killEverything();
@@ -311,8 +311,8 @@ class World {
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
       if (this.#random() >= retained) {
-        // Simulate a lost write with garbage only if it covers a whole disk sector. The sector in which the last flush
-        // ended had zeros after that position, so a lost write leaves zeros there.
+        // Fill a lost WAL write with garbage only if it covers a whole disk sector. The sector in which the last flush
+        // ended already has zeros on disk after that position, so a lost write must leave zeros there.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');
         writeSync(file, Buffer.alloc(nextLsn - lsn, isOther ? 0xa5 : 0), 0, nextLsn - lsn, lsn - segmentStart(lsn));

@@ -42,7 +42,10 @@ const HOST = '127.0.0.1';
 const PG_VERSION: PgVersion = 17;
 const SCALE = Number(process.env['STRATA_TEST_PAGES_SCALE'] ?? 1);
 const TRANSACTIONS = Number(process.env['STRATA_TEST_PAGES_TRANSACTIONS'] ?? 150);
-/** Besides each page's last image, one in this many of the earlier images is compared, to check reads at past LSNs. */
+/**
+ * The test compares the last WAL image of each page with the pageserver's page. To check reads at past LSNs, it also
+ * compares every Nth earlier image, where N is this value.
+ */
 const PAST_EVERY = 20;
 const SPGIST_METAPAGE = 0;
 /**
@@ -54,7 +57,7 @@ const SPGIST_LAST_USED_END = SPGIST_LAST_USED_AT + 8 * 8;
 /** Number of blocks at each end of a relation that the final comparison reads. */
 const SAMPLE_BLOCKS = 40;
 
-/** For each access method, the resource manager whose page masks apply. */
+/** For each access method, the WAL resource manager that defines which page bytes a comparison ignores. */
 const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   heap: RM_HEAP,
   btree: RM_BTREE,
@@ -179,7 +182,8 @@ describe("after a pgbench run, the pageserver's pages equal those of Postgres", 
           ]);
           const theirs = rows[0]!.page;
           const { spc, db, rel } = relation;
-          // Request the page at its own LSN if that is later, because a query may have pruned it after `endLsn`.
+          // Ask the pageserver for the page at the LSN in the header of Postgres' copy, if that is later than `endLsn`.
+          // A query may have pruned the page since `endLsn`.
           const lsn = Math.max(endLsn, pageLsn(theirs));
           const ours = await pageserver.getPages(timeline.timelineId, { spc, db, rel, fork }, blk, 1, lsn);
           if (relation.rmid === RM_SPGIST && blk === SPGIST_METAPAGE) forgetLastUsedPages(ours, theirs);
