@@ -42,7 +42,7 @@ async function scaleToZero(database: Database): Promise<void> {
   await release.waitUntilDeleted(pod);
 }
 
-test('a wake claims a spare pod, and the pool is refilled', async () => {
+test('a wake claims a spare pod, and a new spare pod replaces it', async () => {
   const spares = (await release.spares()).map(nameOf);
   const database = await createWithRow('claim');
   const pod = await release.podOf(database);

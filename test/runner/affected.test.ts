@@ -42,7 +42,7 @@ test('a changed module selects the tests that import it, also through other test
   assert(!importersOf('src/merge/commit-point.ts').includes(endToEnd('storage/scrub')));
 });
 
-test('a shim change selects the project owner and pool tests on every Postgres major version', () => {
+test('a shim change selects the privilege and pool tests on every Postgres major version', () => {
   for (const others of [[], ['package.json']]) {
     const { onEveryMajor } = affectedBy(['src/compute/shim/shim.h', ...others], files);
     for (const name of ['compute/owner', 'pool/pool', 'pool/pool-sessions'])
@@ -51,7 +51,7 @@ test('a shim change selects the project owner and pool tests on every Postgres m
   assert.deepEqual(affectedBy(['src/compute/compute.ts'], files).onEveryMajor, []);
 });
 
-test('checking the test selection table finds unselected tests and entries without files', () => {
+test('the test selection check reports tests that no change selects, and stale paths', () => {
   assert.deepEqual(tableViolations(files), []);
   assert.match(tableViolations([...files, endToEnd('new/area')]).join('\n'), /^\S+new\/area.test.ts: no row .*$/);
   assert.deepEqual(tableViolations(files, [...ROWS, { paths: ['src/moved/'], tests: ['test/gone/'] }]), [

@@ -35,7 +35,7 @@ for (const [kind, code, expected] of [
   ['a file that does not load', `throw Error('why')`, /why/],
   ['a killed process', `test('a'); setTimeout(() => process.kill(process.pid, 'SIGKILL'), 50)`, /SIGKILL/],
 ] as const) {
-  test(`${kind} is a failure, and the report shows its cause`, async (t) => {
+  test(`the test report counts ${kind} as a failure, and shows its cause`, async (t) => {
     const output = await reportOn(t, code);
     assert.match(output, expected);
     assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs: .*\n {4}\S[^]*\d+ passed, 1 failed/);

@@ -309,7 +309,7 @@ describe('proxies reach computes through the gateways of the agents', () => {
     }
   });
 
-  test('peers without a ticket are disconnected, and do not block other clients', async () => {
+  test('a gateway drops connections without a ticket, and keeps serving other clients', async () => {
     assert.equal(await readBytes(knock(Buffer.alloc(1024 * 1024, 1)), 1), undefined);
     const { port } = network.agents[1]!.door;
     const silent = Array.from({ length: 520 }, () => connect({ host: HOST, port, localAddress: '127.0.0.9' }));

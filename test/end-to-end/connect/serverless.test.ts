@@ -143,7 +143,7 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
     await assert.rejects(neon.neon(changed({ pathname: 'none' }))`SELECT 1`, { code: '3D000' });
   });
 
-  test('an HTTP batch is atomic, and uses the requested isolation level', async () => {
+  test('a multi-query HTTP request is atomic, and uses the requested isolation level', async () => {
     const sql = neon.neon(url);
     const show = (name: string) => sql.query(`SELECT current_setting('${name}') AS value`);
     const [isolation, readOnly, deferrable] = await sql.transaction(
@@ -268,7 +268,7 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
     );
   });
 
-  test('a long batch is atomic, and is aborted when its client disconnects', async () => {
+  test('a large multi-query HTTP request is atomic, and aborts if its client disconnects', async () => {
     await direct.query('CREATE TABLE batched (id int PRIMARY KEY)');
     const inserts = Array.from({ length: 5000 }, (_, id) => ({
       query: 'INSERT INTO batched VALUES ($1)',

@@ -101,7 +101,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       imported = await platform.cliJson(['import', '--pgdata', server.dataDir, '--name', `from-${version}`]);
     });
 
-    test("no imported object is owned by Strata's role, even in a no-connections database", async () => {
+    test("Strata's role owns no imported object, even in a database that refuses connections", async () => {
       assert.doesNotMatch(imported.notes.join('\n'), /still owned/);
       await assertNothingIsLeft(imported.connection_uri);
       const closed = imported.connection_uri.replace('/shop', '/closed');

@@ -289,7 +289,7 @@ test('a merge carries column collations, and keeps column grants beside table gr
   assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
 });
 
-test('a merge conflicts if a column was replaced by a converted copy, not on DROP EXPRESSION', async () => {
+test('replacing a column with a converted copy is a merge conflict; DROP EXPRESSION is not', async () => {
   await sides(
     'converted',
     'CREATE TABLE prices (id int PRIMARY KEY, price int, twice int GENERATED ALWAYS AS (2 * id) STORED); ' +
@@ -325,7 +325,7 @@ test('enum labels, tables and type changes that both sides made merge without co
   assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
 });
 
-test('a merge conflicts if both sides add a column and one renames it over an old column', async () => {
+test('a merge conflicts if both sides add a column, and one uses it to replace an old column', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
     'expanded',

@@ -65,7 +65,7 @@ test('changes merged from a branch are not merged again through its child', asyn
   for (const each of ['upper', 'lower']) await branches.delete(each);
 });
 
-test('restoring a branch to after a merge retains the merge base and renumbered IDs', async () => {
+test('a branch restored to a point after a merge retains the merge base and renumbered IDs', async () => {
   await branches.run(
     'main',
     'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts)',
@@ -115,7 +115,7 @@ test('later merges compare cherry-picked rows with their values at the cherry-pi
   await branches.delete('picking');
 });
 
-test('a cherry-pick becomes the merge base only for the cells that it changed', async () => {
+test('a cherry-pick advances the merge base only for the cells that it changed', async () => {
   await branches.run(
     'main',
     'CREATE TABLE cells (id int PRIMARY KEY, likes int, tags jsonb); INSERT INTO cells ' +

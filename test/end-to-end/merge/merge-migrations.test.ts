@@ -191,7 +191,7 @@ test('merging the migrations of real tools needs no superuser and reads only cha
 });
 
 test(
-  `two merges of migrations, then a merge back, give equal branches (seeds from ${SEED})`,
+  `two branches are equal after merging migrations both ways (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('rounds', async (batch, target) => {
@@ -215,7 +215,7 @@ test(
 );
 
 test(
-  `merging new rows and a migration equals writing, then migrating (seeds from ${SEED})`,
+  `merging row writes with a migration equals running both in order (seeds from ${SEED})`,
   { skip: unlessAll },
   async (t) => {
     const tally = await inBatches('beside', async (batch, first, index) => {

@@ -45,7 +45,7 @@ async function keep(t: TestContext, sql: string): Promise<() => Promise<unknown>
   return () => client.query('ROLLBACK');
 }
 
-test('a merge that blocks a client rolls back, retries, and still reports its notes', async (t) => {
+test("a merge that blocks a client rolls back and retries, and keeps its result's notes", async (t) => {
   await changeBoth('once');
   await branches.run('once', "ALTER TYPE mood ADD VALUE 'better'");
   const before = await likes();
@@ -118,7 +118,7 @@ test("readers do not queue behind a merge's schema change that waits for a table
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
-test('with --max-wait, a merge finds conflicts on a copy, without locking the target for DDL', async (t) => {
+test('a merge with --max-wait finds conflicts on a copy of the target, before taking DDL locks', async (t) => {
   await branches.create('rehearsed');
   await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
   await platform.psql(`UPDATE late SET name = 'ours'`);

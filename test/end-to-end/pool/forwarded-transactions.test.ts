@@ -302,7 +302,7 @@ test('a prepared read runs on the primary only while the default isolation is se
   });
 });
 
-test('a write is not forwarded if the primary would miss READ ONLY or an earlier SET', async () => {
+test('a replica rejects a write if forwarding it would lose READ ONLY or an earlier SET', async () => {
   await withClient(async (client) => {
     for (const start of [
       ['BEGIN', `SELECT set_config('transaction_read_only', 'on', true)`, 'COMMIT AND CHAIN'],

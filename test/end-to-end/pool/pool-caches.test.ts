@@ -82,7 +82,7 @@ const CASES: readonly (readonly [name: string, value: string, body: string])[] =
 for (const [index, [name, value, body]] of CASES.entries()) {
   // Skip the `standard_conforming_strings` case from Postgres 19 on, which cannot turn that setting off.
   const skip = name === 'standard_conforming_strings' && postgres.installation.pgVersion >= 19;
-  test(`a function's cached plan does not keep another client's ${name} (case ${index})`, { skip }, async () => {
+  test(`a function's cached plan ignores another client's value of ${name} (case ${index})`, { skip }, async () => {
     const call = `public.case_${index}()`;
     const assignment = `${name} = '${value}'`;
     await admin.query(`CREATE FUNCTION ${call} RETURNS text LANGUAGE plpgsql AS ${escapeLiteral(body)}`);
@@ -145,7 +145,7 @@ test('the expressions of indexes and domains do not keep the settings of another
   }
 });
 
-test('after pg_reload_conf, a new pooled client gets no plan cached with old settings', async () => {
+test('after pg_reload_conf, a new pooled client reuses no query plan with old settings', async () => {
   await admin.query(`CREATE FUNCTION shown() RETURNS text LANGUAGE plpgsql
     AS $$ BEGIN RETURN decode('41', 'hex')::text; END $$`);
   const steps = [{ name: 'shown', text: 'SELECT shown()' }];

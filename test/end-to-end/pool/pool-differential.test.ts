@@ -131,7 +131,7 @@ test('a binary parameter keeps its inferred type on every server connection', as
   for (const responses of all) assert(responses.includes('C SELECT 1|'));
 });
 
-test('a new prepared statement does not reuse an older one that refers to a shadowed table', async (context) => {
+test('the pool prepares a statement again if a new table shadows the one it referred to', async (context) => {
   const [old, late, other] = (await begin(context, 3)) as [TwinSession, TwinSession, TwinSession];
   const run = [bind('count'), EXECUTE, SYNC];
   for (const client of [old, late]) await client.query('SET search_path = other, public');

@@ -104,7 +104,7 @@ for (const [name, { set, look, clean = isolated, retires = false }] of Object.en
     'in a trigger fired by a prepared statement': [`INSERT INTO things VALUES (${id})`],
   };
   for (const [way, statements] of Object.entries(ways)) {
-    test(`${name}, set ${way}, does not reach the next client`, async () => {
+    test(`session state (${name}) set ${way} does not reach the next client`, async () => {
       const one = await connect();
       if (way === 'in a function')
         await one.query(`CREATE FUNCTION quietly_${id}() RETURNS int LANGUAGE plpgsql AS $f$ ${body} $f$`);

@@ -149,7 +149,7 @@ test('a branch has each reference table write and each DDL on all shards or on n
   assert(prices.size > 1, 'the writes went on between the copies');
 });
 
-test("a restore to a point before a shard split or undo brings back that point's shards", async () => {
+test('a restore to before a shard split or its undo brings back the earlier shards', async () => {
   const shards = `${project}/branches/${mainId}/shards`;
   const beforeSplit = await mark();
   await api('POST', `${shards}/s2/split`);

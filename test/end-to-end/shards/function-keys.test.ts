@@ -121,7 +121,7 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: a trigger's queries must use the shard key of its statement`, async () => {
+  test(`${layout}: a trigger's queries must use the same shard key as the firing statement`, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       const insert = (inTrigger: string) => sql(`INSERT INTO notes VALUES (${key})`, inTrigger);

@@ -81,7 +81,7 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: a trigger can access only rows with its statement's shard key`, async () => {
+  test(`${layout}: a trigger can access only rows with the firing statement's shard key`, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       for (const [code, statements] of Object.entries(BY_KEY)) {
@@ -126,7 +126,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a reference table's cascade can write sharded rows only, and no shard key`, async () => {
+  test(`${layout}: a reference table cascade can change only sharded rows, never their keys`, async () => {
     for (const key of KEYS) {
       await rejects('ST-S004', `DELETE FROM teams WHERE id = ${key}`);
       await rejects('ST-S006', `DELETE FROM tags WHERE id = ${key}`, 'INSERT INTO queue VALUES (1)');

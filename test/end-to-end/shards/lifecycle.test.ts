@@ -63,7 +63,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test('shards with a pending cleanup suspend and wake despite an idle client', { skip: unlessAll }, async () => {
+test('shards that still hold moved rows suspend and wake despite an idle client', { skip: unlessAll }, async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();

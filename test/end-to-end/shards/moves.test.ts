@@ -69,7 +69,7 @@ test('clients see no error during shard splits, cleanups and undos', { skip: noP
   context.diagnostic(`${count} transactions of pgbench, and ${ledger.acknowledgedCount} of the other clients`);
 });
 
-test('DDL or a reference table delete aborts undoing a shard split, but other writes do not', async () => {
+test('undoing a shard split fails on concurrent DDL or reference table deletes, not other writes', async () => {
   const undo = `${await haveShards(2)}/undo`;
   ledger.start();
   for (const sql of [
@@ -129,7 +129,7 @@ test('undoing a shard split keeps the last version of a row that a trigger updat
   assert.equal(await shop.sql(`SELECT version FROM drafts WHERE tenant_id = ${UPPER_TENANT} AND id = 0`), '3');
 });
 
-test("reading rows that a split's undo moved after the transaction's snapshot fails with 40001", async () => {
+test('reading rows fails with 40001 if undoing a split moved them after the MVCC snapshot', async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.change('cleanup');
   const client = await shop.connect();
@@ -180,7 +180,7 @@ for (const kind of ['split', 'undo'] as const) {
       // Skip this case, because the target shard is not running yet at this step of a split.
       if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue;
       const skip = !ALWAYS_RUN.has(`${kind} ${step} ${victim}`) && unlessAll;
-      test(`nothing is lost if the ${victim} is killed at "${step}" of the ${kind}`, { skip }, async () => {
+      test(`no write is lost if the ${victim} is killed at step "${step}" of a shard ${kind}`, { skip }, async () => {
         const last = await haveShards(kind === 'split' ? 1 : 2);
         const shards = await shop.shards();
         const [homeId, sourceId] = [shards[0]!.endpoint_id!, shards.at(-1)!.endpoint_id!];

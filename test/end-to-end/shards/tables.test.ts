@@ -86,7 +86,7 @@ for (const [name, statements] of Object.entries(ON_OUTDATED_ROWS)) {
     twins.withTwin((twin) => succeed(twin, ...statements)));
 }
 
-test("row security blocks a scatter read only if the role's policy could raise an error", async () => {
+test('a scatter read is rejected only if a row security policy in effect could raise an error', async () => {
   await rejects('SET strata.scatter = on; SET ROLE reader; TABLE secrets', /ST-S017.*policy of table/);
   await twins.withTwin((twin) =>
     succeed(twin, 'SET strata.scatter = on', 'TABLE secrets ORDER BY k', 'SET ROLE reader', 'TABLE notes ORDER BY k'),

@@ -42,7 +42,7 @@ describe('commits continue and the pageserver recovers when its disk fails', () 
     ['no space', 'ENOSPC'],
     ['failing fsync', 'EIO'],
   ] as const satisfies readonly (readonly [Fault, string])[]) {
-    test(`${fault}: commits continue, and a flush reports the cause and later recovers`, async (context) => {
+    test(`pageserver disk fault "${fault}": commits continue, and flushes report it and recover`, async (context) => {
       if (platform === undefined || disk === undefined) return context.skip('there is no C compiler');
       await commit();
       disk.fail(fault);

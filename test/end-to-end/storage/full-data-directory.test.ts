@@ -106,7 +106,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       await deletePermanently(branch);
     });
 
-    test("a branch reset deletes its compute's cache; the storage report names snapshots", async () => {
+    test('resetting a branch deletes its compute cache, and the storage report labels snapshots', async () => {
       const branch = await createBranch('reset');
       const path = `${project}/branches/${branch.id}`;
       await platform.psql('SELECT * FROM t', branch.uri);
