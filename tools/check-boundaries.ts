@@ -86,8 +86,8 @@ function whyForbidden(path: string, target: string): string | undefined {
 }
 
 /**
- * Returns the entry of `order`, a directory's import order, that a file belongs to. That is the file's subdirectory, or
- * else its own name if that is listed, or else `.`.
+ * Returns the entry that represents a file in `order`, the list of a directory's contents in allowed import order. The
+ * entry is the file's subdirectory if it is in one. Otherwise it is the file's name if `order` lists that, or else `.`.
  */
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');

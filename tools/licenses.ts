@@ -1,6 +1,6 @@
 /**
- * Collects the licences of the libraries in a bundle, which must accompany every copy: each library's name, version,
- * licence and licence texts.
+ * Collects the name, version, licence and licence texts of each library in a JavaScript bundle. Every copy of the
+ * bundle must include these notices.
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
