@@ -142,7 +142,7 @@ describe('the Helm chart renders valid and secure manifests', { skip: noHelm }, 
     assert.deepEqual(byAddress(full), [PRIVATE_SERVER]);
   });
 
-  test("the compute pods' revision changes with their image and settings, not the spare count", () => {
+  test("a compute pod's revision annotation depends on image and settings, not the spare count", () => {
     const revision = (objects: Manifest[]) => pod(objects, 'compute').metadata.annotations!['strata/revision'];
     const revisionWith = (values: Values) => revision(renderChart({ ...TRIAL, ...values }));
     assert.equal(revisionWith({ compute: { spares: 0, resources: { limits: { cpu: 2 } } } }), revision(trial));
@@ -150,7 +150,7 @@ describe('the Helm chart renders valid and secure manifests', { skip: noHelm }, 
     assert.notEqual(revisionWith({ compute: { walLimit: '1GB' } }), revision(trial));
   });
 
-  test('the chart passes the proxy address, and large numbers as plain integers, to control', () => {
+  test('the chart gives the control plane the proxy address, and numbers without exponents', () => {
     const variable = (objects: Manifest[], name: string) =>
       pod(objects, 'control').spec.containers[0]!.env!.find((each) => each.name === name)?.value;
     assert.equal(variable(trial, 'STRATA_PROXY_ADDRESS'), 'strata-proxy.db.svc:5432');
