@@ -430,7 +430,8 @@ export class Control implements WakeService {
       // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
       // start applies them.
       case 'apply_config':
-      // Only close this operation record. The interrupted branch deletion itself is resumed under a new one.
+      // For an interrupted branch deletion, only mark the operation as finished. The deletion is resumed separately, as
+      // a new operation.
       case 'delete_timeline':
         operations.finish(operation.id);
         break;

@@ -31,7 +31,7 @@ import { Consumption } from './usage/consumption.ts';
 import { MetricHistory } from './usage/metric-history.ts';
 
 export interface ControlRoleConfig {
-  /** The metadata database. Stopping the role does not close it. */
+  /** The metadata database. The caller must close it, because stopping the control plane does not. */
   readonly metadata: Metadata;
   readonly dataDirectory: string;
   readonly storage: Storage;

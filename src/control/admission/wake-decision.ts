@@ -19,7 +19,10 @@ export interface WaitingWake {
 
 export interface WakeInput<Wake extends WaitingWake> {
   readonly memory: HostMemory;
-  /** Endpoints that were admitted and are starting. `memory` does not include their computes until they run. */
+  /**
+   * The endpoints whose wakes were granted memory and whose computes are still starting. `memory` does not count these
+   * computes until they run.
+   */
   readonly startingIds: readonly string[];
   /** The queued wakes, in order of arrival. */
   readonly waiting: readonly Wake[];

@@ -27,8 +27,8 @@ const SLOW_SUSPEND_MS = 3_000;
 /** Maximum number of endpoints that are suspended concurrently to free memory. Each suspend writes a checkpoint. */
 const SUSPENDS_MAX = 8;
 /**
- * For this long after a restore or a crash, a client's wake of the endpoint counts as a restart, which has priority in
- * the wake queue.
+ * For this long after a restore or a crash has stopped an endpoint's compute, a wake of that endpoint has priority in
+ * the queue of wakes that wait for memory.
  */
 const RESTART_MS = 60_000;
 
@@ -135,8 +135,9 @@ export class WakeQueue {
   }
 
   /**
-   * Runs work that needs several computes at once. Such operations would deadlock if each held some computes and waited
-   * for memory for the rest. The oldest operation may therefore exceed the memory limit.
+   * Runs an operation that needs several computes at once, such as a merge. Two such operations could deadlock, each
+   * holding some computes while it waits for memory to start the rest. To prevent this, the oldest operation may start
+   * computes beyond the host's memory limit.
    */
   async together<T>(work: () => Promise<T>): Promise<T> {
     const outer = this.#currentOperation.getStore();
@@ -151,8 +152,9 @@ export class WakeQueue {
   }
 
   /**
-   * If the caller is part of an operation that needs several computes at once, such as a merge, records that the
-   * operation needs this endpoint. The record also applies if another caller has already queued the endpoint's wake.
+   * If the caller runs inside an operation that needs several computes at once, such as a merge, records that the
+   * operation needs this endpoint. The endpoint's wake then counts as part of the operation, even if another caller has
+   * already queued it.
    */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);
@@ -171,8 +173,8 @@ export class WakeQueue {
   }
 
   /**
-   * Admits the wakes that fit, and suspends idle computes if memory is short. Must be called periodically, because
-   * running computes grow.
+   * Starts the queued wakes for which there is enough memory, and suspends idle computes if memory is short. Must be
+   * called periodically, because the memory use of running computes grows.
    */
   check(): void {
     this.#isCheckDue = true;
@@ -228,8 +230,9 @@ export class WakeQueue {
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
     }
-    // With several hosts, suspend computes because of the shortage summed over all hosts only if a wake is waiting.
-    // Each host's own shortage was handled above, and a suspend on one host frees no memory on another.
+    // In a multi-host cluster, each host's own memory shortage was handled above. Suspend further computes for the
+    // shortage of the cluster as a whole only if a wake is waiting, because a suspend on one host frees no memory on
+    // another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 

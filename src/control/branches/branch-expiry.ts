@@ -29,8 +29,8 @@ export function expiryAt(text: string | null | undefined, nowMs: number): Expiry
 }
 
 /**
- * Returns the expiration of a branch whose data was replaced. Its time to live restarts, but ends no later than its
- * parent's.
+ * Returns a branch's new expiration after its data was replaced, as by a restore. The time to live starts again from
+ * now, but the branch expires no later than its parent.
  */
 export function renewedExpiry(metadata: Metadata, branch: BranchRow, nowMs: number): Expiry {
   const { ttl_seconds: ttlSeconds } = branch;

@@ -46,7 +46,7 @@ export interface PointInHistory {
   readonly keeper: BranchRow;
   /** The LSN of the point in history, which is always the end of a WAL record. */
   readonly lsn: Lsn;
-  /** True if the point was the head of the branch when it was resolved. */
+  /** True if this point in history was the branch's head at the time of the lookup. */
   readonly isHead: boolean;
   /** The requested time, if the point was given as a time. */
   readonly timestampUs?: number;
@@ -237,7 +237,10 @@ export class BranchPoints {
     return { branch: owner, lsn: Math.max(ownLsn, owner.ancestor_lsn) };
   }
 
-  /** Returns the branch or its nearest ancestor whose timeline was created by a major upgrade. */
+  /**
+   * Searches the branch and then its ancestors, and returns the first whose timeline was created by a major version
+   * upgrade.
+   */
   lastUpgrade(branch: BranchRow): BranchRow | undefined {
     let each: BranchRow | undefined = branch;
     while (each?.upgraded_lsn === null) each = this.#ancestorOf(each);

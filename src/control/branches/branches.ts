@@ -176,8 +176,8 @@ export class Branches {
   }
 
   /**
-   * Returns the current row of a branch that was read as `before`, ahead of an `await`. Throws `conflict` if a snapshot
-   * restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
+   * Reads a branch's metadata row again after an `await`; `before` is the row as read earlier. Throws `conflict` if a
+   * snapshot restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
    */
   refuseReplaced(before: BranchRow): BranchRow {
     const branch = this.ready(before.project_id, before.id);
@@ -209,8 +209,8 @@ export class Branches {
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
-    // For a user's branch, find a consistent position in every shard. An internal branch, such as the one for a schema
-    // diff, copies only the home shard, so one position is enough.
+    // When creating a user's branch, find a consistent branch point in every shard of the parent. An internal branch,
+    // such as one for a schema diff, copies only the home shard, so it needs only that shard's branch point.
     const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
       rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
@@ -452,8 +452,8 @@ export class Branches {
     const { tenant_id: tenantId } = metadata.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
       for (const shard of retainedShards(metadata, branch)) this.remove(shard);
-      // Discard the compute's unsent WAL. On a full disk the safekeepers could not store it, and the deletion would
-      // wait for the very space that it should free.
+      // Discard any WAL that the branch's compute has not yet sent to the safekeepers. On a full disk they could not
+      // store it, so the deletion would wait for the space that it is meant to free.
       await this.#context.computeFiles.discardWal(branch.timeline_id);
       const endpoints = metadata.all(endpointIdsOf(branch.id));
       await Promise.all(endpoints.map((endpoint) => this.#endpoints.lifecycle.destroyCompute(endpoint.id)));

@@ -27,7 +27,7 @@ export function allocateSequenceOffset(metadata: Metadata, projectId: string): n
   return metadata.get(take)!.ids_taken;
 }
 
-/** Returns the sequence offset that the branch had at the given LSN. */
+/** Returns how many steps ahead the disjoint sequences option had moved the branch's sequences at the given LSN. */
 export function sequenceOffsetAt(
   metadata: Metadata,
   { timeline_id: timelineId, ids_ahead: current }: BranchRow,

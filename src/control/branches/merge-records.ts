@@ -46,7 +46,10 @@ export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boo
  */
 const COUNTERPARTS_RETAINED = 20;
 
-/** Returns the merge's mapping between the schema objects of source and target, or undefined if none is stored. */
+/**
+ * Returns the mapping that a past merge stored, from each schema object of its source branch to the same object in its
+ * target branch. Returns undefined if none is stored.
+ */
 export function counterpartsOf(metadata: Metadata, sequence: number): Counterparts | undefined {
   const { counterparts } =
     metadata.get(db.selectFrom('merges').select('counterparts').where('sequence', '=', sequence)) ?? {};
@@ -169,11 +172,14 @@ export interface MergeRecord {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly from_lsn: Lsn;
-  /** The target branch's head LSN when the merge began. Absent if an earlier Strata release began the merge. */
+  /** The head LSN of the target branch when the merge began. Absent in records that an earlier Strata release wrote. */
   readonly into_lsn?: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];
-  /** The merge's mapping between the schema objects of source and target, by database name. */
+  /**
+   * For each database name, the mapping from each schema object in the source branch to the same object in the target
+   * branch.
+   */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
   /** For each entry of `databases`, the rows that the merge cherry-picked or gave new IDs. */
   readonly remembered?: readonly (readonly RememberedTable[])[];

@@ -67,8 +67,8 @@ export class ShardCopies {
   }
 
   /**
-   * Fences the timelines of a stopped branch and its shards. When this resolves, the pageserver has all their commits,
-   * and no more can be made.
+   * Ends all writes to the timelines of a stopped branch and its shards. When this resolves, the pageserver has all
+   * their commits, and no more can be made.
    */
   endWrites(home: BranchRow): Promise<void> {
     const { metadata, storage } = this.#context;
@@ -76,9 +76,9 @@ export class ShardCopies {
   }
 
   /**
-   * Replaces the endpoints of two branches' shards with new ones, so that a router with a stale layout cannot reach the
-   * shards through the old endpoints. Call it in the metadata transaction that swaps the two branches' data. Each new
-   * endpoint copies its options from the endpoint of the other branch's shard with the same name.
+   * Replaces the endpoints of the shards of two branches with new endpoints, so that a router with a stale shard layout
+   * cannot reach the shards. Call it in the metadata transaction that swaps the data of the two branches. Each new
+   * endpoint copies its options from the shard of the same name in the other branch.
    */
   afterExchange(firstId: string, secondId: string): void {
     const { metadata } = this.#context;

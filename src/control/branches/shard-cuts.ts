@@ -33,7 +33,7 @@ export interface ShardPoint {
 export interface ShardCut {
   readonly layout: Layout;
   readonly timeUs: number;
-  /** The position in the history of each shard of `layout`, except the home shard. */
+  /** One position in history for each shard of `layout`, except the home shard. */
   readonly points: readonly ShardPoint[];
   readonly isHead: boolean;
 }
@@ -75,8 +75,8 @@ export class ShardCuts {
   }
 
   /**
-   * Returns a consistent point in each shard of a sharded snapshot. A snapshot is never written, so each shard's branch
-   * point serves as that point.
+   * Returns the positions from which the shards of a snapshot are copied. A snapshot is never written, so the branch
+   * points of its shards are consistent with each other, and are used as these positions.
    */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
@@ -90,8 +90,8 @@ export class ShardCuts {
   }
 
   /**
-   * Throws if the branch is sharded now, or was sharded at the given time. The two can differ if a restore has replaced
-   * the branch's data since.
+   * Throws if the branch is sharded now, or was sharded at the given time. Both are checked because a restore since
+   * that time may have replaced sharded data with unsharded data.
    */
   async rejectShardedAt(
     branch: BranchRow,
@@ -106,8 +106,8 @@ export class ShardCuts {
   }
 
   /**
-   * Runs `work` while these sharded branches can neither change their shard layouts nor decide a two-phase commit. If a
-   * home shard is suspended, it is not woken just to block its commits. Instead, `work` is repeated if that shard wrote
+   * Runs `work` while the given sharded branches can neither change their shard layouts nor decide a two-phase commit.
+   * A suspended home shard is not woken to block its commits. Instead, `work` is repeated if that shard woke and wrote
    * WAL while `work` ran. Throws if a branch was restored meanwhile.
    */
   holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {

@@ -1,7 +1,8 @@
 /**
- * Serializes work on the shards of a branch. Operations, such as a split, and the shard monitor's steps run one at a
- * time. An operation can take hours, so a concurrent restore or deletion is rejected. Copies and role changes wait only
- * for the short phase in which the operation changes the layout.
+ * Serializes work on the shards of a branch. Shard operations, such as a split, and the background tasks of the shard
+ * monitor run one at a time. A shard operation can take hours, so a restore or deletion of the branch is rejected
+ * instead of waiting for it. Copying the branch or changing its roles waits only for the short phase in which the
+ * operation changes the shard layout.
  */
 import { StrataError } from '../../base/errors.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';

@@ -101,8 +101,9 @@ async function windowOf(
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // Round a timestamp down to the last commit at or before it. Uncommitted writes made between that commit and the
-    // timestamp then fall into the later change window, together with their own commit.
+    // Round a timestamp down to the last commit at or before it. Some writes between that commit and the timestamp may
+    // belong to transactions that commit later. Rounding down lists such writes in the same change window as their
+    // commit.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

@@ -39,7 +39,7 @@ export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFir
 export interface ComparedBranches {
   readonly baseLsn: Lsn;
   readonly lsn: Lsn;
-  /** Streams the differences to `reader`. Repeated calls give the same result. */
+  /** Streams the row differences between the two branches to `reader`. Repeated calls give the same result. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
   /** The endpoints and changed pages of the two compared branches, for use by a merge. */
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
@@ -78,7 +78,7 @@ export async function withComparedBranches<T>(
   });
 }
 
-/** Calls `use` with an internal branch for each of the two compared points. */
+/** Calls `use` with two internal branches, which show the two states that a diff compares. */
 export async function withPoints<T>(
   { branches, pastBranches }: DiffParts,
   projectId: string,

@@ -125,7 +125,10 @@ class Changed implements ChangedPages {
     this.files = new Set(this.#sides.keys());
   }
 
-  /** Prefetches the changed rows of user tables, up to `BLOCKS_MAX` blocks, while the computes start. */
+  /**
+   * While the computes start, asks storage in advance which rows of user tables have changed. Covers at most
+   * `BLOCKS_MAX` blocks.
+   */
   lookAhead(): void {
     let left = BLOCKS_MAX;
     for (const [file, sides] of this.#sides) {

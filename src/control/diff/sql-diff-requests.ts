@@ -35,8 +35,8 @@ export async function answerQuestion(
     .where('endpoints.id', '=', endpointId);
   const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
   if (own.kept_for !== null) {
-    // Reject a request that comes from an internal branch, to prevent recursion. A comparison reads internal branches
-    // and may run user code there, which could start another comparison.
+    // Reject a diff that SQL code requests from within an internal branch, to prevent recursion. A diff reads internal
+    // branches and may run user code in them, which could request another diff.
     throw new StrataError(
       'bad-request',
       'cannot compare branches from a point-in-time connection: connect to the current state of a branch',
@@ -54,7 +54,7 @@ export async function answerQuestion(
     const message = `branch ${branch.name} has no parent to compare with: specify another branch as base`;
     throw new StrataError('bad-request', message);
   }
-  // Run one comparison per project at a time, because each needs two computes.
+  // Run one diff per project at a time, because each diff needs two computes.
   return parts.questions.run(own.project_id, async () => {
     signal.throwIfAborted();
     const points = { branch, base: base === undefined ? beginningOf(branch) : { branchId: base.id } };

@@ -1,7 +1,7 @@
 /**
- * Serializes the changes to a branch's roles and databases, so that no change sees an older state than its predecessor.
- * A change must not overlap with a restore, or it would end up in the backup branch. A restore therefore waits for
- * running changes, and new changes are rejected until it ends.
+ * Runs the changes to a branch's roles and databases one at a time, so that each sees the result of the previous one. A
+ * change must not overlap with a restore of the branch, or it would end up in the backup branch. A restore therefore
+ * waits for running changes, and new changes are rejected until it ends.
  */
 import { StrataError } from '../../base/errors.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';

@@ -123,9 +123,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * Returns the sharding fields of a compute's specification. For a sharded branch, the job scheduler extension is
-   * removed from the preloaded libraries, because its jobs would see only one shard. A project that preloads the
-   * scheduler can get a sharded branch through a restore.
+   * Returns the sharding fields of a compute's specification. For a sharded branch, pg_cron is removed from the
+   * preloaded libraries, because its jobs would see only one shard. This case arises when a restore brings a sharded
+   * branch into a project that preloads pg_cron.
    */
   #shardOf(
     project: ProjectRow,

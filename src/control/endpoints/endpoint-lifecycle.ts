@@ -127,8 +127,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns true if the compute must not be suspended, because of a connection that the samples of its activity do not
-   * show.
+   * Returns true if the compute must not be suspended because of a client connection that activity sampling cannot see,
+   * such as one that is still authenticating.
    */
   isKeptAwake(endpointId: string): boolean {
     return this.#entering.isKeptAwake(endpointId) || this.#heldGateways.get(endpointId)?.isKeptAwake === true;
@@ -511,8 +511,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns what a compute start must await before it takes the endpoint's mutex. A read replica waits until a primary
-   * has written any WAL that it needs in order to start. A primary waits for any deleted primary of the branch to stop.
+   * Returns a promise that a compute start must await before it takes the endpoint's mutex, or undefined if there is
+   * nothing to wait for. A read replica waits until the branch has the WAL that a standby needs to start, which only a
+   * primary can write. A primary waits until any deleted primary of the branch has stopped.
    */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
@@ -605,8 +606,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Clears the endpoint's pending state only if it equals `pending`, because another state change may have been
-   * requested meanwhile.
+   * Clears the endpoint's `pending_state`, the state (active or idle) to which it is changing. Does nothing unless that
+   * equals `pending`, because another state change may have been requested meanwhile.
    */
   #clearPending(endpointId: string, pending: 'active' | 'idle'): void {
     this.#context.metadata.run(
@@ -626,7 +627,7 @@ export class EndpointLifecycle {
     try {
       this.noteStopped(endpointId);
     } catch (error) {
-      // Only log the failure to mark the endpoint as idle in the metadata. The idle monitor retries it later.
+      // If the endpoint cannot be marked as idle in the metadata, only log the error. The idle monitor retries later.
       this.#context.log.error({ endpointId, err: error }, 'could not record that a compute has stopped');
     }
   }

@@ -86,8 +86,8 @@ export class EndpointRecords {
   }
 
   /**
-   * Returns whether clients can use the endpoint. False for the endpoint of an internal branch that a diff or merge
-   * reads, whose lifetime past-branches.ts manages.
+   * Returns whether clients can connect to the endpoint. Returns false for the endpoint of an internal branch that a
+   * diff or merge reads. past-branches.ts decides when such an endpoint stops.
    */
   hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
     return timeout !== NEVER_SUSPEND || this.#context.metadata.byId('branches', branchId)?.kept_for !== PAST_BRANCH;

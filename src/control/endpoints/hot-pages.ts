@@ -15,8 +15,8 @@ export async function inheritHotPages(
   records: Pick<EndpointRecords, 'writerOf'>,
   { id, type, branch_id: branchId, suspended_at: suspendedAt }: EndpointRow,
 ): Promise<void> {
-  // Skip a primary that has been suspended before. The suspend saved a list of its most used pages, so it needs no such
-  // list from another compute.
+  // A primary that has been suspended before needs no list of hot pages from another compute, because it saved its own
+  // list at the suspend.
   if (type === 'read_write' && suspendedAt !== null) return;
   try {
     const sourceBranchId = type === 'read_only' ? branchId : metadata.byId('branches', branchId)?.parent_id;

@@ -74,8 +74,9 @@ export function balancedReplicas(metadata: Metadata, all: readonly EndpointRow[]
 }
 
 /**
- * Returns the endpoints that a pooled client may stay on: those within the minimum replica count, and any others that
- * are active. `all` is a read-only endpoint followed by its replicas.
+ * Returns the read-only endpoints that a pooled client may continue to use. `all` is a read-only endpoint followed by
+ * its extra replicas. The result has the first entries of `all`, up to the minimum replica count, and any later ones
+ * that are active.
  */
 export function stickyReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(metadata, all[0]!);

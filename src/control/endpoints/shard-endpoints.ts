@@ -1,6 +1,7 @@
 /**
- * Manages the endpoints of shards, and the shard configuration of their computes. Each shard has a read-write endpoint
- * while its home branch has any endpoint, and a read-only endpoint while its home branch has one.
+ * Manages the endpoints of shards, and the shard configuration of their computes. While a sharded branch has any
+ * endpoint, each of its shards has a read-write endpoint. While the branch has a read-only endpoint, each shard has a
+ * read-only endpoint too.
  */
 import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -69,7 +70,8 @@ export class ShardEndpoints {
   }
 
   /**
-   * Returns the shard's endpoint of this type that routers connect to, ignoring the extra replicas that scaling adds.
+   * Returns a shard's read-write or read-only endpoint, to which the shard router connects. Ignores the extra endpoints
+   * that replica scaling adds.
    */
   find(branchId: string | null, type: EndpointType): EndpointRow | undefined {
     const endpoints = branchId === null ? [] : this.#records.ofBranch(branchId);

@@ -96,8 +96,8 @@ export class ShardStarts {
     // configuration has changed since its start began, send the current one now.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
-    // A shard that a split is still creating needs no further startup steps, because it starts from a state without
-    // prepared transactions.
+    // Skip the remaining startup steps for an unsharded branch, a read replica, or a shard that a split is still
+    // creating. Such a new shard starts from a state that has no prepared transactions to resolve.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
     if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
@@ -124,8 +124,8 @@ export class ShardStarts {
   }
 
   /**
-   * Throws if the home shard has been restored since `home` was read. Its endpoint then serves another history, so it
-   * cannot say how this shard's prepared transactions were decided.
+   * Throws if a restore has replaced the home shard's data since the row `home` was read. The restored home shard no
+   * longer has the right commit decisions for the other shards' prepared transactions.
    */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { metadata } = this.#context;

@@ -180,8 +180,8 @@ export class Gateways implements RemoteGateways {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      // Release the client's admission now, without waiting for it to connect. If the compute is suspended before the
-      // proxy reaches it through the gateway, the proxy requests another wake.
+      // Stop keeping the compute awake for this client now, without waiting for it to connect. If the compute is
+      // suspended before the proxy reaches it through the gateway, the proxy requests another wake.
       admission.settled();
     }
   }

@@ -89,8 +89,8 @@ export class PinnedMergeBases {
   readonly #context: ControlContext;
   readonly #branches: Branches;
   /**
-   * The earliest time for the next attempt, for each merge base that is being pinned, failed to pin, or is no longer
-   * retained.
+   * For each merge base that is not pinned yet, the earliest time at which pinning it may be tried again. An entry
+   * exists while an attempt runs, after one has failed, or if storage no longer retains that state.
    */
   readonly #tried = new Map<string, number>();
   #nextMs = 0;

@@ -284,9 +284,9 @@ export class Restores {
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // Decide whether the state to restore is part of this branch's own history. If it comes from another branch that is
-    // sharded, equal LSNs do not prove this. They are only the home shards' LSNs, and the other shards can still
-    // differ.
+    // Decide whether the state to restore is part of this branch's own history. Equal LSNs normally prove that. They do
+    // not if the state comes from another branch that is sharded, because the LSNs describe only the home shards, and
+    // the other shards can still differ.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;

@@ -297,8 +297,9 @@ export class Snapshots {
   }
 
   /**
-   * Returns the ID of the branch that the snapshot belongs to. If a snapshot restore has replaced that branch, returns
-   * the replacement. Earlier Strata releases did not move snapshots to the replacement.
+   * Returns the ID of the branch that the snapshot belongs to. If a snapshot restore has replaced that branch with
+   * another, returns the ID of the replacement. This lookup is needed because earlier Strata releases left such a
+   * snapshot pointing at the replaced branch.
    */
   #currentBranchOf(snapshot: BranchRow): string {
     const heirs = db

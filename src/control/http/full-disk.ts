@@ -15,5 +15,7 @@ const ALLOWED_ACTIONS = /\/(api_keys|backups|collect|doctor|links|set_as_default
 export function admitOnFullDisk(request: FastifyRequest, disk: DiskMonitor | undefined): void {
   if (disk === undefined || isReadOnly(request) || disk.level === 'ok') return;
   if (!ALLOWED_METHODS.has(request.method) && !ALLOWED_ACTIONS.test(request.routeOptions.url ?? '')) throw disk.error();
-  disk.reserve.makeRoom(); // Free some of the reserved disk space for the request's change and its audit log entry.
+  // Release some of the disk space that Strata reserves for emergencies, so that the request's metadata change and its
+  // audit log entry can be written.
+  disk.reserve.makeRoom();
 }

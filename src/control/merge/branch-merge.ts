@@ -197,7 +197,7 @@ async function merge(
   };
   const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
     parts.endpoints.lifecycle.withCompute(written, ({ id }) => use(id));
-  // A preview runs the real merge on a copy of the target.
+  // A merge preview runs the real merge, but on an internal copy of the target branch.
   const withCopy = <T>(use: (endpointId: string) => Promise<T>, isUnchanged: (result: T) => boolean): Promise<T> =>
     parts.pastBranches.use(
       branch.project_id,

@@ -7,8 +7,8 @@ import type { MergeOptions } from '../../api/v2/merges.ts';
 import { unquoted } from '../../postgres/sql-text.ts';
 
 /**
- * A merge request's rule overrides a default rule for the same table or column, even if only the default rule names the
- * schema.
+ * Combines a merge request's own conflict resolution rules with its default rules. A request's rule replaces a default
+ * rule for the same table or column, even if only the default rule has a schema-qualified name.
  */
 export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'optionalRules'> {
   const given = Object.entries(options.rules ?? {});

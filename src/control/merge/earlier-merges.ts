@@ -68,11 +68,11 @@ function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): Earli
 }
 
 /**
- * Returns the earlier merges that gave rows new IDs, and that only one of the source and the target contains. The
- * branch that contains such a merge has the new IDs, and the other branch has the old ones.
+ * Returns the earlier merges that gave rows new IDs and that exactly one of the two branches (source and target)
+ * contains. The branch that contains such a merge has the new IDs, and the other branch has the old ones.
  *
- * A merge may have come from a state outside that other branch's history. It then counts only if that state and the
- * other branch's history both include `base`. Merges with a sequence number of `until` or higher are ignored.
+ * If an earlier merge read from a state outside the history of the branch with the old IDs, it is returned only if both
+ * that state and that history include `base`. Merges with a sequence number of `until` or higher are ignored.
  */
 export function renumberingsOf(
   graph: MergeGraph,

@@ -36,8 +36,8 @@ export interface Inspection {
 export interface Obstacle {
   readonly reason: string;
   /**
-   * Advice for the user on a rejected fast-forward. Absent if the obstacle is the branch's own changes, because the
-   * advice then depends on the command.
+   * What the user can do about a rejected fast-forward. Absent if it was rejected because the target branch has changes
+   * of its own. In that case the caller supplies the advice, which depends on the command.
    */
   readonly nextStep?: string;
 }

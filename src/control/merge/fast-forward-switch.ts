@@ -64,8 +64,8 @@ export async function switchContents(
     await storage.endWrites(staged.timeline_id);
     endpoints.lifecycle.remove(writer);
     const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
-    // Check for new writes once before stopping the computes, so that clients are not disconnected for a fast-forward
-    // whose final check would fail.
+    // Check for new writes to the target branch before stopping its computes. The check is repeated after the stop, but
+    // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
     await refuseWritten(parts, branch, inspection.head);
     return await restores.replace(branch, staged, {
       backupName: options.backupName,

@@ -32,8 +32,8 @@ export async function findBase(
   const graph = new MergeGraph(metadata, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // A candidate cannot be the merge base if a later merge gave its rows new IDs in one of the two branches, and the
-  // mapping from old to new IDs is not available.
+  // A candidate state cannot be the merge base if a later merge gave rows of that state new IDs in the source or the
+  // target, and the mapping from old to new IDs is not available.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);

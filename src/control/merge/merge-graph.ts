@@ -72,12 +72,12 @@ export class MergeGraph {
   /** The merges by target timeline, newest first. */
   readonly #into: ReadonlyMap<string, readonly Merge[]>;
   /**
-   * The merges that cannot provide a merge base, because they carry changes that were undone. Such a merge's result
-   * includes an earlier merge, but not that earlier merge's undo. Using it as a base would make the undone changes
-   * count as already merged.
+   * The merges that cannot provide a merge base, because they carry changes that were undone. The result of such a
+   * merge includes an earlier merge, but not the undo of that earlier merge. Using it as a base would make the undone
+   * changes count as already merged.
    *
-   * An undone merge matters here only if it came from the history of the source or the target, and its undo has reached
-   * one of the two.
+   * An undone merge is considered only if it read from the history of the source or the target branch, and one of these
+   * two branches contains its undo.
    */
   readonly #withUndone = new Set<Merge>();
 

@@ -25,7 +25,10 @@ export interface BranchMerge {
   readonly operationId?: string;
   /** Whether a fast-forward would succeed instead. Set only if the merge has conflicts. */
   readonly canFastForward?: boolean;
-  /** The notes and the backup branch of a fast-forward or its undo. A preview has no backup branch. */
+  /**
+   * Set for a fast-forward or its undo: messages for the user, and the ID of the backup branch that has the target's
+   * previous data. A preview creates no backup branch.
+   */
   readonly fastForward?: { readonly notes: readonly string[]; readonly backupId?: string };
 }
 

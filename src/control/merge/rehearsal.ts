@@ -13,9 +13,9 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 const LABELS_FILE = 3501;
 
 /**
- * Commits `merges`, which has one entry per database. If they may change the schema, first previews them on a copy of
- * the target branch, and commits nothing if that finds conflicts. `preview` and `commit` each return one outcome per
- * entry.
+ * Runs and commits a merge; `merges` has one entry per database. If the merge may add enum labels, or may change the
+ * schema while `hasMaxWait` is set, it is first previewed on a copy of the target branch. Nothing is committed if that
+ * preview finds conflicts. `preview` and `commit` each return one outcome per database.
  */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],

@@ -6,7 +6,10 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit } from './query.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
 
-/** Returns the LSN at which the branch's own history begins. */
+/**
+ * Returns the LSN at which the branch's own history begins: the LSN of the major upgrade that created its timeline, if
+ * there was one, and otherwise its branch point.
+ */
 export function startLsnOf(branch: BranchRow): Lsn {
   return branch.upgraded_lsn ?? branch.ancestor_lsn;
 }

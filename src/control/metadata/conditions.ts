@@ -26,7 +26,10 @@ export const IS_HELD: Condition = branches.or([
   branches('branches.kept_for', 'is not', null),
 ]);
 
-/** Condition on `branches`: storage has the timeline, because the branch is in use or has child timelines. */
+/**
+ * Condition on `branches`: the branch's timeline exists in storage. That is true for a ready branch that is not
+ * deleted, or that is deleted but recoverable, internal or the ancestor of another timeline.
+ */
 export const IS_STORED: Condition = branches.and([
   branches('branches.state', '=', lit('ready')),
   branches.or([

@@ -1,10 +1,10 @@
 /**
- * Copies the metadata for a backup, as a consistent snapshot while the platform runs. The copy is adjusted so that a
- * platform can start from it elsewhere, even alongside the original:
+ * Copies the metadata database for a backup, as a consistent snapshot while the platform runs. The copy is adjusted so
+ * that a new platform can start from it elsewhere, even while the original platform runs:
  *
- * - It has no object store, so it uses the one in its own data directory, under a new identity.
- * - It has no nodes, and one group of new safekeepers.
- * - Its new endpoints skip the addresses that the original may have allocated since, so connections to those fail.
+ * - The object store setting is removed. The new platform uses a store in its data directory, under a new identity.
+ * - The cluster's nodes are removed, and the safekeepers are replaced by one group of new ones.
+ * - New endpoints skip the addresses that the original may have allocated since, so connections to those fail.
  * - Each branch disables its subscriptions at its first start, because the original may still use them.
  */
 import { closeSync, fsyncSync, openSync } from 'node:fs';
@@ -24,8 +24,8 @@ export interface BranchTimeline {
    */
   readonly mergedLsn: number;
   /**
-   * Identifies the shard layout that this timeline is a shard of, by the home shard's timeline and the layout's
-   * version. Set only for a branch's latest layout, even if that branch is no longer sharded.
+   * Set if the timeline is a shard, including a home shard, in the latest shard layout of some branch, even if that
+   * branch is no longer sharded. Identifies that layout by the timeline of its home shard and its version.
    */
   readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }

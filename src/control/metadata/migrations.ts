@@ -272,8 +272,8 @@ export const MIGRATIONS: readonly string[] = [
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // This migration adds what an undo needs, such as the position of a merge's commit in its target. It also adds a
-  // table of conflict resolutions.
+  // This migration adds the columns needed to undo a merge, such as the LSN of the merge's commit in the target branch.
+  // It also adds a table of conflict resolutions.
   `
   ALTER TABLE merges ADD COLUMN db_name TEXT;
   ALTER TABLE merges ADD COLUMN before_lsn INTEGER;
