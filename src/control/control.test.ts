@@ -568,7 +568,7 @@ test('roles and databases created with SQL are tracked on the branch and on new 
   assert.equal(computes.specs.get(endpoint.id)!.catalog, undefined);
 });
 
-test('a branch of a past state starts a compute to read its roles, and has the old passwords', async () => {
+test('a branch created at a past LSN has the roles and passwords that Postgres had then', async () => {
   await using world = new World();
   const { control, computes, storage } = world;
   const created = await control.projects.create({});
@@ -593,7 +593,7 @@ test('a branch of a past state starts a compute to read its roles, and has the o
   assert.notEqual(control.knownPassword(created.branch.id, 'stratadb_owner'), password);
 });
 
-test('after a Strata upgrade changes project owner privileges, a branch reapplies them once', async () => {
+test('a branch grants project owner privileges again, once, after an upgrade changes them', async () => {
   await using world = new World();
   const created = await world.control.projects.create({});
   await world.control.operations.idle();

@@ -47,7 +47,7 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
-test('a wake for a merge, diff or replica may exceed the memory limit, but not free memory', () => {
+test('a merge, diff or replica wake may exceed the memory limit, but not available memory', () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
   assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);

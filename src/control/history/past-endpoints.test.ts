@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { fails, TEMPLATE_LSN, World } from '../../../test/harness/fake-world.ts';
 
-test('the number of point-in-time endpoints is limited, and idle ones free their slot', async () => {
+test('point-in-time endpoints are limited in number, and idle ones make room for new ones', async () => {
   await using world = new World();
   const { branch, endpoint } = await world.control.projects.create({});
   world.storage.timelines.get(branch.timeline_id)!.head = TEMPLATE_LSN + 100;

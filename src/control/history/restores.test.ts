@@ -75,7 +75,7 @@ test("a restore preserves the branch's ID, endpoint and passwords, and creates a
   assert.match(again.backup.name, /Z_2$/);
 });
 
-test('after a restore, an earlier time resolves to the old data, but an LSN to the new history', async () => {
+test('after a restore, a past timestamp finds the old data, but an LSN finds the new history', async () => {
   await using world = new World();
   const { control } = world;
   const { project, main, commit, row, restore } = await shop(world);
@@ -265,7 +265,7 @@ test('a restore that fails in storage leaves the branch unchanged and no backup 
   await restore(main, { source_lsn: good.lsn });
 });
 
-test("a restore rejects a point outside the source's history and a backup name in use", async () => {
+test('a restore fails if its LSN or time is out of range, or its backup branch name is taken', async () => {
   await using world = new World();
   const created = await shop(world);
   const { main, commit, restore } = created;

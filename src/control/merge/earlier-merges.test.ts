@@ -67,7 +67,7 @@ test('the merge base is flagged as unreliable after a cherry-pick by an older St
   metadata.close();
 });
 
-test('in migrated records, a reverse merge can be a merge base only if it followed the undo', (context) => {
+test('after a metadata migration, a merge back is a merge base only if made after an undo', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'undone_lsn',
