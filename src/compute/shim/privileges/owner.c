@@ -451,8 +451,9 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 static shmem_startup_hook_type next_start;
 
 /*
- * Runs after the preloaded libraries are loaded. Installs the object access hook only if a library may have workers,
- * because the hook makes Postgres recompute the search path every time.
+ * Runs after Postgres has loaded shared_preload_libraries. Installs the object access hook only if one of those
+ * libraries might start background workers. The hook is avoided otherwise, because it makes Postgres recompute the
+ * search path on every use.
  */
 static void on_start(void)
 {

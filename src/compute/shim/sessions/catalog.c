@@ -139,9 +139,9 @@ static void on_start(void)
 	if (next_start != NULL)
 		next_start();
 	/*
-	 * After a backend crash, Postgres reinitializes itself, but the file that it shares with the connection pool stays
-	 * mapped. The file lists the databases that statements need for themselves. Those statements have ended with the
-	 * crash, so clear the list.
+	 * Clear the list of databases on which a statement such as DROP DATABASE is waiting for other sessions to leave.
+	 * The list is in a file shared with the connection pool. That file stays mapped when Postgres reinitializes after a
+	 * backend crash, although the crash has ended those statements.
 	 */
 	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);

@@ -89,8 +89,9 @@ static bool describe_schemas(struct bytes *to, bool is_making)
 }
 
 /*
- * Appends the time of the last configuration reload, which can change the defaults of settings. A pending reload counts
- * as a change, because Postgres applies it only after the pooled backend has switched clients.
+ * Appends the time of the last configuration reload to `to`, because a reload can change settings that affect query
+ * plans. While a reload is pending, appends 0 so that it already counts as a change. Postgres applies that reload only
+ * after the pooled backend has switched clients.
  */
 static bool describe_reload(struct bytes *to, bool is_making)
 {
@@ -181,8 +182,8 @@ static void note_making(void)
 	if (state == INHERITED)
 		discard();
 	/*
-	 * Even after discarding the caches, mark them as unusable by other clients. An enclosing statement may still be
-	 * making a plan under the previous settings.
+	 * Mark the cached plans and compiled functions as unusable by other clients, even if they were just discarded. An
+	 * enclosing statement may still be building a query plan under the previous settings.
 	 */
 	state = MIXED;
 }

@@ -38,7 +38,10 @@ static const char *const stateful_libraries[] = {
     "pl", "dblink", "hypopg", "orafce", "pg_variables", "pg_session_jwt", "pgtt", "session_variable", "set_user"};
 
 static unsigned pins, reported_pins;
-/* The kinds of session state that may tie the client to this backend and must be checked again. */
+/*
+ * A bit mask of the kinds of session state, such as temporary tables or LISTEN, that may have changed. Each must be
+ * checked again to decide whether the pooled client is pinned to this backend.
+ */
 static unsigned stale;
 static void *locks, *portals;
 static size_t libraries_size;
@@ -110,8 +113,9 @@ static void check_libraries(void)
 		if (starts_with(name, "postgres_fdw."))
 			disconnect_foreign_servers = load_external_function(path, "postgres_fdw_disconnect_all", false, NULL);
 		/*
-		 * Before Postgres 18, the isn extension's weak input mode is private state that pins a pooled client, so the
-		 * shim must check it. From 18 on, it is an ordinary setting.
+		 * Before Postgres 18, the isn extension stores its weak input mode in a private variable that cannot move to
+		 * another backend. The shim therefore reads the mode to decide whether to pin the pooled client. From 18 on,
+		 * the mode is an ordinary setting.
 		 */
 		if (starts_with(name, "isn.") && server_major() < 18)
 			read_isn_mode = load_external_function(path, "weak_input_status", false, NULL);

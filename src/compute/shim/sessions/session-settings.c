@@ -195,9 +195,9 @@ bool settings_save(struct bytes *to)
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/*
-		 * Fail if the session has set a superuser-only setting of a library, which pins the client to this backend.
-		 * Another backend may not have loaded the library. The value would then be restored as a custom setting, which
-		 * every role can read.
+		 * If the session has set a superuser-only setting of a library, report that the settings cannot be saved. The
+		 * client is then pinned to this backend. Restoring the value in a backend that has not loaded the library would
+		 * create a custom setting, which every role can read.
 		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;

@@ -115,9 +115,10 @@ static void report_part(char kind, bool (*save)(struct bytes *), struct bytes *k
 }
 
 /*
- * Postgres starts the timer of idle_session_timeout before ReadyForQuery, and stops it after the next message. In a
- * pooled backend, that message may be another client's, so the timer runs only while a client is tied to the backend.
- * All other timers end with their transaction.
+ * Stops the idle_session_timeout timer, so that one client's timeout cannot end a pooled backend that other clients
+ * share. Postgres starts this timer before ReadyForQuery and stops it after the next message, which may come from
+ * another client. The timer should run only while a client is pinned to the backend. Other timers need no such
+ * handling, because they end with their transaction.
  */
 static void stop_idle_timer(void)
 {

@@ -46,7 +46,10 @@ bool session_has_unreported_state(void);
 /* --- session-settings.c --- */
 
 void settings_open(void);
-/* Saves the session's settings for the pool. Returns false if they cannot be moved to another backend. */
+/*
+ * Serializes the session's settings into `to`, for the connection pool to store. Returns false if they cannot be moved
+ * to another backend.
+ */
 bool settings_save(struct bytes *to);
 void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
@@ -56,7 +59,7 @@ bool settings_affect_parsing(void);
  * it omits custom settings and others that affect a plan only if a user's function reads them.
  */
 void settings_describe(struct bytes *to, bool is_all);
-/* Returns the client's search path, or NULL while the SET clause of a function replaces it. */
+/* Returns the search path that the client set, or NULL while a function's SET clause overrides it. */
 const char *settings_client_search_path(void);
 /* Replaces the check hook of a boolean setting, and returns the previous hook. */
 GucBoolCheckHook settings_replace_check(const char *name, GucBoolCheckHook check);
@@ -79,7 +82,10 @@ void functions_discard(void);
 /* --- session-sequences.c --- */
 
 void sequences_open(void);
-/* Returns false if the sequence state cannot be moved to another backend. */
+/*
+ * Serializes the session's sequence state, such as the values of currval(), into `to`. Returns false if that state
+ * cannot be moved to another backend.
+ */
 bool sequences_save(struct bytes *to);
 void sequences_restore(const char *saved, size_t length);
 
@@ -132,7 +138,10 @@ void statements_drop_from_sql(void);
  * statements, so the request is passed to the pool.
  */
 bool statements_deallocate_in_pool(void *planned);
-/* Makes pg_prepared_statements show the client's own statements from now on. */
+/*
+ * From now on, makes pg_prepared_statements list only the current client's statements, and hide the others that the
+ * connection pool has prepared in this backend.
+ */
 void statements_filter_view(void);
 
 /* --- shard.c --- */
@@ -140,7 +149,8 @@ void statements_filter_view(void);
 void shard_receive(char kind, const char *payload);
 void shard_before_message(char type, const char *body);
 /*
- * Raises a serialization failure if, after a schema change, the router's choice of shards for the statement is wrong.
+ * Checks whether the database's schema has changed since the router chose the shards for the current statement. If it
+ * has, asks the router whether that choice is still right, and raises a serialization failure if not.
  */
 void shard_check_schema(void);
 
@@ -172,8 +182,8 @@ bool guard_has_several_keys(void);
 void guard_confine(Oid relation, int bucket);
 void guard_end_confinement(void);
 /*
- * Raises an error if a trigger has given its new row a shard key in another bucket. Called while `guard_confine`
- * restricts the trigger.
+ * Raises an error if a trigger has changed its row's shard key to a value that hashes to another bucket. Call it
+ * between `guard_confine` and `guard_end_confinement`.
  */
 void guard_check_new_row(Oid relation, int bucket);
 

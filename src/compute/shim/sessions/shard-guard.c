@@ -44,13 +44,15 @@ static bool is_foreign_key_query;
 /* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
 /*
- * The access mode that applied before guard_confine() restricted the running trigger's queries. It is restored when
- * that restriction ends. The value ONE_KEY is a sentinel: it means that no restriction is in effect.
+ * The data that queries were allowed to access before guard_confine() restricted them for the running trigger.
+ * guard_end_confinement() restores this value. ONE_KEY is used here as a sentinel, and means that no trigger is being
+ * restricted.
  */
 static enum access unconfined = ONE_KEY;
 /*
- * The first plan that a parallel worker checks is its leader's statement, whose shard key the worker does not know. Any
- * later plan in the worker belongs to a function.
+ * Tracks whether a parallel worker is running a query inside a function. The first query plan that a worker checks is
+ * the statement of its leader process, whose shard key the worker does not know. Any later query plan in the worker
+ * belongs to a function.
  */
 static bool has_checked_plan, is_in_worker_function;
 static void *classes;
@@ -76,7 +78,10 @@ static bool is_maintaining(void)
 	return SessionReplicationRole == SESSION_REPLICATION_ROLE_REPLICA && (security & SECURITY_NOFORCE_RLS) != 0;
 }
 
-/* Shows the writable buckets as an int4range, or as an empty string if all rows may be written. */
+/*
+ * Show hook of the setting strata.buckets. Returns the shard key buckets whose rows the session may write, as an
+ * int4range, or an empty string if it may write all rows.
+ */
 static const char *show_buckets(void)
 {
 	static char text[16];
@@ -94,8 +99,8 @@ static enum table_class find_class(Oid relation)
 {
 	Oid own_schema = get_namespace_oid("strata_shards", true);
 	/*
-	 * Leave the table unchecked unless the database has the marker table `revision_2`. The marker shows that the
-	 * triggers that check rows against the shard's buckets are installed.
+	 * Apply no shard checks to the relation unless the database has the table strata_shards.revision_2. That table's
+	 * existence shows that Strata has installed the triggers that check whether each row belongs to this shard.
 	 */
 	if (own_schema == 0 || get_relname_relid("revision_2", own_schema) == 0 ||
 	    get_rel_namespace(relation) == own_schema)
@@ -188,8 +193,8 @@ static void reject(const char *format, Oid relation, const char *hint)
 }
 
 /*
- * Rejects access to a table whose rows this shard may not have. Queries that enforce a foreign key are mostly exempt,
- * because the rules for sharded schemas keep them within one shard.
+ * Rejects access to a table if this shard may lack the rows that the statement needs. Postgres' own foreign key queries
+ * are mostly exempt, because a sharded schema allows only foreign keys that can be checked within one shard.
  */
 static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 {
@@ -228,8 +233,8 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
 	is_foreign_key_query = false;
 	/*
-	 * A parallel worker does not receive the router's ACCESS message, which narrows the data that a statement may use
-	 * on this shard, so it applies the default rules.
+	 * Check parallel workers too. The router's ACCESS message, which further restricts the data that a statement may
+	 * use on this shard, does not reach a worker. A worker therefore applies only the default restrictions.
 	 */
 	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && is_guarding();
 	is_in_worker_function = ParallelWorkerNumber >= 0 && has_checked_plan;
@@ -272,8 +277,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 }
 
 /*
- * Rejects creating or removing a large object in a statement that may not use the home shard's data. Postgres' object
- * access hook does not report other uses of large objects.
+ * Large objects exist only on the home shard. This hook rejects creating or removing one in a statement that is not
+ * allowed to access the home shard's unsharded data. Other uses of large objects are not checked, because Postgres'
+ * object access hook does not report them.
  */
 static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
 {

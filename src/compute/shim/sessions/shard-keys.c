@@ -204,8 +204,8 @@ static bool needs_call(Oid function)
 
 /*
  * Function manager hook that redirects trigger functions to call_trigger(), and strata_shards.check_key to check_key().
- * It saves the real address in `original`, a slot that starts as 0 and that Postgres retains for as long as the call
- * information `called`.
+ * It saves the function's real address in `*original`. That is Postgres' private storage for the hook: it starts as 0,
+ * and lives as long as the FmgrInfo `called`.
  */
 static void on_call(int event, void *called, Datum *original)
 {

@@ -51,9 +51,9 @@ struct fence {
 	_Atomic uint8_t states[BUCKETS];
 	_Atomic uint32_t slot_count, owned_end;
 	/*
-	 * One slot per backend, which publishes the buckets that the backend is using: u16 first bucket, u16 end bucket,
-	 * and u32 process ID. The top bit of the process ID is set if the backend runs only a single read. An idle slot is
-	 * 0.
+	 * One entry per backend, with the range of shard key buckets that the backend is using: u16 first bucket, u16 end
+	 * bucket, and u32 process ID. The top bit of the process ID is set if the backend runs only a single read. The
+	 * entry is 0 while the backend uses no buckets.
 	 */
 	_Atomic uint64_t slots[SLOTS];
 };
@@ -112,8 +112,9 @@ static void enter(const char *payload)
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
 	/*
-	 * Publish the range of buckets that the router requested in this backend's slot of the fence file. Overwriting the
-	 * slot's earlier range is safe: once a transaction has used rows, the router only ever widens its range.
+	 * Write the range of shard key buckets that the router requested to this backend's entry in the fence file, where
+	 * the compute agent can see which buckets are in use. Overwriting the entry's earlier range is safe: once a
+	 * transaction has accessed rows, the router only ever widens its range.
 	 */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);

@@ -112,7 +112,10 @@ interface TestBase {
   readonly changed: readonly RelationFork[];
 }
 
-/** Creates a base that has another relation before the test file, and that lacks the test file's last ten blocks. */
+/**
+ * Creates a base (a shared page cache) for the test. It stores another relation ahead of the test's relation file, and
+ * its copy of that file is ten blocks shorter.
+ */
 function createBase(blocks: number): TestBase {
   const directory = join(root, randomBytes(16).toString('hex'));
   const point = { timelineId: TEST_TIMELINE, lsn: BASE_LSN, stamp: '' };
@@ -153,8 +156,9 @@ function startReader(base: TestBase, relations: readonly RelationFork[], port: n
 }
 
 /**
- * Starts four extra computes, one after another, and kills each at a random time while it fills the shared base. They
- * run at the base's LSN, so they also store in the base the old versions of blocks that changed later.
+ * Starts four extra computes, one after another, and kills each at a random time while it stores pages in the base (the
+ * shared page cache). These computes run at the base's LSN, so the pages that they store include old versions of blocks
+ * that changed after that LSN.
  */
 async function killFillers(base: TestBase, port: number): Promise<void> {
   for (let count = 0; count < 4; count++) {

@@ -40,7 +40,10 @@ static char storage_dir[PATH_MAX];
 static ExecutorStart_hook_type next_start;
 static ProcessUtility_hook_type next_utility;
 static bool runs_statements;
-/* True if the current transaction has done something that a rollback does not undo. */
+/*
+ * True if the current transaction has done something that a rollback does not undo, such as DROP DATABASE. Its commit
+ * is then allowed even on a full disk.
+ */
 static bool must_commit;
 
 static enum level level_for(uint64_t free, uint64_t total, uint64_t most)
@@ -62,8 +65,8 @@ static enum level level_of(const char *path)
 }
 
 /*
- * Returns how short of space the disks are. The result is cached only if it is OK, so that writes resume as soon as
- * space is freed.
+ * Returns the free space level (OK, LOW or EXHAUSTED) of the compute's disk or the platform's disk, whichever is worse.
+ * Only OK is cached, so that writes resume as soon as space is freed.
  */
 static enum level level(void)
 {

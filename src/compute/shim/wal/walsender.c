@@ -98,8 +98,8 @@ static bool wait_for_client(void)
 static void read_answer(const unsigned char *rest, size_t length)
 {
 	/*
-	 * The offset at which the last status message would begin. Offsets count the first byte, which is missing from
-	 * `rest`.
+	 * The offset of the replication client's last status message in the received data, if the data ends with one. The
+	 * offset is counted from the first received byte, which `rest` omits.
 	 */
 	size_t last = length + 1 - STATUS_BYTES;
 	bool is_status =
