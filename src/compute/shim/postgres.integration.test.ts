@@ -185,7 +185,7 @@ test("only Strata's own Postgres role can ask the shim to prefetch pages", async
   await stop(running);
 });
 
-test('repeated random reads near each other prefetch the nearby pages, if the cache has room', async () => {
+test('repeated random reads in one part of a table prefetch that part, if the cache has room', async () => {
   for (const [extra, densePages] of [
     [{}, 128],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],

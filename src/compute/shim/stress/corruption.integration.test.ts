@@ -63,7 +63,7 @@ for (const reader of READERS) {
     }
   });
 
-  test(`corrupt pages of a kept cache are fetched again as they were at the suspend (${reader})`, async () => {
+  test(`a corrupt page in a kept cache is refetched with its latest contents (${reader})`, async () => {
     const compute = createCompute();
     await compute.write(changed);
     compute.restart();
@@ -106,7 +106,7 @@ test('a running compute fetches its corrupt pages again, and not its intact page
   assert.equal(server.pageCount - fetched, 10);
 });
 
-test('reading a corrupt page that was modified since the compute started fails until restart', async () => {
+test('reads of a locally modified page that is corrupt fail until the compute restarts', async () => {
   const compute = createCompute();
   await compute.write(changed);
   change(compute.path, CORRUPTIONS['zeroed']!);
