@@ -14,7 +14,7 @@ export interface TimelineCredentialsOptions {
   readonly log: Logger;
 }
 
-/** The tokens of one timeline. They are renewed until `release`. */
+/** The access tokens for reading and writing one timeline in storage. They are renewed until `release` is called. */
 export interface TimelineAccess {
   readonly read: TokenHolder;
   readonly write: TokenHolder;
