@@ -44,7 +44,10 @@ export interface AcceptorState {
    * recovery where to start scanning for the end of the acceptor's WAL.
    */
   readonly commitLsn: Lsn;
-  /** Incremented each time an acceptor of this log returns after losing its disk. */
+  /**
+   * A counter of safekeeper disk losses for this timeline. It is incremented each time a safekeeper returns after
+   * losing its disk.
+   */
   readonly generation: number;
   /** The newest configuration that this acceptor knows. */
   readonly configuration: Configuration;
@@ -526,8 +529,8 @@ export class Acceptor<Sender> {
 
   #state(): AcceptorState {
     // An acceptor that lost its disk may vote again once its new log reaches `votesFrom`, because it then has all WAL
-    // that it may have helped to commit. It keeps that right even if a leader with a pruned term history later
-    // truncates the log.
+    // that it may have helped to commit. Clear `votesFrom` at that point. The acceptor can then still vote if a leader
+    // with a pruned term history later truncates its log.
     if (this.#votesFrom !== undefined && hasReached(this.#history, this.#flushLsn, this.#votesFrom)) {
       this.#votesFrom = undefined;
     }

@@ -40,8 +40,9 @@ test('the quorums of consecutive configurations intersect', () => {
       const joint = jointConfiguration(from, after);
       const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);
       const some = new Set(nodesOf(joint).filter(() => coin.next().value));
-      // Quorums of consecutive configurations must intersect. So if the random set `some` is a quorum of one, the
-      // remaining nodes must not be a quorum of the other.
+      // Any quorum of a configuration must share a node with any quorum of the next configuration. Check this with a
+      // random set of nodes, `some`: if it is a quorum of the first, the remaining nodes must not be a quorum of the
+      // second.
       for (const [one, other] of [
         [from, joint],
         [joint, to],

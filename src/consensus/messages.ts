@@ -26,8 +26,9 @@ export interface TermStart {
 }
 
 /**
- * Entries in ascending order of term; LSNs never decrease. The first entry is term 0 at the timeline's start, and
- * stands for the history that a branch inherits. Entries after the first may have been pruned (term-history.ts).
+ * A term history: the LSN at which each leader's term starts in a timeline's WAL. Entries are in ascending order of
+ * term, and their LSNs never decrease. The first entry is term 0 at the timeline's start, and stands for the WAL that a
+ * branch inherits. Entries after the first may have been pruned (term-history.ts).
  */
 export type TermHistory = readonly TermStart[];
 

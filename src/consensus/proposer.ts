@@ -136,7 +136,9 @@ interface Peer {
   /** The last term in which the peer voted for this proposer. */
   votedTerm: number;
   vote: VoteReply | undefined;
-  /** The end of the last complete record of this term's log that is durable on the peer. */
+  /**
+   * The LSN up to which this safekeeper has durably stored the current leader's WAL, counting only complete records.
+   */
   ackedLsn: Lsn;
   /** The end of the peer's durable WAL, which may lie inside a record. */
   writtenLsn: Lsn;
@@ -241,7 +243,10 @@ export class ProposerState {
     return quorumLsn(this.#configuration, (nodeId) => this.#peerOf(nodeId).writtenLsn);
   }
 
-  /** The index of the voter whose log this term continues, or -1 before the election is won. */
+  /**
+   * The peer index of the safekeeper whose WAL this leader adopted when it won the election, or -1 before the election
+   * is won.
+   */
   get donor(): number {
     return this.#donor;
   }
