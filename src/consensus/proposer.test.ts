@@ -62,7 +62,7 @@ function leader(): ProposerState {
   return proposer;
 }
 
-test('nothing is committed before a quorum has the log up to the start of the term', () => {
+test("a new leader commits nothing until a quorum has the WAL up to its term's start LSN", () => {
   const proposer = leader();
   assert.equal(proposer.startLsn, 200);
   assert.deepEqual(kinds(proposer.receive(0, ack(1, 200))), ['stream']);
@@ -92,7 +92,7 @@ test('a higher term fences a leader, but makes a candidate retry with a still hi
   assert.equal(proposer.commitLsn, 200);
 });
 
-test('a candidate retries its election if a voter denies its vote for the same term', () => {
+test('a proposer retries its election if a safekeeper at the same term denies its vote', () => {
   const proposer = new ProposerState(THREE, ORIGIN);
   proposer.greeted(0, at(0));
   proposer.greeted(1, at(0));
@@ -101,7 +101,7 @@ test('a candidate retries its election if a voter denies its vote for the same t
   assert.equal(proposer.phase, 'electing');
 });
 
-test('a leader holds a new election if it loses the voter whose WAL a quorum still needs', () => {
+test('a new leader retries its election if its WAL source is lost before a quorum catches up', () => {
   const proposer = leader();
   proposer.receive(1, ack(1, 150));
   assert.deepEqual(kinds(proposer.lost(0)), ['retry']);
