@@ -17,7 +17,7 @@ export interface BranchDatabase {
   readonly role: string;
   /** Name of the sharded database, or undefined if the branch is not sharded. */
   readonly shardedDatabase: string | undefined;
-  /** True if the selected database is the sharded one. */
+  /** True if the selected database is sharded. */
   readonly isSharded: boolean;
   /** The connection string, or undefined while it is loading. */
   readonly uri: string | undefined;

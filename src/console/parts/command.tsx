@@ -26,10 +26,10 @@ export function CopyButton({ text, label = 'Copy' }: CopyButtonProps) {
   );
 }
 
-/** The value of `--project` in displayed commands. Set only if there are several projects. */
+/** The value of `--project` in the CLI commands that the console displays. Set only if there are several projects. */
 export const ProjectOfCommands = createContext<string | undefined>(undefined);
 
-/** Commands that accept `--project`. */
+/** The CLI commands that accept `--project`. */
 const OF_PROJECT = new Set([
   'branches',
   'databases',
