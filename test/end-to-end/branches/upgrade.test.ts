@@ -269,7 +269,7 @@ test('a major upgrade lists incompatible objects and fails, while the compute ke
 });
 
 for (const method of ['pg_upgrade', 'dump']) {
-  test(`a major upgrade by ${method} warns about replication slots and subscriptions`, { skip: unlessAll }, async () => {
+  test(`an upgrade by ${method} warns about replication slots and subscriptions`, { skip: unlessAll }, async () => {
     const publisher = await createProject(17, { enable_logical_replication: true });
     const { sql, cli } = await createProject(17, { enable_logical_replication: true });
     await publisher.sql('CREATE TABLE feed AS SELECT 1 AS id; CREATE PUBLICATION feed FOR TABLE feed');
@@ -333,7 +333,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a crash during a major upgrade by ${method} leaves the branch upgraded or unchanged`, { skip: unlessAll }, async () => {
+  test(`a crash in a ${method} upgrade leaves the branch upgraded or unchanged`, { skip: unlessAll }, async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -292,7 +292,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
   });
 
   for (const name of ['control', 'safekeeper-1', 'pageserver-1']) {
-    test(`computes keep running while the cluster node ${name} is cut off from the network`, { skip: noNamespaces }, () =>
+    test(`computes keep running while the cluster node ${name} is unreachable`, { skip: noNamespaces }, () =>
       underLoad(async (committing) => {
         const startedAt = await cluster.sql(main, START_TIME);
         cluster.hosts.get(name).setCut(true);
