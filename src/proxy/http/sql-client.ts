@@ -114,8 +114,8 @@ class ResponseBuilder {
   readonly #json: JsonBuffer;
   readonly #reader = new MessageReader(MESSAGE_BYTES_MAX);
   /**
-   * The index in the request of the statement whose results are being read. A batch's BEGIN has index -1, and its
-   * COMMIT has the index after the last statement.
+   * The index in the HTTP request of the statement whose results are being read. If the statements are wrapped in a
+   * transaction, its BEGIN has index -1, and its COMMIT has the index after the last statement.
    */
   #index: number;
   #result: ResultWriter | undefined;

@@ -22,7 +22,10 @@ export interface Statement {
 
 export interface SqlRequest {
   readonly statements: readonly Statement[];
-  /** The BEGIN statement of a batch. Undefined for a single statement. */
+  /**
+   * The BEGIN statement for a request with a list of `queries`, which run in one transaction. Undefined for a request
+   * with a single `query`.
+   */
   readonly begin: string | undefined;
   readonly isRawText: boolean;
   /** Response headers that report the transaction characteristics in effect. */

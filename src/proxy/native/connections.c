@@ -17,7 +17,7 @@
 #include "connections.h"
 
 #define EVENTS_MAX 64
-#define READ_MAX (16 * 1024) /* bytes read from one connection per event */
+#define READ_MAX (16 * 1024) /* The most bytes read from a connection for one epoll event. */
 
 /*
  * Status codes of an epoll event. For each event, JavaScript receives the connection's ID, and either the number of

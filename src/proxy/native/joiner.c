@@ -115,7 +115,10 @@ static bool await_events(int epoll, struct side *side, uint32_t events)
 	return true;
 }
 
-/* Updates the epoll events of both sockets. Returns false if the connection is over. */
+/*
+ * Updates the events for which epoll watches the client's and the server's socket. Returns false if that fails or the
+ * server's side has ended.
+ */
 static bool await_pair(int epoll, struct pair *pair)
 {
 	for (struct side *side = pair->sides; side < pair->sides + 2; side++) {

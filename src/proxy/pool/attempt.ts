@@ -10,7 +10,10 @@ import type { Statement } from './statements.ts';
 
 const RETAINED_BYTES_MAX = 64 * 1024;
 const NO_BYTES = Buffer.alloc(0);
-/** "prepared statement does not exist": SQL has deallocated it on this server connection. */
+/**
+ * The SQLSTATE for "prepared statement does not exist". The pool gets it when an SQL command has deallocated the
+ * statement on the server connection.
+ */
 const OUTDATED = '26000';
 /**
  * The bytes that begin the context field ('W') of an ErrorResponse. That field is present if the error was raised
@@ -86,9 +89,9 @@ export class Attempt {
     if (!this.#isWhole || this.#repeats >= REPEATS_MAX) return false;
     const { severity, code } = decodeErrorResponse(error.subarray(5));
     const isOutdated = code === OUTDATED && this.bound.length > 0 && !error.includes(CONTEXT_FIELD, 5);
-    // The pool can retry after a FATAL error, or after an error that a prepared statement no longer exists on the
-    // server connection. In the second case, the client must have sent nothing after the failed batch's Sync, because
-    // Postgres would execute those later messages before the retry.
+    // The pool can retry the client's messages after a FATAL error, or after an error that a prepared statement no
+    // longer exists on the server connection. In the second case, the client must have sent nothing after the Sync that
+    // follows the failed message. Postgres would execute such later messages before the retry.
     if (severity !== 'FATAL' && !(isOutdated && isLastBatch && this.#repeats < OUTDATED_MAX)) return false;
     this.heldError = error;
     return true;
@@ -101,14 +104,14 @@ export class Attempt {
   }
 
   /**
-   * Records that the client is being sent the response that Postgres has given so far, which normally rules out a
-   * retry. `isWhole` is true if that response answers every message that the client has sent.
+   * Records that the pool is passing Postgres' response so far on to the client. After that, the client's messages
+   * normally cannot be retried. `isWhole` is true if the response answers every message that the client has sent.
    */
   noteSeen(isWhole: boolean): void {
     if (!this.#isRetainedLonger || !this.isAnswered || this.#isSeen) return;
-    // If the client's messages so far have only prepared or described statements, its later messages can still be
-    // retried, and the earlier ones need not be resent. The pool prepares a statement again on any connection that
-    // needs it.
+    // A response that reaches the client normally rules out a retry. The exception is a complete response to messages
+    // that execute nothing (Parse, Describe, Close and Flush). The client's later messages can then still be retried
+    // without those earlier ones, because the pool prepares a statement again on any server connection that needs it.
     if (isWhole && this.#isWhole && this.#retained.every((message) => PREPARES.has(message[0]!)))
       this.isAnswered = false;
     else this.#isSeen = true;

@@ -32,7 +32,7 @@ export type Proof =
 
 const AUTHENTICATION = { ok: 0, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
 export const AUTHENTICATION_OK = encodeAuthentication(AUTHENTICATION.ok);
-const PASSWORD_MESSAGE = 0x70; // 'p' (SASLResponse)
+const PASSWORD_MESSAGE = 0x70; // The Postgres protocol's SASLResponse message, type 'p'.
 /** The size limit of a SASL message, as in Postgres (PG_MAX_SASL_MESSAGE_LENGTH). */
 const MAX_SASL_BYTES = 1024;
 const MECHANISM = 'SCRAM-SHA-256';

@@ -33,8 +33,8 @@ const FAIL = encodeDescribe('strata: cached plan must not change result type');
 const UNDEFINED_STATEMENT = '26000';
 const IN_FAILED_TRANSACTION = '25P02';
 /**
- * A statement name that the pool uses when a client prepares a name that it already has. The pool prepares this name
- * twice, so that Postgres itself raises the duplicate statement error.
+ * If a client prepares a statement under a name that it already uses, it must get Postgres' duplicate statement error.
+ * To provoke that error, the pool prepares a statement with this internal name twice.
  */
 const DUPLICATE = `${NAME_PREFIX}duplicate`;
 /**
@@ -46,8 +46,8 @@ const POOL_NAME = new RegExp(`^${NAME_PREFIX}`);
 const NAME_BYTES_MAX = 63;
 
 /**
- * One definition of the client's unnamed prepared statement. After an error, Postgres may skip the message that made
- * this definition. The definition in `instead` then stays in effect.
+ * One version of a client's unnamed prepared statement, which each new Parse replaces. After an error, Postgres may
+ * skip the message that created this version. The previous version, in `instead`, then stays in effect.
  */
 interface Unnamed {
   readonly prepared: Prepared | undefined;
@@ -66,7 +66,7 @@ export class ClientStatements {
    * sequence number of the Sync after which the outcome will be known.
    */
   readonly #unsettled = new Map<string, number>();
-  /** True if a DEALLOCATE was sent, and Postgres may not have reached it yet. */
+  /** True if the client has sent a DEALLOCATE that Postgres may not have executed yet. */
   #expectsDeallocate = false;
 
   constructor(shared: SharedStatements) {
@@ -91,11 +91,11 @@ export class ClientStatements {
       }
       this.#expectsDeallocate = false;
     }
-    // If a Parse or Close of this statement name in an earlier batch (before an earlier Sync) is still unanswered,
-    // wait. Its outcome decides which statement the name refers to.
+    // Wait if a Parse or Close of this statement name was sent before the last Sync and is still unanswered. Its
+    // outcome decides which statement the name refers to.
     if ((this.#unsettled.get(name) ?? server.syncCount) !== server.syncCount) return false;
-    // A Parse that reuses an existing name must wait until earlier Syncs are answered, because the earlier messages may
-    // still drop the existing statement.
+    // If a Parse reuses the name of an existing prepared statement, wait until Postgres has answered all earlier Syncs.
+    // The earlier messages may still drop that statement, and the name would then be free.
     if (type === FROM_CLIENT.parse && this.#named.has(name)) return server.areSyncsAnswered;
     const prepared = type === FROM_CLIENT.bind || type === FROM_CLIENT.describe ? this.get(name) : undefined;
     if (prepared === undefined || isDecided(server, prepared)) return true;
@@ -284,8 +284,8 @@ export class ClientStatements {
   }
 
   /**
-   * Marks the state of a prepared statement's name as unknown, until Postgres acknowledges or skips the Parse or Close
-   * for that name.
+   * Records that a Parse or Close for this prepared statement name is pending. Until Postgres acknowledges or skips
+   * that message, the pool does not know which statement the name refers to, if any.
    */
   #unsettle(
     server: ServerConnection,

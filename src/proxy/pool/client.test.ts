@@ -48,7 +48,8 @@ function startClient(isPoolFull = false) {
   return { stream, postgres, server, client, queue };
 }
 
-// These tests use fake sockets, because a real Postgres cannot be forced into this order of events.
+// These tests use fake sockets, because they need messages to arrive in an exact order, which cannot be forced with a
+// real Postgres.
 test('a query sent during a pending cancel never runs on a released server connection', async () => {
   const { stream, postgres, server, client } = startClient();
   stream.receive(encodeQuery('BEGIN'));

@@ -57,8 +57,8 @@ type Wait =
    */
   | 'results'
   /**
-   * The pooled client has used up its share of this event loop turn. It is waiting for the next turn, and for Postgres
-   * to read the messages already sent.
+   * The pool has forwarded as much of this client's input as it allows in one iteration of the event loop. The client
+   * is waiting for the next iteration, and for Postgres to read the messages already sent.
    */
   | 'turn'
   /** The pooled client has no server connection, and the pool is waiting for it to read its pending responses. */
@@ -228,8 +228,8 @@ export class PooledClient implements Borrower, Served {
    * client's messages up to the first one that requires a ReadyForQuery, if that message has arrived.
    */
   #refuseWaiting(error: unknown): void {
-    // If the client has an open transaction that began on the read replica, end the client's session. Otherwise, fail
-    // only the waiting request.
+    // The client's request cannot be served. If the client has an open transaction that began on the read replica, end
+    // its session with the error. Otherwise, return the error for the queued request only, and keep the session.
     if (this.#forwarding?.begin !== undefined) return this.refuse(error);
     const waiting: Buffer[] = [];
     for (let bytes = this.#incoming.next(); bytes !== undefined; bytes = this.#incoming.next()) {
@@ -388,7 +388,8 @@ export class PooledClient implements Borrower, Served {
     const refused = this.#forwarding?.refused;
     if (refused !== undefined && isRetained) return this.#sendToWriter(this.#forwarding!, refused);
     const { isCancelled } = this.#attempt;
-    // Retry only outside a transaction, because a transaction's earlier work is lost with the connection.
+    // The server connection was lost. Retry the client's messages on another one only if no transaction was open,
+    // because the earlier work of an open transaction is lost too.
     const canMove = isRetained && (cause === undefined || this.#left.noteFailedRestore(cause.code));
     const isUnread = isUntouched || server.hasEndedUnread;
     const messages = canMove && !server.isInTransaction ? this.#attempt.takeForRetry(isUnread) : undefined;
@@ -504,7 +505,8 @@ export class PooledClient implements Borrower, Served {
       if (server === undefined) return this.#incoming.putBack(bytes);
     } else if (this.#forwarding !== undefined && !server.isCopying && !COPY_MESSAGES.has(type)) {
       if (this.#hasOnlyBegun(this.#forwarding, server) && this.#sending.writes(type, bytes)) {
-        // Send this write straight to the primary, because the read replica would reject it anyway.
+        // The statement is a write, which the read replica would reject. Move the client's transaction to the primary
+        // without trying the statement on the replica.
         this.#forwarding.refused = [];
         this.#move(this.#forwarding, [], server);
       }
@@ -609,8 +611,9 @@ export class PooledClient implements Borrower, Served {
     this.#out.clear();
     this.#parameters = this.#knownParameters;
     if (server.hasOpenBatch) {
-      // Send a Sync, so that the read replica finishes the rejected batch of messages. The pool cannot rely on the
-      // client's Sync, because the client may wait for a response before sending it.
+      // Send a Sync, so that the read replica stops skipping messages after its rejection of the write, and responds
+      // with ReadyForQuery. The pool cannot wait for the client's own Sync, because the client may wait for a response
+      // before sending it.
       server.sendSync();
       server.flush();
     }
@@ -719,8 +722,8 @@ export class PooledClient implements Borrower, Served {
   #finish(server: ServerConnection): void {
     if (this.#server !== server) return;
     if (server.awaitsClient) {
-      // The client disconnected while Postgres was waiting for more of its messages. Close the server connection,
-      // because ending the batch with a Sync would commit the client's unfinished work.
+      // The client disconnected while Postgres was waiting for more of its messages. Close the server connection to
+      // abort the client's unfinished work. Sending a Sync instead would commit that work.
       this.#server = undefined;
       server.abandon();
       return;

@@ -22,8 +22,8 @@ import { encodeNotice, SessionError } from './session-error.ts';
 /** The pool's share of max_connections. The proxies that use a compute divide it equally. */
 const SHARE = 0.6;
 /**
- * A connection group opens up to this many server connections as soon as clients need them. Further ones are opened
- * only after a client has waited.
+ * The pool opens up to this many server connections without delay for clients with the same login and startup
+ * parameters. Further ones are opened only after a client has waited.
  */
 const SOON_OPEN = 8;
 const PATIENCE_MS = 50;
@@ -39,7 +39,7 @@ const WAIT_MAX_MS = 60_000;
  * wait.
  */
 const NOTICE_AFTER = 1 / 12;
-/** How long the pool waits before it tries again to open a server connection, when it currently cannot open another. */
+/** If the pool cannot open a server connection now, for example because it is full, it tries again after this long. */
 const RETRY_MS = 250;
 const REJECTED_FOR_MS = 1000;
 const TOO_MANY_CONNECTIONS = '53300';
@@ -105,8 +105,8 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // Any idle server connection left in the group is retired, and cannot serve this client. Close one to make room for
-    // a new connection.
+    // Any server connection that is still idle here is retired, so it may serve only the client that used it last.
+    // Close one, to make room in the pool for a new connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -221,8 +221,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Opens the first server connection of a connection group. The group needs it to learn the ParameterStatus values
-   * that Postgres reports at startup.
+   * Opens the first server connection for a new group of clients with the same login and startup parameters. The pool
+   * needs it to learn the ParameterStatus values that Postgres reports at startup.
    */
   async #begin(group: ServerGroup, key: string): Promise<void> {
     try {
@@ -277,8 +277,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Makes room for a new server connection in `group`. If the pool is full, closes the connection of another group that
-   * has been idle longest. Returns false if no other group has an idle connection.
+   * Makes room for a new server connection in `group`, a set of connections that the same clients share. If the pool is
+   * full, closes the longest-idle connection of any other group. Returns false if the pool is full and no other group
+   * has an idle connection.
    */
   #makeRoom(group: ServerGroup): boolean {
     if (!this.#isFull) return true;
@@ -317,8 +318,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   async #logIn(group: ServerGroup, mayRetry = true): Promise<LoggedIn> {
-    // Open the server connection on behalf of a waiting client's IP address, if a client is waiting. The group stores
-    // only the address of its most recent client, and that address may no longer be allowed to connect.
+    // A server connection is opened on behalf of a client's IP address, which must be allowed to connect. Use the
+    // address of the first waiting client, if there is one. The address in `group.request` belongs to the most recent
+    // client, and may no longer be allowed.
     const [first] = group.waiting.keys();
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
@@ -337,8 +339,8 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Closes the idle connections of other groups with the same role or database, because they count towards the same
-   * CONNECTION LIMIT. Returns false if there are none.
+   * Closes the pool's idle server connections that have the same role or database as `group` but belong to other groups
+   * of clients. They count towards the same CONNECTION LIMIT. Returns false if there are none.
    */
   async #closeRivals(group: ServerGroup): Promise<boolean> {
     const closing: Promise<void>[] = [];
@@ -362,8 +364,9 @@ export class EndpointServers implements GroupOwner {
       return;
     }
     if (error instanceof SessionError && error.response !== undefined && group.servers.size > 0) {
-      // Postgres rejected the login for a new connection. Pause opening connections, and let waiting clients use the
-      // group's existing ones, which stay valid after a password change or NOLOGIN.
+      // Postgres rejected the login of a new server connection. Stop opening connections for this role and database for
+      // a while. Waiting clients use the connections that are already open, which stay valid after a password change or
+      // NOLOGIN.
       group.opensAgainAtMs = Date.now() + REJECTED_FOR_MS;
       return;
     }
@@ -390,9 +393,10 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Chooses the connection group to which `group` should give up a server connection: of the groups with waiting
-   * clients, the one that has waited longest. If `group` has waiting clients too, only groups with at least two
-   * connections fewer than `group` qualify.
+   * The pool's server connections are divided into groups, by login and startup parameters. Chooses the group that
+   * should get a connection in place of the one that `group` is releasing: the group whose first waiting client has
+   * waited longest. If `group` has waiting clients too, only groups with at least two connections fewer than `group`
+   * qualify.
    */
   #poorerThan(group: ServerGroup): ServerGroup | undefined {
     let found: ServerGroup | undefined;

@@ -31,8 +31,8 @@ export class LoginCache {
   }
 
   /**
-   * Returns the cached result, if it is still valid. The endpoint may have been suspended since, in which case opening
-   * a server connection wakes it.
+   * Returns the endpoint and login that were cached for this connection request, unless they have expired. The endpoint
+   * may have been suspended since, in which case opening a server connection wakes it.
    */
   known(request: ClientRequest): ResolvedLogin | undefined {
     const retained = this.#entrances.get(keyOf(request));
@@ -59,7 +59,7 @@ export class LoginCache {
     });
   }
 
-  /** Evicts expired entries. */
+  /** Removes the expired entries from the cache of endpoint and login lookups. */
   tend(): void {
     for (const [key, { untilMs }] of this.#entrances) if (untilMs < Date.now()) this.#entrances.delete(key);
   }

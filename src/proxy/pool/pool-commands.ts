@@ -44,7 +44,10 @@ export function translate(type: number, message: Buffer, text: string, view: Poo
   return message;
 }
 
-/** If the Bind executes pg_cancel_backend with a pool process ID, cancels that client's request. */
+/**
+ * If a client's Bind message executes `pg_cancel_backend` with a process ID that the pool assigned, cancels the request
+ * of the pooled client that has this ID.
+ */
 export function doBound(statement: Statement | undefined, bind: Buffer, view: PoolView): void {
   if (statement?.cancelsClient !== true) return;
   const formatsAt = bind.indexOf(0, bind.indexOf(0, 5) + 1) + 1;

@@ -33,7 +33,7 @@ export interface PoolOptions {
   /** Roles that may not connect through the pool, such as the platform's superuser. */
   readonly refusedRoles: readonly string[];
   readonly log: Logger;
-  /** Native socket I/O. If undefined, the pool uses Node's streams. */
+  /** Reads and writes the pool's sockets through the native addon. If undefined, the pool uses Node's streams. */
   readonly connections?: Connections | undefined;
   /** How long a client waits for a connection to Postgres; a minute by default. */
   readonly waitMaxMs?: number;

@@ -23,7 +23,7 @@ const SETS_ROLE = /role=/i;
 
 export interface WatchedGroups {
   readonly groups: Iterable<ServerGroup>;
-  /** Closes the group's idle connections for which `mustClose` is true. */
+  /** Closes those idle server connections in `group` that must not be reused (`mustClose`). */
   sweep(group: ServerGroup): void;
 }
 
@@ -52,7 +52,10 @@ export class CatalogWatch {
     return this.#place;
   }
 
-  /** Returns a grouping key. Pooled clients with equal keys can share server connections. */
+  /**
+   * Returns a key that is built from a pooled client's login and startup parameters. Clients with equal keys can share
+   * server connections.
+   */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
     // If a startup parameter sets a role, include the catalog version in the grouping key, so that new clients get new
@@ -84,8 +87,9 @@ export class CatalogWatch {
     if (login.databaseOid !== group.login.databaseOid) throw replaced('3D000', `database "${database}"`);
     if (login.roleOid !== group.login.roleOid) throw replaced('28000', `role "${user}"`);
     if (login.settingsId === group.settingsId) return;
-    // The default settings of the role or database have changed. Mark all of the group's existing server connections as
-    // outdated, so that its clients do not alternate between the old and the new defaults.
+    // The default settings of the role or database (ALTER … SET) have changed. Mark the server connections that the
+    // pool opened earlier for these clients as outdated. Otherwise a client would alternate between the old and the new
+    // defaults.
     group.settingsId = login.settingsId;
     for (const server of group.servers) this.#outdated.add(server);
     this.#endpoint.sweep(group);
@@ -105,8 +109,8 @@ export class CatalogWatch {
           if (loginId(login) !== loginId(group.login)) group.isRetired = true;
           this.#endpoint.sweep(group);
         },
-        // Ignore a failed login lookup. It means that Postgres has stopped, so the group's connections will close
-        // anyway.
+        // Ignore a failure to look up the role's login details. It means that Postgres has stopped, so the pooled
+        // connections for that role will close anyway.
         () => {},
       );
     }

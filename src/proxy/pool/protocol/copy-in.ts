@@ -70,7 +70,10 @@ export class CopyIn {
     return false;
   }
 
-  /** Sends a client's message during the COPY. `isInsideMessage` is true if the bytes end within a CopyData message. */
+  /**
+   * Forwards a client's message to Postgres during COPY FROM STDIN. `isInsideMessage` is true if `bytes` ends in the
+   * middle of a CopyData message.
+   */
   send(type: number, bytes: Buffer, isInsideMessage: boolean): void {
     this.#out.add(bytes);
     this.#isInsideMessage = isInsideMessage;
