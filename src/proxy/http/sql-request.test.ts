@@ -21,7 +21,7 @@ test('the parameters of an HTTP SQL request reach Postgres exactly as they were 
   ]);
 });
 
-test('the request body is parsed as JSON.parse would parse it', () => {
+test('the body of an HTTP SQL request is parsed as JSON.parse would parse it', () => {
   const element = (value: unknown): string => {
     if (value === null) return 'NULL';
     if (Array.isArray(value)) return `{${value.map(element).join(',')}}`;
@@ -58,7 +58,7 @@ test('the request body is parsed as JSON.parse would parse it', () => {
   );
 });
 
-test('a request that exceeds a limit is rejected, and the error states the limit', () => {
+test('an HTTP SQL request that exceeds a limit is rejected, and the error states the limit', () => {
   const batch = (count: number): string => `{"queries": [${Array(count).fill('{"query":""}').join()}]}`;
   assert.equal(parse(batch(100_000)).statements.length, 100_000);
   assert.throws(() => parse(batch(100_001)), { status: 400, message: /more than 100000 statements/ });
@@ -67,7 +67,7 @@ test('a request that exceeds a limit is rejected, and the error states the limit
   assert.throws(() => parse(nested(100_000)), { code: 'bad-request', message: /more than 10000 levels/ });
 });
 
-test('a long request body is parsed in slices, and parsing can be aborted', async () => {
+test('parsing a long HTTP SQL request yields to the event loop, and can be aborted', async () => {
   const values = Array(200_000).fill('[]').join();
   for (const member of [`"params": [[${values}]]`, `"params": [${values}]`, `"other": [${values}]`]) {
     const work = readSqlRequest({}, Buffer.from(`{"query": "", ${member}}`));
@@ -76,7 +76,7 @@ test('a long request body is parsed in slices, and parsing can be aborted', asyn
   }
 });
 
-test('headers set the row format and transaction mode; a statement can override the format', () => {
+test("SQL request headers set the transaction mode and each statement's default row format", () => {
   const headers = { 'neon-array-mode': 'true', 'neon-raw-text-output': 'true', 'neon-batch-read-only': 'true' };
   const single = parse('{"query": "SELECT 1", "arrayMode": false}', headers);
   assert.deepEqual([single.begin, single.isRawText, single.statements[0]?.isArrayMode], [undefined, true, false]);

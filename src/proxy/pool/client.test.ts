@@ -94,7 +94,7 @@ function startBehindCleanup() {
   return { ...started, answerCleanup };
 }
 
-test("a cancel request is sent as soon as the pooled connection's reset has finished", async (context) => {
+test("the pool delays a client's cancel request until it has reset the server connection", async (context) => {
   const { server, client, answerCleanup } = startBehindCleanup();
   const { mock } = context.mock.method(server, 'cancel', async () => {});
   void client.cancel();
