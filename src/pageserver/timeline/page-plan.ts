@@ -1,6 +1,7 @@
 /**
- * A plan holds everything needed to build a range of pages, so that another thread can build them. That thread needs no
- * files or timeline state, so compaction and eviction cannot affect it.
+ * A *page plan* is a buffer with all the stored images and WAL records that are needed to build a range of pages, so
+ * that another thread can build them. That thread needs no files or timeline state, so compaction and eviction cannot
+ * affect it.
  *
  * The main thread searches the history as for any read. It copies values from memory layers, and copies layer blocks in
  * their stored form. `PlanRunner` does the checksums, decompression and redo.

@@ -52,8 +52,9 @@ export interface LineageStep {
   /** A Bloom filter of this timeline's keys up to `endLsn`. If undefined, the timeline may have any key. */
   readonly filter: KeyFilter | undefined;
   /**
-   * Combined Bloom filters for the groups of ancestors that begin at this entry of the lineage, largest group first. If
-   * a filter excludes a key, the search can skip to the lineage entry at index `next`.
+   * Bloom filters that each cover the keys of several consecutive ancestor timelines, starting with this one. The
+   * filter that covers the most timelines is first. If a filter excludes a key, a read can skip those timelines, and
+   * continue at index `next` in the list of ancestors.
    */
   readonly groups: readonly { readonly filter: KeyFilter; readonly next: number }[];
 }
@@ -126,7 +127,7 @@ export class HistoryReader {
       buildPage(image, this.#chain, this.#base, this.#replay, versions);
       this.#keep(key, image);
     } else {
-      // Copy the image, because it is a view of a block or memory layer whose memory is reused.
+      // Copy the page image, because it points into a layer block or an in-memory layer whose memory will be reused.
       image = Buffer.from(image);
       if (image.length <= SMALL_VALUE_BYTES) this.#keep(key, image);
     }

@@ -111,7 +111,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   readonly #frozen: FlushQueue;
   /** The in-memory layers, newest first: the one that receives new WAL, then those that await their flush. */
   #memoryLayers: MemoryLayer[];
-  /** The layer files written in advance for the next record, whose pages are too large for memory. */
+  /**
+   * The layer files that hold the pages of a WAL record that is too large for memory. They are written before that
+   * record is ingested.
+   */
   #bulk: { readonly endLsn: Lsn; readonly layers: readonly LayerDescription[] } | undefined;
   #bulkWriting: Promise<void> | undefined;
   #lineage: Lineage | undefined;
@@ -291,7 +294,8 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   /** Throws `history-gone` if the state at `lsn` may have been garbage-collected. */
   assertReadable(lsn: Lsn): void {
-    // A timeline that was detached from this pageserver has dropped its in-memory layers, so it cannot be read.
+    // Reject reads of a timeline that was detached from this pageserver, because detaching has dropped its in-memory
+    // layers.
     if (this.#stopped === 'detached') throw this.#stoppedError();
     if (lsn >= (this.#horizon?.lsn ?? this.#index.startLsn)) return;
     const timeline = this.ownerOf(lsn);

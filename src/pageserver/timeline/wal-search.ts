@@ -155,8 +155,8 @@ function ownerOf(timeline: IndexedTimeline, lsn: Lsn): IndexedTimeline {
  * has that commit.
  */
 function timeOfCommit(timeline: IndexedTimeline, startLsn: Lsn): number | undefined {
-  // `ownerOf` finds the timeline of the record that ends at an LSN. Add 1 to get the timeline of the record that starts
-  // at `startLsn`, which at a branch point is the child.
+  // Find the timeline that has the record starting at `startLsn`. `ownerOf` looks records up by their end, so pass
+  // `startLsn + 1`. If `startLsn` is a branch point, this selects the child instead of its parent.
   const found = chunkAtOrBefore(ownerOf(timeline, startLsn + 1), walIndexBucket(startLsn));
   const record = found?.chunk.starts.indexOf(startLsn) ?? -1;
   return found?.chunk.commits.find((commit) => commit.record === record)?.timeUs;
@@ -202,8 +202,8 @@ function firstLater(
     endLsn = at.startLsn;
     if (fromLsn >= at.startLsn || at.ancestor === undefined || clockAt(at.ancestor, endLsn).latestUs <= timeUs) break;
   }
-  // Binary search the WAL index's buckets (64 KiB of WAL each) for the first commit later than `timeUs`. Buckets up to
-  // `low` have none, and buckets up to `high` include one.
+  // The WAL index has one chunk for each numbered 64 KiB range of WAL. Binary search these ranges for the first commit
+  // later than `timeUs`. The ranges up to `low` have no such commit, and the ranges up to `high` have one.
   let low = walIndexBucket(Math.max(owner.startLsn, owner.horizonLsn ?? 0, fromLsn)) - 1;
   let high = Math.max(low + 1, walIndexBucket(ownEndLsn));
   while (high - low > 1) {

@@ -45,7 +45,10 @@ export interface CompactionOptions {
   readonly onStep?: OnStep;
   /** The input size above which a compaction counts as large, so that small ones may run alongside it. */
   readonly largeBytes: number;
-  /** How long a timeline must receive little WAL before a compaction that was deferred by heavy ingest starts. */
+  /**
+   * Compaction is deferred while a timeline receives much WAL. It starts once the timeline has received little WAL for
+   * this long.
+   */
   readonly pauseMs: number;
 }
 
@@ -79,7 +82,10 @@ export class Compaction {
     this.#largeBytes = options.largeBytes;
   }
 
-  /** Schedules a compaction of the timeline if it needs one: soon, or when its ingest next pauses. */
+  /**
+   * Schedules a compaction of the timeline if it needs one. The compaction is queued now or, if the timeline is
+   * receiving much WAL, when that WAL slows down.
+   */
   request(timeline: Timeline): void {
     const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
     if (runs === undefined) return;

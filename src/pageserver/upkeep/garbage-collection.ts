@@ -44,8 +44,9 @@ export interface GarbageCollectionOptions {
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
   /**
-   * Garbage collection rewrites a timeline's layers only if the not yet collected layers below its horizon have at
-   * least this many bytes. They must also be at least half as large as the layers that it has already rewritten.
+   * The minimum size of the layers below a timeline's horizon that garbage collection has not processed yet. With less,
+   * it does not rewrite the timeline's layers. These new layers must also be at least half as large as those that it
+   * has already processed.
    */
   readonly collectBytesMin: number;
 }

@@ -113,14 +113,15 @@ class Merge {
    */
   readonly image = newImage();
   /**
-   * The relation fork whose sizes are cached in `#sizes`. These are its sizes at each retained LSN (branch point or
-   * lease) and at the garbage collection horizon.
+   * Identifies the relation fork that `#sizes` describes. `#sizes` caches the size of that fork at each branch point or
+   * leased LSN, and at the garbage collection horizon.
    */
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
   /**
-   * The oldest WAL index bucket (64 KiB of WAL) that a lookup at the garbage collection horizon needs.
-   * `#retainedBuckets` lists the buckets that lookups at branch points and leased LSNs need.
+   * The WAL index has one chunk for each numbered 64 KiB range of WAL. This is the number of the oldest range that a
+   * lookup at the garbage collection horizon needs. `#retainedBuckets` lists the ranges that lookups at branch points
+   * and leased LSNs need.
    */
   #oldestBucket: number | undefined;
   #retainedBuckets: ReadonlySet<number> | undefined;
@@ -217,7 +218,7 @@ class Merge {
     const sizes = key.kind === KEY_KIND.relationBlock ? this.#sizesAt(key, retention) : undefined;
     const isVisibleAt = (point: number): boolean => sizes === undefined || key.blk < sizes[point]!;
     const retained: LayerEntry[] = [];
-    /** The retained entries that are needed only for a read at the garbage collection horizon. */
+    /** The layer entries that compaction keeps only because a read at the garbage collection horizon needs them. */
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
     let lastOfHorizon: LayerEntry | undefined;

@@ -47,7 +47,7 @@ export interface WalChunk {
 /** A stream of WAL from a directory, a branch or a test. */
 export interface WalSource {
   readonly version: PgVersion;
-  /** The start of the first record. */
+  /** The start LSN of the first WAL record in the stream. */
   readonly startLsn: Lsn;
   /** The end of the available WAL, for progress reporting. */
   readonly endLsn: Lsn;
