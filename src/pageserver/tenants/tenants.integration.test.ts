@@ -90,7 +90,7 @@ describe('a project moves between pageservers without losing data', () => {
   });
 
   for (const prefix of [LAYERS_PREFIX, INDEXES_PREFIX]) {
-    test(`a handover re-uploads a project if the object store has lost ${prefix}`, async () => {
+    test(`a handover re-uploads a project's lost objects (key prefix ${prefix})`, async () => {
       await lose(prefix);
       await first.tenants.handOver(attachment);
       await attach(second);

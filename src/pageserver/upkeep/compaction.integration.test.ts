@@ -160,7 +160,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     while (runCount() > 1) await sleep(5);
   });
 
-  test('compaction stores an image of a page that changes in every layer, to bound redo', async () => {
+  test('compaction adds images of a frequently changed page, so that reads replay few records', async () => {
     await open();
     const root = await importRoot();
     const key = relationBlockKey(1663, 5, 100, 0, 0);

@@ -272,7 +272,7 @@ describe('garbage collection removes only page history that can no longer be rea
     assert.equal(again.getImage(BLOCKS[1]!, again.lastRecordLsn), undefined);
   });
 
-  test('trimming the WAL record index does not change lookups of retained LSNs', async () => {
+  test('garbage collection of the WAL index does not change record lookups at retained LSNs', async () => {
     const root = await importRoot();
     const index = new WalIndexWriter(root);
     root.beforeFlush = () => index.flush();

@@ -60,7 +60,7 @@ test('redo verification passes on a real workload, even when pages are spilled t
   assert.deepEqual(spilled, report);
 });
 
-test('without a start LSN, verification reads a WAL directory from its first record', async () => {
+test('without a start LSN, redo verification reads a WAL directory from its first record', async () => {
   const source = await openWalDirectory(wal.directory);
   const report = await verifyWal(source);
   assert(report.startLsn < wal.startLsn);
@@ -69,7 +69,7 @@ test('without a start LSN, verification reads a WAL directory from its first rec
   assert.equal(report.resumesAtLsn, undefined);
 });
 
-test('verification can start at the first checkpoint, or at the first record after an LSN', async () => {
+test('redo verification can start at the first checkpoint, or at the first record after an LSN', async () => {
   const atCheckpoint = await openWalDirectoryAtCheckpoint(wal.directory);
   const first = await openWalDirectory(wal.directory);
   assert(atCheckpoint.startLsn >= first.startLsn && atCheckpoint.startLsn <= wal.startLsn);
@@ -96,7 +96,7 @@ test('a truncated last record ends the WAL, even if recycled segments follow', a
   assert.equal(cut.resumesAtLsn, undefined);
 });
 
-test('a zeroed page or a corrupt length in the middle is not taken for the end of WAL', async () => {
+test('redo verification finds that WAL continues after a zeroed page or a corrupt length', async () => {
   const zeroed = await recordedSource();
   const from = 20 * WAL_PAGE_SIZE + segmentStart(wal.startLsn) - zeroed.baseLsn;
   const at = Math.ceil((wal.startLsn - zeroed.baseLsn + 1) / WAL_PAGE_SIZE) * WAL_PAGE_SIZE + from;
@@ -112,7 +112,7 @@ test('a zeroed page or a corrupt length in the middle is not taken for the end o
   assert(second.resumesAtLsn !== undefined);
 });
 
-test('a missing segment is not taken for the end of WAL', async () => {
+test('redo verification reports the LSN at which WAL resumes after a missing segment', async () => {
   const { source, baseLsn, bytes } = await recordedSource();
   const report = await verifyWal({ ...toSource({ source, baseLsn, bytes }), resumesAtLsn: baseLsn + 2 ** 30 });
   assert.equal(report.resumesAtLsn, baseLsn + 2 ** 30);
@@ -163,7 +163,7 @@ test('redo verification reports one wrong byte once, with its position and both 
   );
 });
 
-test('a CRC error stops verification at the corrupt record', async () => {
+test('a CRC error stops redo verification at the corrupt WAL record', async () => {
   const source = await recordedSource();
   const record = findRecord(source, (each) => each.rmid === RM_HEAP);
   source.bytes[record.startLsn - source.baseLsn + 30]! ^= 1;
@@ -173,7 +173,7 @@ test('a CRC error stops verification at the corrupt record', async () => {
   assert(report.resumesAtLsn !== undefined && report.resumesAtLsn > record.startLsn, 'WAL goes on after the damage');
 });
 
-test('verification stops at the requested LSN, and when it is aborted', async () => {
+test('redo verification stops at the requested LSN, and when it is aborted', async () => {
   const endLsn = wal.startLsn + 100_000;
   const report = await verifyWal(await openWalDirectory(wal.directory, wal.startLsn), { endLsn });
   assert(report.endLsn <= endLsn && report.endLsn > wal.startLsn);
@@ -184,7 +184,7 @@ test('verification stops at the requested LSN, and when it is aborted', async ()
   });
 });
 
-test('a directory without WAL, or without the requested segment, is rejected', async () => {
+test('opening a WAL directory fails if it has no segments, or lacks the requested one', async () => {
   await assert.rejects(openWalDirectory(import.meta.dirname), { code: 'not-found', message: /^no WAL segments in / });
   await assert.rejects(openWalDirectory(wal.directory, 2 ** 40), {
     code: 'not-found',
