@@ -12,8 +12,9 @@
  */
 
 /**
- * A safekeeper in the quorum that gets WAL first is replaced after it has been late at this many consecutive checks. An
- * occasional slow flush must not cause a replacement.
+ * The proposer sends WAL to a preferred quorum of safekeepers first, and periodically checks for their
+ * acknowledgements. A member of that quorum is replaced once it has been late at this many consecutive checks, so that
+ * an occasional slow flush causes no replacement.
  */
 const LATE_PAUSES_MAX = 4;
 

@@ -39,8 +39,8 @@ import { WholeRecords } from '../postgres/wal/whole-records.ts';
 import type { WalBuffer } from './wal-buffer.ts';
 
 /**
- * The most small WAL appends that one safekeeper may leave unacknowledged. More would only add messages and writes; WAL
- * that arrives meanwhile is batched.
+ * The most appends smaller than `SMALL_APPEND_BYTES` that one safekeeper may leave unacknowledged. Further WAL
+ * accumulates and is sent later in one append, which saves messages and disk writes.
  */
 const MAX_SMALL_APPENDS = 1;
 const SMALL_APPEND_BYTES = 64 * 1024;
@@ -106,7 +106,10 @@ export class ProposerPeer {
    * the time of each failure.
    */
   readonly #failedSources = new Map<number, number>();
-  /** The safekeeper that is supplying WAL to catch up this one, and the time since which it has sent nothing. */
+  /**
+   * While this safekeeper lags, the proposer copies the missing WAL to it from another safekeeper. These fields hold
+   * the index of that other safekeeper, and the time since which it has sent nothing.
+   */
   #source = -1;
   #sourceSilentSinceMs = Infinity;
   #waitingForDrain = false;
@@ -158,8 +161,8 @@ export class ProposerPeer {
   }
 
   /**
-   * Creates an empty log on a safekeeper that reported the log missing. `incarnation` identifies the safekeeper process
-   * that sent the report.
+   * Creates an empty copy of the timeline's WAL on a safekeeper that has reported having none. `incarnation` identifies
+   * the safekeeper process that sent the report.
    */
   create(incarnation: string, state: AcceptorState): void {
     const connection = this.#connection;
@@ -210,10 +213,11 @@ export class ProposerPeer {
   }
 
   /**
-   * Sends as much buffered WAL to the safekeeper as is allowed now. `what` is the reason for the call:
-   * - 'round': a new round of appends may begin.
-   * - 'held-back': the WAL that was delayed for batching is due.
-   * - 'rest': the proposer is closing, so all remaining WAL is sent.
+   * Sends as much buffered WAL to the safekeeper as is allowed now. `what` decides when an amount below
+   * `SMALL_APPEND_BYTES` is sent:
+   * - 'round': only if the proposer allows this safekeeper another small append now.
+   * - 'held-back': the WAL has been delayed to combine it with later WAL, and is now due.
+   * - 'rest': always, because the proposer is closing.
    */
   pump(what: 'round' | 'held-back' | 'rest' = 'round'): void {
     const { state, index, mayBegin } = this.#options;
@@ -242,8 +246,9 @@ export class ProposerPeer {
   }
 
   /**
-   * Called when the proposer's batching timer fires. Sends the delayed WAL if `maySend`, and the commit LSN if no new
-   * WAL has arrived. Returns true if the safekeeper is still behind, so that the timer must run again.
+   * Called by the proposer's periodic timer, which sends WAL that was delayed to be combined with later WAL. Sends that
+   * WAL to this safekeeper if `maySend` is true. Sends the commit LSN if `isQuiet` is true, which means that no new WAL
+   * has arrived. Returns true if the safekeeper is still behind, so that the timer must run again.
    */
   catchUp(maySend: boolean, isQuiet: boolean): boolean {
     this.pump(maySend ? 'held-back' : 'round');

@@ -79,8 +79,9 @@ export interface ProposerEvents {
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const RETAINED_BYTES = 8 * 1024 * 1024;
 /**
- * The period of the proposer's batching timer, which checks whether a quorum is late in acknowledging the last WAL
- * sent. A new commit LSN is also delayed this long, in case it can be sent together with more WAL.
+ * The period of the proposer's batching timer. The timer sends delayed WAL, and checks whether the safekeepers that get
+ * WAL first are late in acknowledging it. A new commit LSN is also delayed this long, in case it can be sent together
+ * with more WAL.
  */
 const PAUSE_MS = 5;
 /**
@@ -213,7 +214,10 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return this.#state.startLsn;
   }
 
-  /** The term history of the log. The last entry is this proposer's term. */
+  /**
+   * The election terms of the timeline's WAL, each with the LSN at which it began. The last entry is this proposer's
+   * term.
+   */
   get history(): TermHistory {
     return this.#state.history;
   }
