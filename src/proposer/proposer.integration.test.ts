@@ -638,7 +638,7 @@ test("an election fails if a majority of the safekeepers has lost the timeline's
   third.close();
 });
 
-test('with yieldsToLeader, an election fails while another proposer is connected', async (context) => {
+test('with the option yieldsToLeader, a proposer is not elected while the leader is connected', async (context) => {
   const cluster = await Cluster.start(context);
   const leader = await cluster.elect();
   const wal = makeWal(MID_SEGMENT_LSN, [1_000]);
