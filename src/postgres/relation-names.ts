@@ -51,13 +51,14 @@ export type RunStatements = (
 
 const SHARED = 0;
 
-/** Selects each database's OID and name, and whether this role can connect to it. */
+/** Selects each database's OID and name, and whether the current database user can connect to it. */
 const DATABASES = `SELECT oid, datname, datallowconn AND pg_catalog.has_database_privilege(oid, 'CONNECT')
   FROM pg_catalog.pg_database`;
 
 /**
- * Selects each relation's OID, file number, name and role, its table's schema and name, whether it is a system catalog,
- * and whether its file number is in the relation map (RelationMapper).
+ * Selects these columns for each relation: its OID, file number and name; its kind (`heap`, `index` or `toast`); the
+ * schema and name of the table to which it belongs; whether it is a system catalog; and whether its file number is
+ * stored in pg_filenode.map instead of pg_class.
  */
 const RELATIONS = `
   SELECT c.oid, pg_catalog.pg_relation_filenode(c.oid), c.relname,

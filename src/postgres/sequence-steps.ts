@@ -12,8 +12,9 @@ import { literal } from './sql-text.ts';
 export const STEP = 'CASE WHEN seqmax > 2147483647 THEN 1000000 ELSE 100000 END * seqincrement::numeric';
 
 /**
- * Returns an SQL condition on a pg_sequence row: `value` fits the sequence's range, and every column that uses the
- * sequence as its default. Those columns may be narrower than the sequence.
+ * Returns an SQL condition on a pg_sequence row. It is true if `value` is within the sequence's range, and also fits
+ * the type of every column that takes its default from the sequence. Such a column may have a narrower type than the
+ * sequence.
  */
 export const hasRoomFor = (value: string): string => `(${value} BETWEEN seqmin AND seqmax AND NOT EXISTS (
   SELECT FROM pg_depend JOIN pg_attrdef d ON d.oid = objid JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
@@ -25,8 +26,8 @@ const MOVE_FORMAT =
   'FROM %s AS s, pg_sequence, (SELECT %s AS move) AS m WHERE seqrelid = %s AND %s';
 
 /**
- * Returns a query that generates the statements to advance each sequence by `steps` ranges of values. Cyclic sequences
- * are not advanced, nor are sequences that are too close to their limit, such as smallint sequences.
+ * Returns a query that generates the statements to advance each sequence by `steps` times a fixed distance (`STEP`).
+ * Cyclic sequences are not advanced, nor are sequences that are too close to their limit, such as smallint sequences.
  */
 const moves = (steps: number): string => `
   SELECT format('${MOVE_FORMAT}',
@@ -36,7 +37,7 @@ const moves = (steps: number): string => `
   WHERE NOT seqcycle AND c.relpersistence <> 't'`;
 
 /**
- * Advances each of the database's sequences by `steps` fixed-size ranges of values, so that copies of the database
+ * Advances each of the database's sequences by `steps` times a fixed distance (`STEP`), so that copies of the database
  * generate different values. The caller must set a search_path in which no user-defined function can shadow one in
  * pg_catalog.
  */

@@ -7,9 +7,12 @@
  * non-ASCII character are non-ASCII.
  */
 export interface ScannerOptions {
-  /** Backslash escapes apply in strings without an E prefix too (`standard_conforming_strings = off`). */
+  /**
+   * If true, backslash escapes apply in all SQL string literals, not only in those with an E prefix
+   * (`standard_conforming_strings = off`).
+   */
   readonly hasEscapes?: boolean;
-  /** Stop at colons, which may begin psql variables. */
+  /** If true, the SQL scanner stops at each colon, because it may begin a psql variable. */
   readonly stopsAtColons?: boolean;
 }
 
@@ -19,7 +22,7 @@ export interface ScanStop {
    * character. `end`: the scanner needs more text.
    */
   readonly kind: 'semicolon' | 'backslash' | 'colon' | 'end';
-  /** The index of the first character that was not read. */
+  /** The index in the SQL text of the first character that the scanner has not read. */
   readonly at: number;
 }
 
@@ -44,7 +47,10 @@ const TOKEN = new RegExp([BLANK, OPENING, WORD, DOLLAR_TAG, OTHER].map(({ source
 
 const COMMENT_MARK = /\/\*|\*\//g;
 const ESCAPE_OR_QUOTE = /\\[^]|'/g;
-/** Matches CREATE [OR REPLACE] FUNCTION | PROCEDURE by the initials of these words. */
+/**
+ * Recognizes CREATE [OR REPLACE] FUNCTION and PROCEDURE in a string of the first letters of a statement's first words:
+ * `cf`, `cp`, `corf` or `corp`.
+ */
 const ROUTINE = /^c(?:or)?[fp]/;
 const ROUTINE_WORD = /^(?:create|or|replace|function|procedure)$/;
 const ROUTINE_WORDS_MAX = 4;
@@ -133,8 +139,8 @@ export class StatementScanner {
   }
 
   /**
-   * Updates the quoting state after a quote or comment mark. `last` is the last character of the mark that
-   * `endOfQuoted` found.
+   * Updates the scanner's state after the delimiter that closes a quoted text, or that opens or closes a nested
+   * comment. `last` is the last character of that delimiter.
    */
   #readMark(quoted: Quoted, last: string): void {
     const depth = quoted.kind === 'comment' ? quoted.depth + (last === '*' ? 1 : -1) : 0;

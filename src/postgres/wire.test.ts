@@ -55,13 +55,13 @@ test('encryption and cancel requests are encoded and recognized', () => {
 
 test('malformed startup packets are rejected', () => {
   const refused = [
-    '00000007', // The packet is too short.
-    '7fffffff', // The packet is too long.
-    '00000008000300ff'.replace('ff', ''), // The packet is shorter than its length field.
-    '0000000800030000', // The parameters have no terminator.
-    '0000000a00030000' + '7500', // A parameter has a name but no value.
-    '0000000a00030000' + '0000', // Extra bytes follow the terminator.
-    '000000090002000000', // The protocol version is 2.
+    '00000007', // The startup packet is too short.
+    '7fffffff', // The startup packet is too long.
+    '00000008000300ff'.replace('ff', ''), // The startup packet is truncated.
+    '0000000800030000', // The startup parameters lack the final zero byte.
+    '0000000a00030000' + '7500', // A startup parameter has a name but no value.
+    '0000000a00030000' + '0000', // Extra bytes follow the last startup parameter.
+    '000000090002000000', // The startup packet asks for the unsupported protocol version 2.
     '0000000c04d2162f00000000', // An encryption request has extra bytes.
     '0000000c04d2162e00000001', // A cancel request has no key.
   ];

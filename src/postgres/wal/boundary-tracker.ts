@@ -132,8 +132,9 @@ export class WalBoundaryTracker {
   }
 
   /**
-   * The fast path for records that lie entirely within one page and one chunk, which reads only their lengths. It stops
-   * at the first unusual record and leaves it to the slow path.
+   * Consumes the WAL records that lie entirely within one WAL page and one input chunk, reading only their lengths for
+   * speed. It stops at the first record that does not fit, has an invalid length or belongs to RM_XLOG. The general
+   * parser handles that record.
    */
   #takeWholeRecords(bytes: Buffer, from: number, here: number): number {
     if (this.#headerLength > 0) return 0;

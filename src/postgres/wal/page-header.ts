@@ -44,7 +44,10 @@ const MAGIC_19 = versionFacts(19).walPageMagic;
 export const WAL_TIMELINE_ID = 1;
 
 export interface PageHeaderRules {
-  /** Accepts any timeline id. Use it for the WAL of an external cluster, which may have been promoted. */
+  /**
+   * If true, WAL pages may have any Postgres timeline ID (TLI), not only 1. Use it for the WAL of an external Postgres
+   * cluster, which may have been promoted.
+   */
   readonly anyTimeline?: boolean;
 }
 

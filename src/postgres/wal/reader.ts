@@ -82,7 +82,10 @@ export class WalReader {
    * it would have been.
    */
   #overwritten: Lsn | undefined;
-  /** A validated record that is waiting for the bytes up to its end LSN: padding, or the rest of a switched segment. */
+  /**
+   * A validated WAL record that cannot be returned until the bytes up to its end LSN have arrived. Those bytes are
+   * padding or, after an XLOG_SWITCH record, the rest of the segment.
+   */
   #pending: WalRecord | undefined;
   #failure: WalError | undefined;
 

@@ -46,7 +46,7 @@ export interface RecordToWrite {
    * page boundary.
    */
   readonly lsn: Lsn;
-  /** The start of the previous record. */
+  /** The start LSN of the previous WAL record. */
   readonly prevLsn: Lsn;
   readonly rmid: number;
   readonly info: number;
