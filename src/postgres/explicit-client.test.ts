@@ -4,7 +4,7 @@ import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
 import { ExplicitClient } from './explicit-client.ts';
 
-test('a client ignores the PG* variables and leaves them set', (context) => {
+test('ExplicitClient ignores the PG* environment variables, and leaves them set', (context) => {
   const parametersOf = (): unknown => {
     const client = new ExplicitClient({ host: '/socket', options: '', password: '' });
     const { connectionParameters } = client as unknown as { connectionParameters: object };

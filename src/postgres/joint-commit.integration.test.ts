@@ -77,7 +77,7 @@ test('after a crash at any step of a cross-database commit, all databases commit
   }
 });
 
-test('the xid that a one-database commit reports is not reused after a crash before COMMIT', async () => {
+test('the xid that commitTogether reports is not reused after a crash before COMMIT', async () => {
   const client = await open('one');
   await client.query('BEGIN');
   let xid = '';
@@ -153,7 +153,7 @@ test('a cross-database commit completes only once its deciding transaction is du
   assert.equal(await count('waiting'), 3);
 });
 
-test("commit recovery ignores another role's prepared transaction with a matching name", async () => {
+test("cross-database commit recovery leaves a user's similarly named prepared transaction", async () => {
   const admin = await open();
   await admin.query('CREATE ROLE somebody LOGIN');
   const somebody = await postgres.connect('one', 'somebody');

@@ -43,7 +43,7 @@ test('an invalid LSN is rejected with an error that quotes it', () => {
     assert.throws(() => lsnFromHex(text), RangeError);
 });
 
-test('LSN arithmetic on WAL pages and segments is exact above 32 bits', () => {
+test('page and segment offsets are computed exactly for LSNs above 2^32', () => {
   fc.assert(
     fc.property(anyLsn, (lsn) => {
       assert.equal(pageOffset(lsn), lsn % 8192);
@@ -71,7 +71,7 @@ test("a WAL file's name has the timeline ID, the LSN's high half and the segment
   fc.assert(fc.property(anyLsn, (lsn) => parseWalFileName(walFileName(1, lsn))?.startLsn === segmentStart(lsn)));
 });
 
-test('advancing an LSN accounts for page headers', () => {
+test('advancing an LSN by a data length also skips the WAL page headers in between', () => {
   assert.equal(pageHeaderSize(0), 40);
   assert.equal(pageHeaderSize(2 ** 24 + 8191), 40);
   assert.equal(pageHeaderSize(2 ** 24 + 8192), 24);

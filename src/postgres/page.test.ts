@@ -82,7 +82,7 @@ test('a line pointer packs offset, flags and length', () => {
   assert.deepEqual([itemOffset(page, 1), itemFlags(page, 1), itemLength(page, 1)], [0, LP_DEAD, 0]);
 });
 
-test("a free line pointer is reused only if the page's free-lines hint is set", () => {
+test('adding a page item reuses a free line pointer only if PD_HAS_FREE_LINES is set', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   for (let i = 0; i < 3; i++) assert.equal(pageAddItem(page, Buffer.alloc(40, i), 0, PAI_IS_HEAP), i + 1);
@@ -190,7 +190,7 @@ test('removing items from a page preserves the bytes of all other items', () => 
   );
 });
 
-test("trailing unused line pointers are removed, except for the page's first line pointer", () => {
+test('truncating a line pointer array drops trailing unused pointers, but keeps the first', () => {
   const page = Buffer.alloc(8192);
   pageInit(page, 0);
   for (let i = 0; i < 4; i++) pageAddItem(page, Buffer.alloc(24, i), 0, 0);

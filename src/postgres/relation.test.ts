@@ -37,7 +37,7 @@ test('a relation path is parsed back to the same relation, fork and segment', ()
   );
 });
 
-test('other files in a data directory are not parsed as relation files', () => {
+test('paths such as PG_VERSION and pg_filenode.map are not parsed as relation files', () => {
   for (const path of [
     'PG_VERSION',
     'base/5/PG_VERSION',

@@ -106,7 +106,7 @@ test('a truncated WAL record is never read out of bounds, even with a matching l
   }
 });
 
-test("resource managers have pg_waldump's names, and custom ids are valid", () => {
+test("WAL resource manager IDs get pg_waldump's names, and extension IDs count as valid", () => {
   assert.equal(rmgrName(21), 'LogicalMessage');
   assert.equal(rmgrName(128), 'custom128');
   assert.ok(isValidRmgr(0) && isValidRmgr(21) && !isValidRmgr(22) && !isValidRmgr(127) && isValidRmgr(128));
