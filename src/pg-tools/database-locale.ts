@@ -76,7 +76,8 @@ export async function recreateLike(source: DatabaseProperties, database: EmptyDa
         await replace(form);
       } catch (error) {
         if (!(error instanceof DatabaseError)) throw error;
-        // Try the next fallback. The server lacks this locale or provider, or does not support it with this encoding.
+        // This server lacks the locale or its provider, or does not support it with this encoding. Try creating the
+        // database with the next closest locale.
         refusal = error;
         continue;
       }
@@ -101,7 +102,8 @@ function describeForm({ encoding, provider, collate, ctype, locale, icuRules }: 
 }
 
 /**
- * Returns notes on how sorting and case folding differ between two databases, with the consequences and the next step.
+ * Returns messages for the user on how sorting and case folding differ between the source database (`there`) and its
+ * imported copy (`here`). They include the consequences, and what the user can do.
  */
 export function textDifferences(there: DatabaseProperties, here: DatabaseProperties): string[] {
   const [formThere, formHere] = [describeForm(there), describeForm(here)];

@@ -26,8 +26,8 @@ export interface DatabaseProperties extends DatabaseForm {
    */
   readonly order: readonly number[];
   /**
-   * The database's case mapping. For each of a fixed set of sample characters, an element has its code and the codes of
-   * its upper and lower case, separated by spaces.
+   * How the database converts the case of a fixed set of sample characters. Each element has three character codes,
+   * separated by spaces: a character, its upper case and its lower case.
    */
   readonly folding: readonly string[];
   readonly tablespace: string;

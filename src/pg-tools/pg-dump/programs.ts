@@ -14,7 +14,7 @@ export interface PgDumpProgram {
   readonly path?: string;
 }
 
-/** The bundled pg_dump. */
+/** The pg_dump that ships with Strata, compiled to WebAssembly. */
 export const BUNDLED: PgDumpProgram = { major: 19 };
 /** The directories in which distributions and installers put each Postgres version. */
 const VERSION_DIRECTORIES = [

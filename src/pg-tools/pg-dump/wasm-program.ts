@@ -216,7 +216,7 @@ function importsOf(of: WebAssembly.Module): WebAssembly.Imports {
       if (textAt(path) !== PATH) return -NO_ENTRY;
       bytes()
         .fill(0, at, at + 88)
-        .writeUInt32LE(0o100755, at + 4); // The mode of an executable file.
+        .writeUInt32LE(0o100755, at + 4); // st_mode: a regular file with permissions 755.
       return 0;
     },
     __syscall_faccessat: () => 0,

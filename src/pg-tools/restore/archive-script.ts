@@ -33,7 +33,8 @@ const TAIL_SIZE = 8;
 export async function* archiveScript({ entries }: ArchiveContents, data: ArchiveData): AsyncGenerator<Buffer> {
   for (const { kind, definition } of entries) if (SESSION_KINDS.has(kind)) yield toBytes(definition);
   yield toBytes(SESSION_SETTINGS);
-  // Older dumps do not qualify names with their schema, so they need a search path for each entry.
+  // A dump without a SEARCHPATH entry comes from an older pg_dump, which does not qualify names with their schema. For
+  // such a dump, set `search_path` to the schema of each entry.
   const isQualified = entries.some(({ kind }) => kind === 'SEARCHPATH');
   const wanted = entries.filter((entry) => !SESSION_KINDS.has(entry.kind) && !isOfDatabase(entry));
   let schema = '';
@@ -62,8 +63,9 @@ export async function* archiveScript({ entries }: ArchiveContents, data: Archive
 }
 
 /**
- * Checks that the data has its end marker. An uncompressed data file has no length or checksum, so after a truncation
- * the next entry would be read as its rows.
+ * Passes on a table's data from a dump archive, and throws if it lacks pg_dump's end marker. An uncompressed data file
+ * has no length or checksum, so only the marker reveals a truncation. Without this check, the SQL of the next dump
+ * entry would be read as table rows.
  */
 async function* completeData(entry: ArchiveEntry, chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   let tail = '\n';

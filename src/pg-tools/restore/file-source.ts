@@ -89,7 +89,8 @@ async function openDump(path: string): Promise<DumpScript> {
   const other = OTHERS.find(([start]) => beginning.startsWith(start));
   if (other !== undefined) throw new CliError(`${path} is ${other[1]}: ${other[2]}`);
   if (beginning.startsWith(ARCHIVE_MAGIC)) {
-    // An archive file that is not in the custom format is the toc.dat of a directory archive.
+    // A pg_dump archive file that is not in the custom format must be the toc.dat of a directory-format dump, so open
+    // its directory.
     return isCustomArchive(head) ? openCustom(chunks) : openDirectory(dirname(path));
   }
   if (beginning.slice(257, 262) === 'ustar') return openFiles(tarFiles(isCompressed ? await unpacked(chunks()) : path));

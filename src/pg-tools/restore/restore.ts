@@ -41,7 +41,8 @@ const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_time
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
 /**
  * Matches the dump statements that a restore skips. CREATE and DROP DATABASE are skipped because the target database
- * already exists. Changes of the session's user are skipped because the restoring role is to own every object.
+ * already exists. SET and RESET SESSION AUTHORIZATION are skipped because the role that runs the restore must own all
+ * restored objects.
  */
 const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;
 const CHANGES_OWNER = new RegExp(`^ALTER ([^]*)\\sOWNER TO ${NAME}$`, 'i');

@@ -26,7 +26,8 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
     ...(service === undefined ? {} : readService(service, given['servicefile'], environment)),
     ...given,
   };
-  // A default `hostaddr` does not apply if the connection string names its own host.
+  // If the connection string has a `host` but no `hostaddr`, drop any `hostaddr` from the environment or the service
+  // file.
   if (given['host'] !== undefined && given['hostaddr'] === undefined) delete all['hostaddr'];
   all['port'] ??= '5432';
   const { port } = all;
