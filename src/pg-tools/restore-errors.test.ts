@@ -12,7 +12,7 @@ function refused(kind: string, name: string, message: string, code = '42501', sq
   return restoreError({ sql, entry: { kind, name, owner: 'me' }, isFromPgDump: true }, failure(message, code))!;
 }
 
-test('a restore fails on errors that lose data, but tolerates a lack of privileges', () => {
+test('a restore fails on errors that lose data, but tolerates other permission errors', () => {
   for (const [kind, sql, code] of [
     ['TABLE DATA', 'COPY t FROM stdin', '22021'],
     ['SEQUENCE SET', "SELECT pg_catalog.setval('s', 1, true)", '42501'],
