@@ -1,6 +1,6 @@
 /**
- * Starts the roles that run as child processes of the platform. The compiler checks each configuration against
- * api/process-config.ts.
+ * Starts the services that run as child processes of the platform. The TypeScript compiler checks the configuration of
+ * each against api/process-config.ts.
  */
 import { join } from 'node:path';
 import type { ProcessConfigs, ProcessRole } from '../../api/process-config.ts';

@@ -45,7 +45,10 @@ export interface ChildServiceOptions {
 
 const READY_STALL_MS = 60_000;
 const STOP_TIMEOUT_MS = 10_000;
-/** The ping interval times `MAX_UNANSWERED_PINGS` is long enough for a service that is merely busy to respond. */
+/**
+ * The interval between pings of a child service. The service counts as hung after `MAX_UNANSWERED_PINGS` intervals
+ * without a response, which leaves enough time for a service that is merely busy.
+ */
 const PING_INTERVAL_MS = 5_000;
 const METRICS_TIMEOUT_MS = 2_000;
 const MAX_UNANSWERED_PINGS = 6;

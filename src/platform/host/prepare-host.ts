@@ -53,7 +53,7 @@ export interface Host {
   /** Where the proxy listens. */
   readonly proxyPlace: Omit<ListenOptions, 'port'>;
   readonly pooledPort: number | undefined;
-  /** Reports slow steps, and events that the operator must know about. */
+  /** Shows the operator a message about a slow startup step, or about an event that needs attention. */
   readonly progress: (text: string) => void;
   readonly log: Logger;
 }

@@ -26,8 +26,8 @@ import { assertKind, assertNoClusterRole, openPlatformDirectory } from '../../or
 import type { PrivatePlatform } from './private-platform.ts';
 
 /**
- * How long the private test platform outlives its last connection. This bridges the gap between test files that run in
- * separate processes.
+ * How long the Strata platform that the test library starts keeps running after its last connection has closed. Test
+ * files that run one after another in separate processes can thus reuse it.
  */
 const LINGER_MS = 2_000;
 const LOCK_POLL_MS = 50;

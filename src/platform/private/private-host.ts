@@ -12,8 +12,8 @@ import { ExplicitClient } from '../../postgres/explicit-client.ts';
 import { readSecrets, runDirectoryOf } from '../../orchestration/host/platform-directory.ts';
 
 /**
- * The role with which a diff reads rows. It must have a project owner's privileges, and must not be a superuser
- * (merge/core/user-privileges.ts).
+ * The Postgres role that reads table rows for a diff. It must have the privileges of a project owner, and must not be a
+ * superuser (merge/core/user-privileges.ts).
  */
 const DIFF_ROLE = 'strata_diff';
 /** The query that warms up a compute. Planning it loads the catalogs that most queries need. */
@@ -44,7 +44,8 @@ export function privateHost(dataDir: string, pgBinDir: string | undefined): Brok
       await admin.query(statements.join('; ')).finally(() => admin.end());
     },
     async verify(database) {
-      // If connecting fails, skip the check: a suspended compute has no open connections.
+      // Check that the user's setup function left no connection open. If connecting fails, skip the check, because a
+      // suspended compute has no open connections.
       const admin = await connect(database).catch(() => undefined);
       if (admin !== undefined) await assertDisconnected(admin).finally(() => admin.end());
     },

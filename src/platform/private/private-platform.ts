@@ -1,6 +1,6 @@
 /**
- * A platform for tests, on free loopback ports. Each Postgres version has one project, and one broker that leases test
- * databases.
+ * A Strata platform that serves databases to tests, on free loopback ports. For each Postgres version it has one
+ * project, and one `Broker`, which hands out the test databases.
  */
 import { readFileSync } from 'node:fs';
 import { flushCompileCache } from 'node:module';
