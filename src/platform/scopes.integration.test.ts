@@ -161,7 +161,7 @@ test('each safekeeper stream accepts only the permitted token scopes', async () 
   });
 });
 
-test('each safekeeper method accepts only the permitted token scopes', async () => {
+test('each RPC method of a safekeeper accepts only tokens with a permitted scope', async () => {
   await assertScopes({
     issuer,
     operations: Object.keys(METHOD_SCOPES),
@@ -175,7 +175,7 @@ test('each safekeeper method accepts only the permitted token scopes', async () 
   });
 });
 
-test('each supervisor method accepts only the permitted token scopes', async (context) => {
+test('each RPC method of the supervisor accepts only tokens with a permitted scope', async (context) => {
   const unused = (): Promise<never> => Promise.reject(new Error('the scope was accepted'));
   const wakeService = unused();
   wakeService.catch(() => {});
