@@ -62,7 +62,7 @@ test('the header check detects a wrong offset, field, value or type', { skip: no
   }
 });
 
-test('layouts.h and symbols.h hold only declaration macros, and none is unexpectedly UNCHECKED', { skip: noGcc }, () => {
+test('layouts.h and symbols.h hold only declaration macros, with no unexpected UNCHECKED', { skip: noGcc }, () => {
   const tables = TABLES.map(read).join('');
   assert.doesNotMatch(tables, /^\s*#/m);
   const containers = ['SINCE', 'BEFORE', 'STRUCT', 'WHOLE_STRUCT'];
