@@ -165,7 +165,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`a merge applies or reports each kind of catalog change on Postgres ${version}`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`merging Postgres ${version} catalogs`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
     test('a merge applies each catalog change that it claims to support, and adds no note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
