@@ -171,7 +171,7 @@ for (const [steps, count] of [
   ['prepareChange prepareChange', 0],
   ['commitChange', 1],
 ] as const) {
-  test(`a new Postgres role is on all shards or none after a crash at step "${steps}"`, { skip: unlessAll }, async () => {
+  test(`a new Postgres role is on all shards or none after a crash at "${steps}"`, { skip: unlessAll }, async () => {
     const role = { name: `role_${count}` };
     await shop.postWithPause(branchPath('roles'), { role }, steps, () => shop.platform.killEverything());
     await shop.platform.start();
