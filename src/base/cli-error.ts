@@ -4,7 +4,10 @@
  */
 export class CliError extends Error {
   readonly exitCode: 1 | 2;
-  /** For JSON output: the API's code if the API rejected the request, or one of docs/reference/cli-conventions.md. */
+  /**
+   * The error code for JSON output. If the API rejected the request, it is the API's code. Otherwise, it is one of the
+   * codes listed in docs/reference/cli-conventions.md.
+   */
   readonly code: string | undefined;
   /** The API's full error response, if the API rejected the request. */
   readonly answer: unknown;

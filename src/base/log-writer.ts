@@ -4,7 +4,7 @@
  */
 import { write, writeSync } from 'node:fs';
 
-/** Bounds the memory of lines that wait for a slow disk or reader. */
+/** The maximum total size of the log lines that are queued for a slow disk or pipe. Further lines are dropped. */
 const MAX_PENDING_BYTES = 8 * 1024 * 1024;
 const PIPE_RETRY_MS = 100;
 const NEWLINE = 0x0a;

@@ -6,7 +6,10 @@ import type { Metric, Sample } from './metrics.ts';
 
 export const METRICS_CONTENT_TYPE = 'text/plain; version=0.0.4; charset=utf-8';
 
-/** Metrics with the same name, such as those from several processes, are grouped together. */
+/**
+ * Formats metrics as Prometheus text. Metrics with the same name, such as those from several processes, are grouped
+ * together.
+ */
 export function formatMetrics(metrics: readonly Metric[]): string {
   const byName = new Map<string, Metric[]>();
   for (const metric of metrics) {

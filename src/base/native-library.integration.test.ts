@@ -23,7 +23,8 @@ writeFileSync(
 );
 writeFileSync(join(sources.directory, 'number.h'), '#define NUMBER 7\n');
 const build = (directory: string): Promise<string> => buildNativeLibrary(sources, directory);
-delete process.env['NODE_COMPILE_CACHE']; // The shared compile cache may contain earlier builds of the library.
+// Disable the shared compile cache, so that these tests do not find a library that an earlier run built.
+delete process.env['NODE_COMPILE_CACHE'];
 after(() => rmSync(root, { recursive: true, force: true }));
 
 test('building a native library a second time reuses the file from the first build', async () => {

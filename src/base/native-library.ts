@@ -30,7 +30,7 @@ export const NODE_HEADERS = join(dirname(dirname(process.execPath)), 'include/no
 export interface NativeSources {
   /** The library's name in messages, for example `the page shim`. */
   readonly title: string;
-  /** The prefix of the library's file name. */
+  /** The prefix of the compiled native library's file name. */
   readonly prefix: string;
   /** The source directory. All its .c and .h files belong to the library. */
   readonly directory: string;
@@ -38,7 +38,7 @@ export interface NativeSources {
   readonly subdirectories?: readonly string[];
   /** Compiler flags for this library, in addition to those that all native libraries use. */
   readonly flags?: readonly string[];
-  /** An additional include directory. */
+  /** An additional directory in which the C compiler looks for header files. */
   readonly headers?: string;
 }
 

@@ -9,7 +9,9 @@ import timers from 'node:timers';
 import { StrataError } from './errors.ts';
 
 export interface TimeLimit {
-  /** The subject of the error message, for example `starting Postgres`. */
+  /**
+   * The name of the time-limited step, with which the timeout error's message begins. For example `starting Postgres`.
+   */
   readonly step: string;
   readonly limitMs: number;
   /** The end of the error message: whether the operation continues, and what the user should do. */
@@ -36,8 +38,8 @@ export function startTimeLimit(limit: TimeLimit, onExpired: (error: StrataError)
 }
 
 /**
- * Runs `work` under a time limit. `work` must end when its signal is aborted. If it then fails, this rejects with the
- * `timeout` error.
+ * Runs `work` under a time limit. When the limit expires, the signal passed to `work` is aborted, and `work` must end.
+ * If `work` fails after that, this rejects with the `timeout` error instead of the error of `work`.
  */
 export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const expiry = new AbortController();
@@ -64,7 +66,10 @@ export function hasChanged(read: () => unknown): () => boolean {
   return () => last !== (last = read());
 }
 
-/** Limits the wait for an optional result. Rejects with `unavailable` on timeout, while the work continues. */
+/**
+ * Waits at most `timeoutMs` for `work`, and then rejects with `unavailable`. The work is not cancelled, so use this
+ * only for results that the caller can do without.
+ */
 export async function within<T>(timeoutMs: number, work: Promise<T>, step = 'the request'): Promise<T> {
   const late = Promise.withResolvers<never>();
   const timer = setTimeout(

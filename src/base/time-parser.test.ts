@@ -112,7 +112,8 @@ test('an ambiguous time is rejected, and the error lists both meanings', () => {
   refuses('2026-12-18 14:00 IST', ['+05:30 (India)', '+02:00 (Israel)']);
   refuses('2026-12-18 14:00 CST', ['-06:00 (North America)', '+08:00 (China)']);
   refuses('2026-12-18 14:00 UTC+1', ['14:00:00+01:00', '14:00:00-01:00']);
-  // Daylight saving changes: the clocks are set back, and then forward.
+  // A local time is ambiguous if daylight saving repeats it (October) or skips it (March), so it is rejected unless the
+  // text names the offset or its abbreviation.
   refuses('2026-10-25 02:30', ['2026-10-25 02:30:00+02:00', '2026-10-25 02:30:00+01:00']);
   reads({ '2026-10-25 02:30 CEST': '2026-10-25 02:30:00+02:00 (CEST)' });
   refuses('2026-03-29 02:30', ['2026-03-29 01:30:00+01:00', '2026-03-29 03:30:00+02:00']);

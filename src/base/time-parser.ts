@@ -20,7 +20,7 @@ export const TIME_FORMS = "'2026-12-18 14:00', 'yesterday 14:00', '10m ago', 202
 export interface Reader {
   /** The current time, in microseconds since 1970. */
   readonly nowUs: number;
-  /** The zone for times that do not name one. */
+  /** The time zone to assume when the parsed text names none. */
   readonly zone: TimeZone;
 }
 
@@ -40,7 +40,9 @@ interface Parts {
   readonly monthDay?: readonly [month: string, day: string];
   readonly year?: string;
   readonly daysAgo?: number;
-  /** The part of a relative time that is less than whole days. */
+  /**
+   * For a relative time such as "2 hours ago": the microseconds to go back, in addition to the whole days in `daysAgo`.
+   */
   readonly agoUs?: number;
   /** The day of the week, where 0 is Sunday. */
   readonly weekday?: number;
@@ -304,7 +306,10 @@ function microseconds(fraction = ''): number {
   return Number(fraction.slice(0, 6).padEnd(6, '0'));
 }
 
-/** Builds a zone from a sign, hours, minutes and seconds. Returns an empty list for an invalid offset. */
+/**
+ * Builds a time zone with a fixed UTC offset from a sign, hours, minutes and seconds. Returns a list of that one zone,
+ * or an empty list if the offset is invalid.
+ */
 function offsetZone([sign, hours, minutes = '0', seconds = '0']: Groups): readonly TimeZone[] {
   if (Number(hours) > 23 || Number(minutes) > 59 || Number(seconds) > 59) return [];
   const sizeUs = ((Number(hours) * 60 + Number(minutes)) * 60 + Number(seconds)) * SECOND_US;

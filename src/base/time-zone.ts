@@ -5,7 +5,10 @@
 export interface TimeZone {
   /** The zone's display name. Empty for an unnamed offset. */
   readonly name: string;
-  /** The fixed offset east of UTC. Absent if the tz database defines the offset for each moment. */
+  /**
+   * The time zone's fixed offset east of UTC, in microseconds. Absent for a named zone whose offset is looked up in the
+   * tz database.
+   */
   readonly offsetUs?: number;
 }
 

@@ -131,7 +131,8 @@ function makeContext(stream: object): Context | undefined {
   if (!('_handle' in stream) || !('_writeState' in stream) || !('on' in stream) || !('destroyed' in stream)) return;
   const { _handle: handle, _writeState: left } = stream;
   if (!isHandle(handle) || !(left instanceof Uint32Array) || left.length !== 2) return undefined;
-  // Errors are emitted on the stream, and would crash the process without a listener.
+  // Ignore the zstd stream's `error` events, which would crash the process if they had no listener. `hasFailed` detects
+  // the failure instead.
   if (typeof stream.on === 'function') stream.on('error', () => {});
   return { handle, left, hasFailed: () => stream.destroyed !== false };
 }

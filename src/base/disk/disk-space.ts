@@ -16,7 +16,7 @@ export interface DiskSpace {
   readonly totalBytes: number;
   readonly freeBytes: number;
   readonly requiredBytes: number;
-  /** Infinity on a file system that does not count inodes. */
+  /** The number of free inodes, or Infinity on a file system that does not count inodes. */
   readonly freeInodes: number;
   readonly requiredInodes: number;
 }

@@ -51,7 +51,10 @@ export class FrameReader {
     this.#bufferedBytes += chunk.length;
   }
 
-  /** Copies the bytes of an incomplete frame, so that the caller can reuse the memory that it pushed. */
+  /**
+   * Copies the buffered bytes of an incomplete frame, so that the caller can overwrite the buffer that it passed to
+   * `push`.
+   */
   keepRest(): void {
     if (this.#bufferedBytes > 0) this.#chunks = [Buffer.concat(this.#chunks)];
   }
@@ -96,8 +99,8 @@ export class FrameReader {
   }
 
   /**
-   * Returns up to `maxBytes` more of a payload that `nextPartial` began, without copying. Returns undefined if none
-   * have arrived.
+   * Returns up to `maxBytes` more bytes of the frame whose beginning `nextPartial` returned, without copying them.
+   * Returns undefined if no more bytes have arrived.
    */
   rest(maxBytes: number): Buffer | undefined {
     const first = this.#chunks[0];
@@ -109,7 +112,10 @@ export class FrameReader {
     return bytes;
   }
 
-  /** Makes the first chunk hold at least `bytes` bytes; joins chunks only when needed. */
+  /**
+   * Returns the first buffered chunk of the stream. If that chunk is shorter than `bytes`, first concatenates all
+   * buffered chunks into one.
+   */
   #first(bytes: number): Buffer {
     const first = this.#chunks[0];
     if (first !== undefined && first.length >= bytes) return first;

@@ -16,7 +16,8 @@ export async function listenOnFreePort(
   host: string,
   reserved: readonly number[] = [],
 ): Promise<number> {
-  // Test files that run concurrently each get their own part of the port range.
+  // Tests set STRATA_TEST_PORTS to a narrower port range, so that test files that run concurrently do not choose the
+  // same port.
   const [first = FREE_PORTS.first, end = FREE_PORTS.end] =
     process.env['STRATA_TEST_PORTS']?.split('-').map(Number) ?? [];
   for (let attempt = 1; ; attempt++) {

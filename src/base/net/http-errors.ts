@@ -25,7 +25,8 @@ export function sendErrorsAsJson(server: Server, bodyOf: ErrorBody): void {
   server.removeAllListeners('clientError');
   server.on('clientError', (error: NodeJS.ErrnoException, socket) => {
     const [status, message] = CLIENT_ERRORS.get(error.code) ?? [400, 'the request is not valid HTTP'];
-    // Do not write an error into the middle of a response. Node's own handler makes the same check.
+    // If part of an HTTP response has already been sent, close the connection instead of writing an error into the
+    // middle of it. Node's default handler does the same.
     const response = (socket as Duplex & { _httpMessage?: { headersSent: boolean } })._httpMessage;
     if (response?.headersSent === true) socket.destroy();
     else endWithJson(socket, status, bodyOf(message));

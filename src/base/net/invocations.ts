@@ -115,7 +115,10 @@ export class Invocations {
 export function invocationHandlers(
   services: Readonly<Record<string, object>>,
 ): Record<'invoke' | 'abort', InvocationHandler> {
-  /** The abort controllers of running invocations, by connection, and then by invocation ID and index. */
+  /**
+   * The abort controllers that stand in for the AbortSignal arguments of running remote calls. The outer key is the RPC
+   * connection. The inner key combines the call's ID with the signal's index in that call.
+   */
   const aborters = new WeakMap<object, Map<string, AbortController>>();
   type Request = { id: number; service: string; method: string; args: unknown };
   return {

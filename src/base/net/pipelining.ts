@@ -7,7 +7,9 @@ import type { Duplex } from 'node:stream';
 
 const UNANSWERED_MAX = 1000;
 
-/** Closes a connection that has too many unanswered requests. */
+/**
+ * Makes the HTTP server close any connection that has more than UNANSWERED_MAX pipelined requests without a response.
+ */
 export function limitPipelining(server: Server): void {
   const counts = new WeakMap<object, number>();
   server.on('request', ({ socket }, response) => {

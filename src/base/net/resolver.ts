@@ -10,7 +10,10 @@ import { callbackify } from 'node:util';
 
 interface Entry {
   addresses: Promise<LookupAddress[]>;
-  /** When the host name is next looked up in DNS. Infinite during a lookup. */
+  /**
+   * The time after which the host name is looked up in DNS again. Infinity while a lookup is in progress, so that no
+   * second one starts.
+   */
   dueAtMs: number;
 }
 

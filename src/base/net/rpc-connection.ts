@@ -53,7 +53,7 @@ export interface RpcContext {
   /** Aborted when the caller's connection closes. */
   readonly signal: AbortSignal;
   readonly attachment: Buffer;
-  /** The connection on which the call arrived, for calling back. */
+  /** The RPC connection on which the call arrived. The handler can use it to call the caller's methods. */
   readonly connection: RpcConnection;
 }
 

@@ -9,8 +9,8 @@ interface SocketHandle {
 }
 
 /**
- * Returns true if the client's connection is a plain socket, whose descriptor can be passed to Postgres. That excludes
- * tunnels, and TLS connections that this process terminates.
+ * Returns true if the client's connection is a plain socket, whose descriptor can be passed to Postgres. Returns false
+ * for any stream layered on a socket, such as a TLS connection that this process terminates.
  */
 export function canBeHandedOff(client: Duplex): client is Socket {
   return Object.getPrototypeOf(client) === Socket.prototype && (handleOf(client as Socket)?.fd ?? -1) >= 0;
@@ -20,7 +20,7 @@ export function handleOf(socket: Socket): SocketHandle | null {
   return (socket as unknown as { _handle: SocketHandle | null })._handle;
 }
 
-/** Returns the bytes that Node has already read, and stops Node from reading more. */
+/** Returns the bytes that Node has read from the socket and still buffers, and stops Node from reading more. */
 export function takeBufferedBytes(stream: Socket): Buffer {
   const parts: Buffer[] = [];
   for (let part = stream.read() as Buffer | null; part !== null; part = stream.read() as Buffer | null)

@@ -27,8 +27,8 @@ test("pinToCpus sets a process's CPU affinity, and ignores a process that does n
   const cpus = findCpus() ?? { all: '0', shared: '0' };
   for (const list of [cpus.shared, cpus.all]) {
     await pinToCpus(list, pid, log);
-    // If `findCpus` found no CPU list, the test uses CPU 0. This process might not be allowed to run there, so skip the
-    // assertion.
+    // Skip the assertion if the test fell back to CPU 0 because `findCpus` returned nothing. This process might not be
+    // allowed to run on CPU 0, so pinning may have failed.
     if (cpus.all === '0') continue;
     assert.match(readFileSync(`/proc/${pid}/status`, 'latin1'), new RegExp(`^Cpus_allowed_list:\\s*${list}$`, 'm'));
   }

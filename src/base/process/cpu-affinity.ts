@@ -42,8 +42,9 @@ export class SharedCpu implements Cpus {
   }
 
   /**
-   * Sets the CPU affinity of a new child process, replacing the affinity that it inherited. A child on the commit path
-   * (`isSharing`) is pinned to the shared CPU whenever this process is. Any other child may use all CPUs.
+   * Sets the CPU affinity of a new child process, replacing the affinity that it inherited. `isSharing` is true for a
+   * child that handles commits, such as a safekeeper. Whenever this process is pinned to one CPU, such a child is
+   * pinned to the same CPU. Any other child may use all CPUs.
    */
   place(child: ChildProcess, isSharing: boolean): void {
     const pid = child.pid!;
@@ -55,8 +56,8 @@ export class SharedCpu implements Cpus {
   }
 
   /**
-   * Pins a walsender to the shared CPU, and returns a release function. The other commit-path processes stay pinned
-   * until every walsender has been released.
+   * Pins a walsender to the one CPU that the processes handling commits share, and returns a release function. The
+   * supervisor and the safekeepers are pinned to that CPU too, until every walsender has been released.
    */
   pinSender(pid: number): () => void {
     void pinToCpus(this.shared, pid, this.#log);
@@ -68,7 +69,10 @@ export class SharedCpu implements Cpus {
     };
   }
 
-  /** Affinity changes are serialized, so that the last one wins. */
+  /**
+   * Pins the processes `pids` to `cpus`. Calls run one after another, so the latest call determines the final CPU
+   * affinity.
+   */
   #move(cpus: string, pids: Iterable<number> = this.#sharing): void {
     this.#moved = this.#moved.then(async () => {
       for (const pid of pids) await pinToCpus(cpus, pid, this.#log);

@@ -9,7 +9,10 @@ import { runInNewContext } from 'node:vm';
 const LOOK_MS = 10_000;
 /** A process is idle if it uses less than this fraction of one CPU between two checks. */
 const IDLE_SHARE = 0.02;
-/** A process frees memory only after it has grown by this much. Less is not worth the cost of refilling its caches. */
+/**
+ * An idle process drops its caches and collects garbage only if its memory use has grown by this much since it last did
+ * so. Freeing less is not worth the cost of refilling the caches.
+ */
 const GROWN_BYTES = 16 * 1024 * 1024;
 
 /** Hooks that run around the garbage collection of an idle process. Neither may reject. */

@@ -27,7 +27,7 @@ export interface WorkerPoolOptions {
   readonly log: Logger;
 }
 
-/** The worker exited before it responded. */
+/** The error of a call to a worker process that exited before it responded. */
 export class WorkerLost extends StrataError {}
 
 interface Worker<Service> {

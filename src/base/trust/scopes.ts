@@ -59,7 +59,10 @@ export function isRole(value: unknown): value is Role {
   return ROLES.some((role) => role === value);
 }
 
-/** The claims in a token's payload; undefined for an unknown scope or a missing field. */
+/**
+ * Extracts the claims from a token's payload. Returns undefined if the scope is unknown, or if a field that the scope
+ * requires is missing.
+ */
 export function claimsOf(payload: Readonly<Record<string, unknown>>): Claims | undefined {
   const { scope, node, role, timelineId, projectId } = payload;
   if (isRole(scope)) return typeof node === 'string' ? { scope, node } : { scope };
