@@ -68,7 +68,7 @@ test('building a native library copies it from the shared compile cache if it is
   }
 });
 
-test("with the systemd units' environment, precompiled native libraries need no compiler", async () => {
+test('a service started from the systemd units finds precompiled libraries without a compiler', async () => {
   const { PATH } = process.env;
   const compiled = await build(join(root, 'opt/strata/node_modules/.cache/strata'));
   try {

@@ -18,7 +18,7 @@ for (const [kind, answer] of [
   ['synchronously', (value: boolean) => value],
   ['asynchronously', (value: boolean) => Promise.resolve(value)],
 ] as const) {
-  test(`withTimeLimit times out only once progress stops (progress reported ${kind})`, async () => {
+  test(`withTimeLimit does not time out while the work reports progress ${kind}`, async () => {
     let checkCount = 0;
     const isProgressing = () => answer(++checkCount <= 20);
     const message = 'counting made no progress for 0.02 s: it was cancelled';

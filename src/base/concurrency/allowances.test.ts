@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { Allowances } from './allowances.ts';
 
-test("Allowances grants an owner's waiting requests in order, skipping cancelled ones", async () => {
+test('a per-owner resource limit grants waiting requests in order and skips cancelled ones', async () => {
   const allowances = new Allowances(10);
   const events: string[] = [];
   const take = (name: string, owner: string, amount: number): AbortController => {

@@ -31,7 +31,7 @@ test('a failed durable write leaves no temporary file behind', () => {
 
 const renames: ((from: string, to: string) => Promise<void> | void)[] = [renameDurably, renameDurablySync];
 for (const rename of renames) {
-  test(`${rename.name} fsyncs the files before the rename, and their new parent after it`, async (t) => {
+  test(`a durable rename fsyncs the files first and the new parent last (${rename.name})`, async (t) => {
     const parent = realpathSync(mkdtempSync(join(tmpdir(), 'strata-durable-file-')));
     t.after(() => rmSync(parent, { recursive: true }));
     mkdirSync(join(parent, 'partial/bin'), { recursive: true });

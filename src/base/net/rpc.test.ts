@@ -56,7 +56,7 @@ test('RPC calls return their results and attachments, even large and concurrent 
   await assert.rejects(rpc.call('none', {}), { code: 'bad-request' });
 });
 
-test('the RPC server rejects a missing or invalid token, and one that only reads a timeline', async (context) => {
+test("the RPC server rejects a token that is missing, invalid or lacks the method's scope", async (context) => {
   const port = await serve(context);
   const request = encodeFrame(REQUEST, Buffer.from([2, 0, 0, 0]), Buffer.from('{}'));
   await once(await raw(port, request), 'close');
@@ -84,7 +84,7 @@ test('a malformed RPC request closes its connection, and the server keeps servin
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
 });
 
-test('an RPC call fails after timeoutMs, unless it is made with hasOwnLimit', async (context) => {
+test('an RPC call times out after timeoutMs, unless hasOwnLimit leaves that to the server', async (context) => {
   const caller = await client(context, await serve(context));
   await caller.call('echo', {});
   assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');

@@ -8,7 +8,7 @@ import { findCpus, pinToCpus, shareOf, SharedCpu } from './cpu-affinity.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('shareOf picks the last of two to four CPUs to share, and none for other CPU counts', () => {
+test('shareOf picks the last CPU for commit processes only if there are two to four CPUs', () => {
   for (const [all, shared] of [
     ['0-1', '1'],
     ['0,2', '2'],

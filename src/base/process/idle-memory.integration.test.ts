@@ -10,7 +10,7 @@ import { freeMemoryWhenIdle } from './idle-memory.ts';
 const CACHE_BYTES = 256 * 1024 * 1024;
 const LOOK_MS = 100;
 
-test('an idle process frees memory once after each growth of its memory use', async () => {
+test('an idle process drops its caches once, and again only after its memory use has grown', async () => {
   let cache: Buffer | undefined;
   let restCount = 0;
   const letGo = async (): Promise<void> => {

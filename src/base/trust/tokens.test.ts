@@ -58,7 +58,7 @@ test('a token that is altered, unsigned or signed with a retired key is rejected
   await assert.rejects(identity.verify(token), /key is unknown or retired/);
 });
 
-test('a legacy WAL password is accepted only with a timeline scope and the right signature', async () => {
+test('a WAL password from an earlier release needs a timeline scope and a valid signature', async () => {
   const legacy = (claims: Record<string, string>, secret = SECRET): Promise<string> =>
     new SignJWT(claims).setProtectedHeader({ alg: 'HS256' }).setIssuer('strata').sign(secret);
   const claims = { scope: 'timeline', timelineId: 'a' };
