@@ -63,9 +63,11 @@ export interface LocalComputesOptions {
   /** The memory limit for all computes together. Undefined means the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
   /**
-   * Opens the storage of a compute's project. Present in a multi-host cluster, where projects use different storage
-   * nodes. Several agents may run computes of one timeline there. The control plane, instead of this agent, then
-   * decides when to seal the WAL, which tells replicas that the last primary's transactions have ended.
+   * Connects to the storage services that hold a compute's project. Present only in a multi-host cluster, where
+   * projects use different storage nodes.
+   *
+   * Its presence also stops this agent from deciding when to append the WAL records that end a stopped primary's open
+   * transactions. The control plane decides instead, because other agents may run computes of the same timeline.
    */
   readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
@@ -175,7 +177,8 @@ export class LocalComputes implements ComputeLifecycle {
     makeDirectoryFor(environment.user, cacheDir);
     makeDirectoryFor(environment.user, socketDir);
     const certificate = certificates.for(this.#namesOf(spec));
-    // Suppress the unhandled rejection. The compute's start awaits this promise later, and handles the error there.
+    // Avoid an unhandled rejection if issuing the certificate fails. The compute's start awaits this promise later, and
+    // handles the error there.
     certificate.catch(() => {});
     const options = {
       spec,
@@ -248,7 +251,10 @@ export class LocalComputes implements ComputeLifecycle {
     return Replica.start(options);
   }
 
-  /** Prepares the timeline for a replica's start. Does nothing unless the timeline's primary runs on this host. */
+  /**
+   * Ensures that the timeline has a recent checkpoint from which a replica can start. Does nothing unless the
+   * timeline's primary runs on this host.
+   */
   async prepareForReplica(timelineId: string): Promise<void> {
     const writer = this.#writerOf(timelineId);
     if (writer === undefined) return;
@@ -265,8 +271,8 @@ export class LocalComputes implements ComputeLifecycle {
       const lsn = await writer.writtenLsn();
       await pageserver.waitLsn(timelineId, lsn, INGEST_STALL_MS);
     };
-    // Wait until the pageserver has ingested the primary's first record, a checkpoint. The timeline's WAL may have no
-    // earlier checkpoint.
+    // Wait until the pageserver has ingested the WAL that the primary has written. That WAL begins with a checkpoint,
+    // which may be the only one on this timeline from which a replica can start.
     await ingested();
     const start = await pageserver.standbyStart(timelineId);
     if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
@@ -353,9 +359,9 @@ export class LocalComputes implements ComputeLifecycle {
     await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
-    // Remove asynchronously, because this thread also sends all commits to the safekeepers, and a large data directory
-    // would stall them. On a test platform, commits do not wait for the safekeepers, so use rmSync, which needs much
-    // less CPU time.
+    // Delete the endpoint's files asynchronously. This thread also sends all commits to the safekeepers, and deleting a
+    // large data directory synchronously would stall them. On a platform for tests, commits do not wait for the
+    // safekeepers, so use rmSync there, which needs much less CPU time.
     const remove: typeof rm = this.#options.environment.isForTests ? async (...args) => rmSync(...args) : rm;
     for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
       await remove(path, { recursive: true, force: true, maxRetries: 20 });

@@ -18,7 +18,10 @@ import { withoutSecrets } from '../merge/diff/dumped-secrets.ts';
 const RESTRICT = '\\restrict schema\n\n';
 const UNRESTRICT = '\\unrestrict schema\n\n';
 
-/** Dumps the schema in the database's encoding, including passwords in options, and without subscriptions. */
+/**
+ * Dumps a database's schema with pg_dump, in the database's own encoding. Passwords in objects' options are not
+ * redacted. Subscriptions are omitted.
+ */
 export function dumpSchema(compute: Compute, database: string, signal?: AbortSignal): AsyncGenerator<Buffer> {
   return runPgDump({
     program: BUNDLED,

@@ -17,7 +17,7 @@ import { LocalComputeShards } from './shards/compute-shards.ts';
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups'> {
   /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
-  /** The disk limit for all caches together. Undefined means the default for this host. */
+  /** The disk limit for all compute caches together. Undefined means the default for this host. */
   readonly diskLimitBytes?: number | undefined;
   readonly isInPod?: boolean;
 }

@@ -123,7 +123,8 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     if (verifier !== null) await here.query(`ALTER ${role} PASSWORD ${escapeLiteral(verifier)}`);
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
   }
-  // An imported cluster counts as adopted if its owner group role has this SQL comment.
+  // Copy the SQL comment on the project owners' group role. That comment records that an imported Postgres cluster has
+  // completed adoption.
   const group = await there.query<{ sql: string }>(
     `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql
        FROM pg_roles WHERE rolname = $1`,
@@ -211,9 +212,9 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // Run the statement without switching to the user's Postgres role if it is meant for the superuser, or if a
-  // transaction is open. An open transaction is the dump's own, for large objects. This function already switched to
-  // the user's role at its BEGIN.
+  // Statements of the dump normally run under the user's Postgres role, but two cases need no role switch. A statement
+  // that matches IS_FOR_SUPERUSER runs as the superuser. A statement inside the dump's own transaction, which loads
+  // large objects, already has the user's role from that transaction's BEGIN.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;
@@ -226,8 +227,9 @@ async function make(client: Client, sql: Buffer, role: string, data?: AsyncItera
   } catch (error) {
     if (!(error instanceof DatabaseError && MAY_NEED_SUPERUSER.test(text))) throw error;
     await client.query('ROLLBACK; BEGIN');
-    // Retry as the superuser, but make the shim reject calls to user functions. A constant in the statement can run a
-    // domain's CHECK constraints, which could otherwise run user code as the superuser.
+    // The statement failed with the user's privileges. Retry it as the superuser, but make the shim reject calls to
+    // user-defined functions. Otherwise, a constant of a domain type in the statement could run user code as the
+    // superuser, through the domain's CHECK constraints.
     await actAs(client, 'NONE', KEEP_ALONE);
     await runRaw(client, sql);
   }

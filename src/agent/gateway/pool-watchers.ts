@@ -9,12 +9,16 @@ import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 
 /**
- * How often a long poll checks whether a compute's `PoolSignals` have changed. Postgres checks at the same interval
- * whether other sessions have left a database that a statement needs exclusively.
+ * How often the gateway checks for changes to a compute's `PoolSignals`, while a proxy waits to learn which databases
+ * its pool must disconnect from. A statement such as DROP DATABASE uses the same interval to check whether other
+ * sessions have left.
  */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
-/** How long a proxy still counts as a user of the compute after its last poll has returned. */
+/**
+ * How long a proxy is still counted among those whose connection pools use the compute, after its last long poll for
+ * `PoolSignals` has returned.
+ */
 const GRACE_MS = 2000;
 
 export class PoolWatchers {

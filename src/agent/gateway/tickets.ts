@@ -62,8 +62,8 @@ export class Ticket {
    */
   handoff: Socket | undefined;
   /**
-   * True if Postgres accepted the client's socket and then returned the client for the proxy to serve. Postgres keeps
-   * terminating the client's TLS, and relays the decrypted bytes over the `handoff` connection.
+   * True if Postgres accepted the client's socket in a handoff, and then found that the proxy must serve the client.
+   * Postgres keeps terminating the client's TLS, and relays the decrypted bytes over the `handoff` connection.
    */
   isReturned = false;
   readonly #sockets: Set<Socket>;
@@ -94,9 +94,9 @@ export class Ticket {
   }
 
   /**
-   * Records that Postgres has returned the client for the proxy to serve, after the socket handoff. Postgres now relays
-   * the client's bytes over the `handoff` connection. The ticket becomes valid again, so that the proxy can open a
-   * tunnel to that connection.
+   * Records that Postgres, after a socket handoff, has passed the client back because the proxy must serve it. Postgres
+   * keeps the socket, and relays the client's bytes over the `handoff` connection. The ticket becomes valid again, so
+   * that the proxy can reach that connection through the gateway.
    */
   noteReturned(): void {
     this.isReturned = true;

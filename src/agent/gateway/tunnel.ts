@@ -15,7 +15,10 @@ import type { Ticket } from './tickets.ts';
 const POOL_MARKER = 0xff;
 const REFUSED_MS = 1000;
 
-/** Resolves once relaying has begun. Throws if the proxy violates the protocol or disconnects. */
+/**
+ * Serves a proxy's TLS connection to the gateway: checks its ticket, and relays its bytes to Postgres. Resolves once
+ * relaying has begun. Throws if the proxy violates the protocol or disconnects.
+ */
 export async function serveTunnel(socket: Socket, ticket: Ticket, identity: Identity): Promise<void> {
   const tunnel = acceptTls(socket, identity);
   tunnel.on('error', () => tunnel.destroy());

@@ -1,4 +1,7 @@
-/** Completes or rolls back a merge whose worker has ended, so that no database keeps a part of it, or its locks. */
+/**
+ * Completes or rolls back a merge whose worker process has died. Afterwards, the merge is applied in all databases or
+ * in none, and holds no locks.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import type { MergeEnd, MergeOutcome } from '../../api/row-comparison.ts';

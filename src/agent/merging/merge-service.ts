@@ -22,7 +22,10 @@ export interface SentMerge extends Omit<RowMerge, 'comparison'> {
   readonly theirs: SentCluster;
 }
 
-/** Called with the process ID of each session, before the session is used. */
+/**
+ * A callback that receives the backend process ID of each Postgres session that the merge worker opens, before the
+ * session is used.
+ */
 type OnSession = (pid: number) => Promise<void> | void;
 
 export type MergeService = typeof mergeService;

@@ -27,7 +27,10 @@ export function received({ changed, ...rest }: SentComparison): RowComparison {
   return { ...rest, changed: { files: new Set(blocks.keys()), blocks: (file) => blocks.get(file) ?? [], rows } };
 }
 
-/** Runs `compare` with a reader that sends its findings in batches. */
+/**
+ * Runs the row comparison `compare`, collects the tables and changed rows that it reports, and passes them to `send`
+ * several at a time.
+ */
 export async function inBatches(
   send: (findings: Finding[]) => Promise<void>,
   signal: AbortSignal | undefined,

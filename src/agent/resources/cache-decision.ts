@@ -8,7 +8,10 @@
 
 export interface CacheState {
   readonly bytes: number;
-  /** The part of the cache that can be evicted while it is in use. The rest is WAL, unlogged tables and small files. */
+  /**
+   * The bytes of the compute's cache that can be evicted while the compute runs. The rest of the cache is WAL, unlogged
+   * tables and small files.
+   */
   readonly pageBytes: number;
   /**
    * The part of `bytes` that is an unconfirmed estimate and may be too high. It does not count when deciding which
@@ -19,8 +22,8 @@ export interface CacheState {
   readonly usedAtMs: number;
   readonly isBase?: true;
   /**
-   * A cache is `pinned` if its compute is starting or stopping, or has crashed and may have left commits that no
-   * safekeeper has.
+   * A `pinned` cache is neither removed nor shrunk. A cache is pinned while its compute is starting or stopping, and
+   * after a crash that may have left commits in it that no safekeeper has.
    */
   readonly state: 'in use' | 'unused' | 'pinned';
 }
@@ -47,7 +50,10 @@ export const LIMIT_BYTES_MIN = 64 * 1024 ** 2;
  * being removed as soon as its endpoint suspends.
  */
 const IN_USE_SHARE = 0.9;
-/** The fraction of the file system to keep free. Unused caches are removed to achieve that, even within the budget. */
+/**
+ * The fraction of the file system to keep free. Unused compute caches are removed to achieve that, even if the caches
+ * are within their disk budget.
+ */
 const FREE_SHARE = 0.05;
 const IDLE_MS = 60_000;
 
@@ -67,7 +73,8 @@ export function decideCaches<Cache extends CacheState>(
 }
 
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
-  // Remove all unused caches if the disk is full despite enough free bytes, for example because it lacks inodes.
+  // If the disk counts as full although it has enough free bytes, it lacks something else, such as inodes. Byte counts
+  // then cannot tell how many caches to remove, so remove all unused ones.
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;

@@ -25,7 +25,10 @@ export interface EndpointCache extends CacheState {
 interface Measurement {
   readonly bytes: number;
   readonly atMs: number;
-  /** The page map's counters when the directory's size was measured. Undefined if no compute was running. */
+  /**
+   * The compute's page counts, from its page map, at the time when the directory's size was measured. Later growth is
+   * estimated from the difference. Undefined if no compute was running.
+   */
   readonly counted: CacheUse | undefined;
   /**
    * The time at which the directory became a kept cache, in milliseconds. Undefined if no future compute start can
@@ -55,8 +58,8 @@ export class CacheSizes {
   }
 
   /**
-   * Marks the endpoint's directory for measuring. Call when its compute has started or stopped, or some of its files
-   * were removed.
+   * Marks the disk usage of the endpoint's directory as outdated, so that it is measured again. Call when the
+   * endpoint's compute has started or stopped, or some of its files were removed.
    */
   noteChange(endpointId: string): void {
     this.#changed.add(endpointId);
@@ -103,8 +106,9 @@ export class CacheSizes {
       const pageBytes = use.pages * BLOCK_SIZE;
       const isMeasured = counted !== undefined && !this.#changed.has(endpointId);
       const knownBytes = Math.max(pageBytes, isMeasured ? bytes + (use.pages - counted.pages) * BLOCK_SIZE : 0);
-      // The page map does not cover all pages until it has been grown. For the pages beyond it, the shim counts writes
-      // instead of pages. Several writes may be to the same page, so the resulting size is only an upper bound.
+      // A block that is too new to have an entry in the page map cannot be counted exactly. For such blocks, the shim
+      // counts writes instead. Several writes may be to the same block, so the size computed from this count is only an
+      // upper bound.
       const unconfirmedBytes = isMeasured ? Math.max(0, use.writtenBeyond - counted.writtenBeyond) * BLOCK_SIZE : 0;
       const usedAtMs = this.#usedAtMs(endpointId, use);
       return {
@@ -124,7 +128,10 @@ export class CacheSizes {
     return this.#activity.get(endpointId)!.atMs;
   }
 
-  /** Measures the endpoint's directory. Resolves to the milliseconds of work that this took. */
+  /**
+   * Measures the disk usage of the endpoint's directory. Resolves to the milliseconds of work that the measurement
+   * took.
+   */
   async #measure(endpointId: string): Promise<number> {
     this.#changed.delete(endpointId);
     const directory = join(this.#computesDir, endpointId);

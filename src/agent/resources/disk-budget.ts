@@ -18,7 +18,9 @@ import { CacheSizes, type EndpointCache, type SizedComputes } from './cache-size
 
 export interface DiskBudgetOptions {
   readonly computesDir: string;
-  /** The disk budget. Undefined means half of the file system. */
+  /**
+   * The disk space that all caches of the host's computes may use together. Undefined means half of the file system.
+   */
   readonly limitBytes: number | undefined;
   readonly computes: BudgetedComputes;
   readonly ownWal: OwnWal;
@@ -47,9 +49,7 @@ export class DiskBudget {
   readonly sizes: CacheSizes;
   readonly #options: DiskBudgetOptions;
   readonly #closing = new AbortController();
-  /**
-   * Resolves when the disk usage of the compute directories left from before this process started has been measured.
-   */
+  /** Resolves when the compute directories that existed at this process's start have had their disk usage measured. */
   readonly #measured: Promise<void>;
   readonly #enforcing: Promise<void>;
 

@@ -34,7 +34,7 @@ export async function commitChange(
   return clockAfter(client);
 }
 
-/** Prepares a catalog change as a two-phase transaction. Never called on the home shard. */
+/** Makes a change to roles or databases on a shard other than the home shard, and runs PREPARE TRANSACTION for it. */
 export async function prepareChange(client: Client, name: string, change: CatalogChange): Promise<number> {
   if (change.kind === 'drop-role') {
     for (const database of (await client.query<{ name: string }>(DEPENDENT_DATABASES, [change.name])).rows) {
@@ -57,7 +57,10 @@ export async function prepared(client: Client, olderThanMs: number): Promise<str
   return rows.map(({ gid }) => gid);
 }
 
-/** Makes earlier commits durable, because a client may have committed with synchronous_commit off. */
+/**
+ * Makes all earlier commits durable, by adding a WAL record to the current transaction and making its commit
+ * synchronous. This is needed because a client may have committed with synchronous_commit off.
+ */
 export async function flushCommits(client: Client): Promise<void> {
   await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
 }

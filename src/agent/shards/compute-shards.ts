@@ -62,8 +62,8 @@ export class LocalComputeShards implements ComputeShards {
 
   referenceCopies(endpointId: string): Promise<ReferenceCopies> {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
-      // Wait for two-phase commits in progress by taking the global advisory lock, which their prepared transactions
-      // hold until they finish.
+      // Wait for the two-phase commits in progress to finish. Their prepared transactions hold the advisory lock
+      // GLOBAL_LOCK, so acquiring it waits for them.
       await client.query(`SET search_path = pg_catalog, pg_temp; SET lock_timeout = '5s';
         SET default_transaction_isolation = 'read committed'; SELECT pg_advisory_xact_lock_shared(${GLOBAL_LOCK})`);
       const text = 'SELECT turn::text, strata_shards.checksums(false) FROM strata_shards.schema';
@@ -175,8 +175,8 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
       await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(${DECISION_LOCK})`);
       await work();
-      // If the session, and with it the advisory lock, was lost during `work`, this COMMIT fails and so reports the
-      // loss.
+      // The advisory lock belongs to this transaction. If the session ended during `work`, the lock was released early.
+      // This COMMIT then fails, so the caller learns of that.
       await client.query('COMMIT');
     });
   }

@@ -129,8 +129,9 @@ export class ShardWork implements Asynchronous<ShardSteps> {
              SELECT FROM strata_shards.changes LIMIT ${BATCH_CHANGES}) c),
            'rows', (strata_shards.take_changes(${BATCH_CHANGES})::jsonb || (${DRAWN_SEQUENCES}))::text) AS value`,
       );
-      // Fail the move if the schema of this shard, the source, has changed. The target shard checks its own schema too,
-      // but can miss a schema change that is still a prepared transaction there.
+      // Fail the move of rows if the schema has changed on this shard, which is the source. The target shard makes the
+      // same check, but that is not enough. A schema change commits in two phases, so it may be committed here while it
+      // is still only prepared, and invisible, on the target.
       if ((await this.#query<number>(SCHEMA_ID)) === move.schemaId) return changes!;
       throw new StrataError('conflict', 'the schema has changed while the rows were moved: try again');
     }
@@ -205,7 +206,10 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     );
   }
 
-  /** Abandons a move of rows between shards that is still in its initial copy. */
+  /**
+   * Cancels the move of rows between shards if it is still copying the existing rows from its transaction snapshot.
+   * Does nothing at a later stage.
+   */
   async endSnapshot(): Promise<void> {
     const move = this.#move;
     if (move?.hasSnapshot !== true) return;
