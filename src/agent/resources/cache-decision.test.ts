@@ -49,7 +49,7 @@ test('over the disk budget, the caches of idle computes shrink before those of b
   assert.deepEqual(decide(caches).limits, [600, 236, 64]);
 });
 
-test('a nearly full disk spares the newest unused compute cache, but a full disk does not', () => {
+test('cleanup keeps the newest unused compute cache unless the disk is completely full', () => {
   const caches = [cache('unused', 100, 100), cache('unused', 100, 0), cache('unused', 100, 50), cache('in use', 500)];
   assert.deepEqual(decide(caches, { freeBytes: 4950 * MB }).removed, [0]);
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [588] });
@@ -57,13 +57,13 @@ test('a nearly full disk spares the newest unused compute cache, but a full disk
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });
 
-test('on a nearly full disk, the newest compute cache and the newest base are both spared', () => {
+test('cleanup of a nearly full disk keeps the newest compute cache and shared page cache', () => {
   const base = (secondsAgo: number): CacheState => ({ ...cache('unused', 100, secondsAgo), isBase: true });
   const caches = [cache('unused', 100, 50), base(49), cache('unused', 100, 1), base(0)];
   assert.deepEqual(decide(caches, { freeBytes: 300 * MB }).removed, [0, 1]);
 });
 
-test("the estimated part of a compute cache's size never causes a cache to be removed", () => {
+test("an unconfirmed estimate of a cache's growth does not cause any cache to be removed", () => {
   const [kept, writing] = [cache('unused', 500, 900), cache('in use', 100, 0, 600)];
   assert.deepEqual(decide([kept, { ...writing, unconfirmedBytes: 300 * MB }]).removed, []);
   assert.deepEqual(decide([kept, writing]).removed, [0]);
