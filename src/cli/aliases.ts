@@ -53,7 +53,7 @@ export function withoutFormerName(term: string, command: Command): string {
   return alias === undefined || alias === SHORT_NAMES[command.name()] ? term : term.replace(`|${alias}`, '');
 }
 
-/** For example, `strata branches create`. */
+/** Returns a command's name preceded by those of its parent commands, for example `strata branches create`. */
 export function fullName(command: Command): string {
   return command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
 }

@@ -6,7 +6,7 @@ import type { SelectedPlatform } from '../client/platform.ts';
 
 export interface PostgresVersion {
   readonly major: number;
-  /** For example `17.12`. */
+  /** The full Postgres version, for example `17.12`. */
   readonly version: string;
   readonly bin_directory: string;
 }

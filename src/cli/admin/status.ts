@@ -192,7 +192,9 @@ async function readVersion(api: PlatformClient): Promise<string | null> {
 
 type WalState = 'ok' | 'slowed' | 'stopped' | 'not offloaded' | 'refused' | 'damaged';
 
-/** Display labels of the WAL states. JSON output uses the keys, and table output uses the labels. */
+/**
+ * The labels with which `strata status` shows the state of a branch's WAL in tables. JSON output uses the keys instead.
+ */
 const WAL_STATE_LABELS: Readonly<Record<WalState, string>> = {
   ok: 'ok',
   slowed: 'throttled',

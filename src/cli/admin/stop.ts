@@ -43,7 +43,7 @@ export function stopCommand(context: CliContext): Command {
     });
 }
 
-/** Returns false if no platform was running. */
+/** Stops the platform of a data directory, and waits for it to exit. Returns false if no platform was running. */
 async function stopPlatform(directory: string, timeoutSeconds: number): Promise<boolean> {
   const deadlineMs = performance.now() + timeoutSeconds * 1000;
   const pause = async (): Promise<void> => {

@@ -89,7 +89,7 @@ export interface DumpFilter {
 export interface DumpedRecord {
   readonly rmgr: string;
   readonly type: string;
-  /** Details specific to the record type. May be empty. */
+  /** The WAL record's details as text, which depend on its type. May be empty. */
   readonly description: string;
   readonly lsn: Lsn;
   readonly endLsn: Lsn;

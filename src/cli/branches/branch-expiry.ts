@@ -7,7 +7,7 @@ import { parseTime } from '../client/point.ts';
 
 export interface ExpiryOptions {
   readonly expiresAt?: string;
-  /** Time until expiration, in milliseconds. */
+  /** The time from now until the branch is deleted automatically, in milliseconds. */
   readonly expiresIn?: number;
 }
 
@@ -37,7 +37,7 @@ export function setExpirationCommand(context: CliContext): Command {
     .argument('<branch>', 'name or ID of the branch')
     .option('--never', 'remove the expiration time')
     .action(async (wanted: string, options: ProjectOptions & ExpiryOptions & { readonly never?: true }) => {
-      // Neon's CLI uses `--expires-at null` for "never".
+      // Also accept `--expires-at null` for "never", as Neon's CLI does.
       const isNever = options.never === true || options.expiresAt === 'null';
       const time = isNever ? null : expiresAt(options, context);
       if (time === undefined)

@@ -43,7 +43,7 @@ interface ChangesOptions extends ProjectOptions {
   readonly catalogs: boolean;
 }
 
-/** One end of the requested change window. */
+/** The start or the end of the period of history whose changes the user asked to list. */
 interface AskedEnd {
   readonly end: 'from' | 'to';
   readonly point: RequestedPoint;
@@ -154,9 +154,9 @@ async function namesFor(
 ): Promise<CatalogNames<FileChange> | undefined> {
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
-  // Dropped relation files have no names in the branch's current catalogs. If computes may be started, look them up in
-  // the branch's state at the start of the change window. Otherwise, look them up in the other compared branch, if it
-  // is active.
+  // Dropped relation files have no names in the branch's current catalogs, so look the names up elsewhere. If this
+  // command is allowed to wake computes (`mayWake`), use the branch's catalogs as of `fromLsn`. Otherwise, use those of
+  // the branch that it is compared with, if that branch's compute is running.
   const others =
     own !== undefined && mayWake
       ? await namesOf(context, scope, branch, gone, true, fromLsn)
