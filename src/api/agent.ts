@@ -77,8 +77,8 @@ export interface ComputeLifecycle {
 }
 
 /**
- * The state of the endpoint that owns some files. `deleted`: its branch or project can still be recovered, so its log
- * file stays. `none`: the endpoint is permanently gone.
+ * Tells the cleanup of compute files whether the endpoint that owns them still exists. `live`: it exists. `deleted`:
+ * its branch or project was deleted but can be recovered, so its log file is retained. `none`: it is permanently gone.
  */
 export type FileOwner = { readonly kind: 'live'; readonly timelineId: string } | { readonly kind: 'deleted' | 'none' };
 
@@ -135,7 +135,10 @@ export interface ComputeAdmin {
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
   /** The tables of a running compute's database. */
   tables(endpointId: string, database: string): Promise<readonly DescribedTable[]>;
-  /** Advances all sequences of a running compute by `steps` steps (postgres/sequence-steps.ts). */
+  /**
+   * Advances all sequences of a running compute, so that they do not generate the same values as another branch's. The
+   * distance is `steps` times 100,000 or 1,000,000 values (postgres/sequence-steps.ts).
+   */
   moveSequences(endpointId: string, steps: number): Promise<void>;
   /** Reads the data needed to authenticate a role from a running compute's catalogs. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
@@ -170,8 +173,8 @@ export interface ComputeMerger {
     comparison: SchemaComparison,
   ): Promise<readonly DatabaseObjects[]>;
   /**
-   * Merges the differences between two other computes into the target compute, in each database, atomically. The
-   * outcomes are in the order of `merges`.
+   * Applies a merge to the target compute `endpointId`, atomically across its databases. Each entry of `merges` names a
+   * database, and the computes of the merge base and the source branch. The outcomes are in the order of `merges`.
    */
   mergeRows(endpointId: string, merges: readonly EndpointMerge[], end: MergeEnd): Promise<readonly MergeOutcome[]>;
   /** Returns whether a transaction of a running compute has committed. */
@@ -189,8 +192,8 @@ export interface SchemaComparison {
   /** The database to compare. Undefined means all databases. */
   readonly database?: string | undefined;
   /**
-   * The compute that has the common ancestor of the two compared states. `either` means that one of the two is itself
-   * the ancestor of the other. Undefined means that they have no common ancestor.
+   * The compute that serves the common ancestor of the two branch states being compared. `either` means that one of the
+   * two states is itself an ancestor of the other. Undefined means that they have no common ancestor.
    */
   readonly origin: { readonly endpointId: string } | 'either' | undefined;
 }
@@ -206,8 +209,9 @@ export interface EndpointMerge extends RowMerge {
  */
 export interface ClusterInventory {
   /**
-   * Hashes of the definitions that a merge does not carry over: roles, memberships, databases, settings and some kinds
-   * of objects. Each key describes one definition for users. Passwords and the LOGIN attribute are omitted.
+   * Hashes of the definitions that a merge does not copy: roles, memberships, databases, settings and some kinds of
+   * schema objects. Each key is a human-readable description of one definition. The hashes exclude passwords and the
+   * LOGIN attribute.
    */
   readonly definitions: Readonly<Record<string, string>>;
   /**
@@ -226,7 +230,7 @@ export interface ClusterInventory {
   readonly writerPids: readonly number[];
 }
 
-/** What prevents a major upgrade of a cluster, or does not survive it. */
+/** The objects of a Postgres cluster that prevent a major version upgrade, or that the upgrade would lose. */
 export interface UpgradeInventory extends Pick<
   ClusterInventory,
   'logicalSlots' | 'enabledSubscriptions' | 'preparedTransactions'
@@ -245,7 +249,10 @@ export interface UpgradeInventory extends Pick<
    * names of the two roles.
    */
   readonly membersOfOwners?: readonly string[];
-  /** Roles that are not project owners, but have CREATEROLE, or ADMIN on a role that has other members. */
+  /**
+   * The Postgres roles that can manage other roles without being project owners. They have CREATEROLE, or the ADMIN
+   * option on a role that has other members.
+   */
   readonly otherRoleManagers?: readonly string[];
 }
 
@@ -253,7 +260,8 @@ export interface UncomparedRows {
   readonly description: string;
   readonly databaseOid: number;
   /**
-   * The file number of the relation whose rows a diff does not compare. Absent if that applies to the whole database.
+   * The file number of the relation whose rows a diff cannot compare. Absent if the diff cannot compare any rows of the
+   * database.
    */
   readonly relfilenode?: number;
 }

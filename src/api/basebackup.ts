@@ -25,20 +25,23 @@ export interface BasebackupRelation {
   readonly rel: number;
   readonly fork: number;
   /**
-   * The fork from which this fork's pages are read. It differs only for the main fork of an unlogged relation, which
-   * begins as a copy of its init fork.
+   * The relation fork that supplies this fork's pages. It equals `fork`, except for the main fork of an unlogged
+   * relation, which begins as a copy of the init fork.
    */
   readonly sourceFork: number;
   readonly blocks: number;
 }
 
 export interface BasebackupFile {
-  /** The file's path, relative to the data directory. */
+  /** The path of a basebackup file, relative to the Postgres data directory. */
   readonly path: string;
   readonly bytes: Buffer;
 }
 
-/** A file whose pages are fetched through the page protocol (api/pages.ts) when it is first read. */
+/**
+ * A file whose contents the basebackup omits. The compute fetches its pages from the pageserver (api/pages.ts) when it
+ * is first read.
+ */
 export interface AbsentFile {
   readonly path: string;
   readonly length: number;
@@ -47,12 +50,13 @@ export interface AbsentFile {
 interface BasebackupPosition {
   /** The LSN of the basebackup. It is the end of a complete record, and the compute writes its WAL from there on. */
   readonly lsn: Lsn;
-  /** The start of the record that ends at `lsn`. The next record must link back to it. */
+  /** The start LSN of the WAL record that ends at `lsn`. The next WAL record must store this LSN as its xl_prev. */
   readonly prevRecordLsn: Lsn;
   readonly pgVersion: number;
   /**
-   * The contents for a shutdown checkpoint record at `lsn`. The fields for the redo LSN, the Postgres timeline IDs, the
-   * time and oldestActiveXid still have the values of the last real checkpoint.
+   * The contents from which to build a shutdown checkpoint record at `lsn`. Some fields are not updated for `lsn`, and
+   * have the values of the last checkpoint that Postgres wrote: the redo LSN, the Postgres timeline IDs, the time and
+   * oldestActiveXid.
    */
   readonly checkPoint: CheckPoint;
   /** The settings that are recorded in pg_control. */
@@ -64,7 +68,10 @@ interface BasebackupPosition {
    * of Postgres, it equals `lsn`.
    */
   readonly shutdownLsn: Lsn;
-  /** The databases whose directories exist, including `global` (1664, 0). */
+  /**
+   * The tablespace and database OIDs of each database directory. The shared catalogs' directory `global` is included,
+   * as tablespace 1664 and database 0.
+   */
   readonly databases: readonly { readonly spc: number; readonly db: number }[];
   /** The SLRU segment files whose contents the basebackup omits, because Postgres does not read them at startup. */
   readonly absentFiles: readonly AbsentFile[];
@@ -80,7 +87,7 @@ export interface Basebackup extends BasebackupPosition {
   readonly files: readonly BasebackupFile[];
   /** The timeline's logical replication slots and the files that they need, for its primary. */
   readonly decodingFiles: readonly BasebackupFile[];
-  /** Every existing fork, sorted. An unlogged relation has its init fork, and a main fork copied from it. */
+  /** Every existing relation fork, sorted. An unlogged relation has its init fork, and a main fork copied from it. */
   readonly relations: readonly BasebackupRelation[];
 }
 

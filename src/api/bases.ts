@@ -24,7 +24,7 @@ export interface BaseRequest {
   readonly lsn: Lsn;
   /** The total size of the compute's relations, in blocks. */
   readonly totalBlocks: number;
-  /** The bases that the host has for the compute's project. */
+  /** The bases (shared page caches) that the host already has for the compute's project. */
   readonly candidates: readonly BasePoint[];
 }
 

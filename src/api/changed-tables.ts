@@ -183,7 +183,8 @@ function addFile(table: TableChange, file: FileChange, named: NamedRelation | un
   if (before === null) notes.add(`${what}${named?.isRewritten === true ? 'rewritten' : 'new'}`);
   else if (after === null && named?.wasReplaced !== true) notes.add(`${what}dropped`);
   if (role !== 'heap') return;
-  // A rewritten table has two files. The old one gives its size before, and the new one its size after.
+  // A rewritten table has an old and a new relation file. Take the table's earlier size from the old file, and its
+  // later size from the new file.
   if (before !== undefined && before !== null) table.before = before;
   else if (table.before === undefined) table.before = before;
   if (after !== undefined && after !== null) table.after = after;

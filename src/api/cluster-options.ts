@@ -1,7 +1,7 @@
 /** The checked options of `strata run` and `strata cluster`. */
 import type { ServiceAddress } from './process-config.ts';
 
-/** The roles that join a cluster through its control plane. */
+/** The kinds of nodes that join a multi-host cluster by connecting to its control plane. */
 export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
 export type NodeRole = (typeof NODE_ROLES)[number];
 
@@ -17,7 +17,10 @@ export interface ClusterInitOptions {
   readonly backup?: string | undefined;
 }
 
-/** `host` is the address at which the other roles reach this one. */
+/**
+ * The options that `strata run` takes for every kind of node. `host` is the address at which the cluster's other nodes
+ * reach this one.
+ */
 export interface RoleRunOptions extends ServiceAddress {
   readonly dataDir: string;
   readonly listenHost: string;
@@ -49,7 +52,7 @@ export interface ControlRunOptions extends RoleRunOptions {
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before the control plane replaces it with an unused safekeeper node. */
   readonly replaceAfterSeconds: number;
-  /** Overrides the domain that was given to `strata cluster init`. */
+  /** The DNS domain of the endpoints' host names. It overrides the one that was given to `strata cluster init`. */
   readonly domain?: string | undefined;
   /**
    * The proxy address to put in connection strings. If undefined, the control plane uses the address of one of the
@@ -65,7 +68,10 @@ export interface NodeRunOptions extends RoleRunOptions {
   readonly control: readonly ServiceAddress[];
   /** The join token is needed only for the first start, and after the node's own token has expired. */
   readonly joinToken: string | undefined;
-  /** Present in a pod: the directory with its service account token, which replaces the join token. */
+  /**
+   * The directory that contains the Kubernetes service account token. Present only in a pod, which joins the cluster
+   * with that token instead of `joinToken`.
+   */
   readonly podIdentityDir?: string | undefined;
   /**
    * For a safekeeper: restricts it to the safekeeper group with this number. Each project's WAL is stored on one such

@@ -132,15 +132,15 @@ export interface Storage {
    * timeline's first LSN once it is durable.
    */
   importTimeline(timeline: NewImport): Promise<Lsn>;
-  /** Makes a running `importTimeline` fail. */
+  /** Cancels the import of a timeline, so that its pending `importTimeline` call rejects. */
   cancelImport(timelineId: string): Promise<void>;
   /** Returns the progress of a timeline's import, or undefined if the timeline is not being imported. */
   importProgress(timelineId: string): Promise<ImportProgress | undefined>;
   /** Deletes a timeline. Succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
   deleteTimeline(tenantId: string, timelineId: string): Promise<void>;
   /**
-   * Returns whether a hot standby can start on the timeline, which requires that a primary has run on it recently
-   * enough.
+   * Returns whether a hot standby can start on the timeline. That requires a checkpoint that a primary wrote on this
+   * timeline, within the retained history and after any rebuild of lost WAL.
    */
   canBeFollowed(timelineId: string): Promise<boolean>;
   /** Returns an LSN that covers every commit acknowledged before the call, and that the pageserver has ingested. */
@@ -186,11 +186,11 @@ export interface Storage {
    * returns `lsn` itself if it finds no commit.
    */
   lastCommitLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
-  /** Returns the LSN at which the histories of two points diverge. */
+  /** Returns the last LSN of the history that `a` and `b` share. Each is a timeline and an LSN in it. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * Returns an LSN that precedes every write of the transactions that were open at `point` and may commit later in its
-   * timeline. Throws `history-gone` if the resulting LSN is no longer retained.
+   * Considers the transactions that were open at `point` and may commit later in its timeline. Returns an LSN before
+   * the first write of all of them. Throws `history-gone` if that LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
   /**
@@ -231,13 +231,13 @@ export interface CatalogSpec {
   readonly first?: { readonly role: RoleSpec; readonly databaseName: string };
   /** Postgres roles whose passwords must be set. A role that no longer exists is skipped. */
   readonly passwords: readonly RoleSpec[];
-  /** Present for a compute of a past state of a branch: the only roles that may log in to it. */
+  /** The only Postgres roles that may log in. Present only for a compute that serves a past state of a branch. */
   readonly logins?: readonly string[];
 }
 
 /** The roles and databases of a Postgres cluster, whether they were created through the API or with SQL. */
 export interface ClusterCatalog {
-  /** All roles except those of Postgres and the platform. */
+  /** All Postgres roles except the predefined ones and those that Strata itself uses. */
   readonly roles: readonly ClusterRole[];
   /**
    * The databases that accept connections, with the default one first. A database without `ownerName` belongs to the
@@ -267,7 +267,7 @@ export type CatalogChange =
 
 export interface ComputeSpec {
   readonly endpointId: string;
-  /** The endpoint's own address on this machine, if it has one. */
+  /** The IP address on this machine that is dedicated to the endpoint, if it has one. */
   readonly address?: string;
   /**
    * Present if this compute is an additional replica that shares the load of a read-only endpoint. The field identifies
@@ -288,7 +288,9 @@ export interface ComputeSpec {
   readonly pgVersion: number;
   /** The names of the libraries to preload. Those that the build lacks are skipped. */
   readonly preloadLibraries?: readonly string[];
-  /** Validated settings that override the defaults of every compute. */
+  /**
+   * Postgres settings for this compute, already validated. They override the defaults that Strata gives all computes.
+   */
   readonly pgSettings?: PgSettings;
   /**
    * The largest size, in compute units, that the endpoint's compute may have. A query that needs more memory than this
@@ -303,8 +305,9 @@ export interface ComputeSpec {
    */
   readonly catalog?: CatalogSpec;
   /**
-   * Present, with `catalog`, if the cluster was imported and may not be adopted yet. Adoption sets up the platform's
-   * role, owner privileges and ownership, and demotes every other superuser.
+   * Present if the Postgres cluster was imported and its adoption may not have finished. `catalog` is then present too.
+   * Adoption creates Strata's role, sets up the project owner's privileges and object ownership, and demotes every
+   * other superuser.
    */
   readonly adoption?: { readonly owner: RoleSpec };
   /**
@@ -421,7 +424,7 @@ export const PRIVILEGES_REVISION = 5;
 export interface SqlQuestion {
   readonly kind: 'tables' | 'rows' | 'schema';
   readonly database: string;
-  /** A branch name or ID. Null means the endpoint's branch. */
+  /** The name or ID of the branch to compare. Null means the branch on which the SQL function was called. */
   readonly branch: string | null;
   /** The branch to compare with. Null means the state at which `branch` was created. */
   readonly base: string | null;
@@ -439,7 +442,7 @@ export interface DescribedTable {
 
 export interface SqlAnswer {
   readonly rows: readonly object[];
-  /** Additional notices for the user of the SQL function. */
+  /** Messages for the user who called one of Strata's SQL functions to compare branches. */
   readonly notes: readonly string[];
 }
 
@@ -447,9 +450,9 @@ export type SqlAnswerer = (endpointId: string, question: SqlQuestion, signal: Ab
 
 export type ComputeExitListener = (endpointId: string, reason: string) => void;
 
-/** The safekeepers, and how far each is behind. */
+/** Lists the safekeepers, and how far each one's WAL lags behind the others. */
 export interface SafekeeperListing {
-  /** The version of the membership configuration. */
+  /** The version of the configuration that lists the member safekeepers. */
   readonly version: number;
   readonly safekeepers: readonly {
     readonly id: number;
@@ -466,7 +469,7 @@ export interface SafekeeperListing {
     readonly behindCount: number;
     readonly behindBytes: number;
   }[];
-  /** The membership change in progress. */
+  /** The change to the set of safekeepers that is in progress, if any. */
   readonly change?: {
     readonly members: readonly number[];
     readonly movedTimelines: number;
@@ -488,7 +491,7 @@ export type SafekeeperChange =
 
 /**
  * Describes a rebuild of the WAL that was lost with the safekeepers that an operator gave up on. If `isDone` is false,
- * this is only the plan.
+ * this is a preview, and nothing has been changed.
  */
 export interface SafekeeperRebuild {
   readonly isDone: boolean;
@@ -527,9 +530,10 @@ export interface SafekeeperAdmin {
   /** Reverts the membership change in progress. Throws `conflict` if there is none. */
   cancel(): Promise<void>;
   /**
-   * Abandons these unreachable safekeepers, if any, and rebuilds each timeline's WAL that a majority has lost. Unless
-   * `acceptsLoss`, only returns the plan. Throws `bad-request` for invalid IDs, `conflict` if the safekeepers are
-   * reachable or nothing is lost, and `unavailable` if other safekeepers do not respond either.
+   * Gives up on the unreachable safekeepers `ids`, and rebuilds the WAL of each timeline that a majority of the
+   * safekeepers has lost. If `acceptsLoss` is false, changes nothing and only reports what the rebuild would do. Throws
+   * `bad-request` for invalid IDs, `conflict` if the safekeepers are reachable or nothing is lost, and `unavailable` if
+   * other safekeepers do not respond either.
    */
   rebuild(ids: readonly number[], acceptsLoss: boolean): Promise<SafekeeperRebuild>;
 }

@@ -6,7 +6,7 @@ import { RpcClient } from '../base/net/rpc.ts';
 import type { Token } from '../base/trust/credentials.ts';
 
 export interface Generations {
-  /** Issues a new generation, higher than all earlier ones and than `above`. */
+  /** Issues a new pageserver generation number. It is higher than all earlier ones, and higher than `above`. */
   next(above: number): Promise<number>;
   /**
    * Returns whether `generation` is still the latest pageserver generation that has been issued. The result must not be
@@ -37,7 +37,7 @@ export function generationsOver(rpc: Pick<RpcClient, 'call'>): Generations {
   };
 }
 
-/** A Generations client with its own RPC connection. */
+/** Requests and confirms pageserver generation numbers, over its own RPC connection to the supervisor. */
 export class GenerationsClient implements Generations {
   readonly #rpc: RpcClient;
 

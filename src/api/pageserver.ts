@@ -28,7 +28,7 @@ export interface ImportTimelineRequest {
   readonly tenantId: string;
   readonly timelineId: string;
   readonly pgVersion: number;
-  /** The data directory of a cleanly stopped cluster. The pageserver must be able to read it. */
+  /** The data directory of the cleanly stopped Postgres cluster to import. The pageserver must be able to read it. */
   readonly dataDirectory: string;
 }
 
@@ -137,7 +137,7 @@ export interface TimelineSizes {
   readonly timelineId: string;
   /** The size of all relations, as Postgres would count it. */
   readonly logicalBytes: number;
-  /** The size of the timeline's own layers. */
+  /** The size of the timeline's layer files, excluding those of its ancestors. */
   readonly historyBytes: number;
   /** The size of ingested data that is not in layers yet. */
   readonly memoryBytes: number;
@@ -145,7 +145,7 @@ export interface TimelineSizes {
   readonly sharedBytes: number;
   readonly freedByDeletionBytes: number;
   readonly childCount: number;
-  /** Every LSN from this one on can be read. */
+  /** The start of the timeline's retained history. Pages can be read at every LSN from this one on. */
   readonly oldestLsn: Lsn;
   /** The time that corresponds to `oldestLsn`, in milliseconds since 1970. Absent until garbage has been collected. */
   readonly oldestTimeMs?: number;
@@ -167,8 +167,8 @@ export interface ObjectStoreStatus {
   readonly store: string;
   readonly generation: number;
   /**
-   * All pageserver generations from this one on have run on the current local disk. An earlier generation may have run
-   * on another disk, so this pageserver does not rely on the timeline indexes that it wrote.
+   * The first pageserver generation in the unbroken series that has used the current local disk. Earlier generations
+   * may have used another disk, so this pageserver does not rely on the timeline indexes that they wrote.
    */
   readonly since: number;
   /** True if a later pageserver has taken over, so that this one no longer writes. */
@@ -225,7 +225,10 @@ export interface BlockPosition {
   readonly blk?: number;
 }
 
-/** The changes to a fork, or part of them: a fork may continue on the next result page. */
+/**
+ * The changed blocks of one relation fork, in a paginated list. The fork's remaining blocks may follow on the next page
+ * of results.
+ */
 export interface ChangedFork {
   readonly fork: RelationForkKey;
   /** The number of blocks that were written in the window and still exist at its end. */
@@ -244,9 +247,12 @@ export interface ChangesPage {
   readonly forks: readonly ChangedFork[];
   /** The cursor for the next result page. Absent on the last page. */
   readonly next?: BlockPosition;
-  /** The number of layer index blocks that were read. */
+  /** The number of index blocks that the pageserver read from layer files to list these changes. */
   readonly keyBlocksRead: number;
-  /** On the last result page: the number of changed SLRU pages, such as transaction statuses. */
+  /**
+   * The number of changed SLRU pages, such as those that hold transaction statuses. Present only on the last page of a
+   * paginated list of changes.
+   */
   readonly slruPageCount?: number;
 }
 
@@ -291,8 +297,8 @@ const REPAIR_TIMEOUT_MS = 35 * 60_000;
 /** The values that identify a timeline to the safekeepers, which need them to create its WAL. */
 export interface LogIdentity extends TimelineIdentity {
   /**
-   * True if the pageserver has ingested some of the timeline's own WAL. That proves that the timeline has been written
-   * to.
+   * True if the pageserver has ingested WAL of this timeline itself, not only of its ancestors. That proves that the
+   * timeline has been written to.
    */
   readonly hasWal: boolean;
 }
@@ -306,7 +312,10 @@ export class PageserverClient {
     this.#rpc = 'call' in options ? options : new RpcClient({ ...options, role: 'pageserver' });
   }
 
-  /** A client whose calls are authorized by `token`. It shares this client's connection, and need not be closed. */
+  /**
+   * Returns a pageserver client whose calls are authorized by `token`. It shares this client's connection, and need not
+   * be closed.
+   */
   withToken(token: Token): PageserverClient {
     return new PageserverClient({
       call: (method, params, options) => this.#rpc.call(method, params, { token, ...options }),
@@ -349,8 +358,8 @@ export class PageserverClient {
   }
 
   /**
-   * Creates a child timeline of a newer major, which is durable when this resolves. Rejects with `conflict` if the
-   * timeline exists.
+   * Stores the output of pg_upgrade as a child timeline with a newer Postgres major version. The timeline is durable
+   * when this resolves. Rejects with `conflict` if it already exists.
    */
   async importUpgrade(request: ImportUpgradeRequest): Promise<void> {
     await this.#rpc.call('importUpgrade', request, { timeoutMs: IMPORT_TIMEOUT_MS });
@@ -389,7 +398,7 @@ export class PageserverClient {
   }
 
   /**
-   * Resolves an LSN to a record boundary in the ingested WAL. Rejects with `history-gone` if it precedes the retained
+   * Rounds `lsn` down to the end of an ingested WAL record. Rejects with `history-gone` if `lsn` precedes the retained
    * history.
    */
   async resolveLsn(timelineId: string, lsn: Lsn): Promise<ResolvedLsn> {
@@ -423,9 +432,9 @@ export class PageserverClient {
   }
 
   /**
-   * Returns the checkpoint from which a hot standby can start. Returns undefined if the timeline's own WAL has no
-   * checkpoint within the retained history. In that case, a primary must first start on the timeline or, if one is
-   * running, run a checkpoint.
+   * Returns the checkpoint from which a hot standby can start. The checkpoint must be within the retained history, and
+   * in this timeline's WAL rather than an ancestor's. Returns undefined if there is none. A primary must then first
+   * start on the timeline or, if one is running, run a checkpoint.
    */
   async standbyStart(timelineId: string, signal?: AbortSignal): Promise<StandbyStart | undefined> {
     const options = signal === undefined ? {} : { signal };
@@ -490,8 +499,8 @@ export class PageserverClient {
   }
 
   /**
-   * Lists the changes in an ingested window, using only the layers' indexes. Rejects with `history-gone` if one of the
-   * LSNs is no longer retained.
+   * Lists the blocks that changed between two ingested LSNs. Reads only the layers' indexes, not their page data.
+   * Rejects with `history-gone` if one of the LSNs is no longer retained.
    */
   async changes(request: ChangesRequest): Promise<ChangesPage> {
     return (await this.#rpc.call('changes', request, { timeoutMs: CHANGES_TIMEOUT_MS })).result as ChangesPage;
@@ -503,8 +512,8 @@ export class PageserverClient {
   }
 
   /**
-   * Returns the LSN at which the histories of two timelines, each up to its LSN, diverge. Rejects with `bad-request` if
-   * they have no common history.
+   * Returns the last LSN of the history that two timelines share. Considers the first timeline up to `lsn`, and the
+   * second up to `otherLsn`. Rejects with `bad-request` if they share no history.
    */
   async commonLsn(timelineId: string, lsn: Lsn, otherTimelineId: string, otherLsn: Lsn): Promise<Lsn> {
     const { result } = await this.#rpc.call('commonLsn', { timelineId, lsn, otherTimelineId, otherLsn });
@@ -512,8 +521,8 @@ export class PageserverClient {
   }
 
   /**
-   * Returns an LSN that precedes every write of the transactions that are open at `lsn` and may commit later. Rejects
-   * with `history-gone` if the resulting LSN is no longer retained.
+   * Considers the transactions that are open at `lsn` and may commit later. Returns an LSN before the first write of
+   * all of them. Rejects with `history-gone` if that LSN is no longer retained.
    */
   async openSince(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('openSince', { timelineId, lsn })).result as { lsn: Lsn }).lsn;
@@ -528,12 +537,12 @@ export class PageserverClient {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });
   }
 
-  /** Returns the sizes of those timelines that this pageserver has. */
+  /** Returns the storage sizes of the given timelines. Timelines that this pageserver does not have are omitted. */
   async storageSizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]> {
     return (await this.#rpc.call('storageSizes', { timelineIds })).result as TimelineSizes[];
   }
 
-  /** Returns the status of uploads, or undefined if there is no object store. */
+  /** Returns the status of the pageserver's uploads to the object store, or undefined if there is no object store. */
   async objectStoreStatus(): Promise<ObjectStoreStatus | undefined> {
     return (
       ((await this.#rpc.call('objectStoreStatus', {}, { timeoutMs: STATUS_TIMEOUT_MS }))
@@ -560,7 +569,10 @@ export class PageserverClient {
     await this.#rpc.call('flush', { timelineId, isStored }, { timeoutMs: FLUSH_TIMEOUT_MS });
   }
 
-  /** Waits until the object store has the layers that exist now. Unlike `flush`, it writes no new one. */
+  /**
+   * Waits until all existing layers of the timeline are uploaded to the object store. Unlike `flush`, it does not write
+   * in-memory data to a new layer first.
+   */
   async waitStored(timelineId: string): Promise<void> {
     await this.#rpc.call('flush', { timelineId, isStored: true, onlyWaits: true }, { timeoutMs: FLUSH_TIMEOUT_MS });
   }

@@ -10,7 +10,7 @@ export interface ProcessConfigs {
   readonly proxy: ProxyProcessConfig;
 }
 
-/** The role's name, which is the process's first argument. */
+/** The name of a service that runs as a child process. It is passed as the process's first argument. */
 export type ProcessRole = keyof ProcessConfigs;
 
 export interface ServiceAddress {
@@ -52,7 +52,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   readonly safekeepers: readonly ServiceAddress[];
   readonly objectStore: {
     readonly url: string;
-    /** The supervisor's address, which issues generations. */
+    /** The address of the supervisor, from which the pageserver gets its generation number. */
     readonly supervisor: ServiceAddress;
     readonly cacheBytes?: number;
   };
@@ -67,7 +67,7 @@ export interface ProxyProcessConfig extends ProcessConfig {
    * undefined, 127.0.0.1 is the only loopback address that the proxy listens on.
    */
   readonly libraryDirs: readonly string[] | undefined;
-  /** The supervisor's address, which wakes endpoints and issues certificates. */
+  /** The address of the supervisor, which the proxy asks to wake endpoints and to issue certificates. */
   readonly supervisor: ServiceAddress;
   /** The proxy rejects clients that try to log in as one of these Postgres roles. */
   readonly refusedRoles: readonly string[];

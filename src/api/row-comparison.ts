@@ -26,7 +26,7 @@ export interface ComparedTable {
   readonly isReferenced: boolean;
   /** The reason why the whole table was scanned. If absent, only pages changed since the merge base were read. */
   readonly readWhole?: string;
-  /** Notes on the parts of the table that are not compared. */
+  /** Messages for the user about the parts of the table that the row comparison skips. */
   readonly notes: readonly string[];
 }
 
@@ -55,7 +55,9 @@ export interface ChangedPages {
    * identical.
    */
   readonly files: ReadonlySet<string>;
-  /** Returns the written blocks of a table or index, in ascending order. */
+  /**
+   * Returns the blocks of a table or index that were written since the compared branches diverged, in ascending order.
+   */
   blocks(file: string): readonly Range[];
   /** Returns the physical positions in a table at which rows can differ between the compared branches. */
   rows(file: string): Promise<ChangedRows>;
@@ -128,7 +130,10 @@ export type MergeConflictKind =
   | 'column_missing'
   | 'schema';
 
-/** The resolution of a conflict: one side's version or, for a cell, another value. */
+/**
+ * The resolution of a merge conflict: take the version of one branch or, for a conflict in a single column, use the
+ * given value.
+ */
 export type Settlement = { readonly take: 'ours' | 'theirs' } | { readonly value: string | null };
 
 export type MergeSide = 'ours' | 'theirs';
@@ -137,7 +142,10 @@ export interface MergeConflict {
   /** The merge conflict's ID, which stays the same as long as the conflict and all its values do. */
   readonly id: string;
   readonly kind: MergeConflictKind;
-  /** The sides that can be chosen to resolve the merge conflict. If empty, one of the branches must change first. */
+  /**
+   * The branches (`ours`, `theirs`) whose version the user can choose to resolve the merge conflict. If empty, the
+   * conflict cannot be resolved until the user changes one of the branches.
+   */
   readonly sides: readonly MergeSide[];
   readonly schema: string;
   readonly table: string;
@@ -154,7 +162,7 @@ export interface MergeConflict {
   readonly message?: string;
 }
 
-/** A result lists at most this many open conflicts, and this many resolved conflicts. */
+/** A merge's result lists at most this many unresolved conflicts, and at most this many resolved ones. */
 export const LISTED_CONFLICTS_MAX = 1000;
 
 export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
@@ -164,7 +172,7 @@ export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
 }
 
 export interface CherryPickedRows {
-  /** The table, as `name` or `schema.name`. */
+  /** The table to cherry-pick rows from, as `name` or `schema.name`. */
   readonly table: string;
   /** The keys of the rows to cherry-pick, each as the values of the key columns. Undefined means all rows. */
   readonly keys?: readonly (readonly string[])[];
@@ -184,7 +192,10 @@ export type Counterparts = Readonly<Record<string, string | null>>;
  */
 export interface RememberedTable {
   readonly oid: number;
-  /** The merged table's name, and its column names by number. Absent if an earlier release stored this merge record. */
+  /**
+   * The merged table's name, and its column names by column number. Absent if an earlier Strata release stored this
+   * record of a merge.
+   */
   readonly names?: {
     readonly schema: string;
     readonly name: string;
@@ -195,8 +206,8 @@ export interface RememberedTable {
 }
 
 /**
- * Records the cell values that a cherry-pick wrote to one table, for later merges. If an earlier release stored the
- * record, only `key` is usable, and the fields of that release's format are ignored.
+ * Records the values that a cherry-pick wrote to one table, for later merges. Earlier Strata releases stored these
+ * records in another format, from which only `key` is used.
  */
 export interface CherryPickedCells {
   readonly key: readonly number[];
@@ -205,10 +216,13 @@ export interface CherryPickedCells {
   readonly timeZone?: string;
   readonly columns?: readonly number[];
   /**
-   * The cherry-picked rows, each as its key and its cells for `columns`. The cells of a deleted row are null. A cell
-   * that the cherry-pick did not change is 0. Numbers are stored as values, and other non-null cells as hashes
-   * (merge/rows/earlier-cherry-picks.ts). The field itself is null if the table has no key, or if too many rows were
-   * picked.
+   * The cherry-picked rows, as pairs of a row's key and its values for `columns`. For a deleted row, the list of values
+   * is null.
+   *
+   * In that list, the number 0 marks a column that the cherry-pick did not change, and null is SQL NULL. A numeric
+   * value is stored as text, and any other value as a hash (merge/rows/earlier-cherry-picks.ts).
+   *
+   * The whole field is null if the table has no key, or if too many rows were picked.
    */
   readonly cells?: readonly (readonly [key: Cells, cells: readonly (string | null | 0)[] | null])[] | null;
 }
@@ -216,8 +230,8 @@ export interface CherryPickedCells {
 export interface Renumbered {
   readonly column: number;
   /**
-   * A merge gave new IDs to rows in `column` of the target's table. This is the table OID and column number of the same
-   * column in the source branch.
+   * The source branch's table OID and column number for the column in which a merge gave rows new IDs. `column` is the
+   * number of the same column in the target branch.
    */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
@@ -227,15 +241,16 @@ export interface EarlierTable extends RememberedTable {
   /** The side of the current merge (ours or theirs) that has the rows written by the earlier merge. */
   readonly side: MergeSide;
   /**
-   * True if the earlier merge wrote to a third branch, and its rows reached `side` from there. `oid` is then the
-   * table's OID in that third branch.
+   * True if the recorded earlier merge wrote its rows to a third branch, from which they later reached the branch
+   * `side` of the current merge. `oid` is then the table's OID in that third branch.
    */
   readonly isOfOthers?: boolean;
   /**
-   * Relevant only if the earlier merge renumbered row IDs, so that one side of the current merge has the new IDs and
-   * the other still has the old ones. True if the side with the old IDs does not descend from the state that the
-   * earlier merge used as its source. In that case, only IDs that exist in the merge base are translated from old to
-   * new.
+   * Concerns an earlier merge that gave new IDs to rows. One branch of the current merge then has the new IDs, and the
+   * other still has the old ones.
+   *
+   * True if the branch with the old IDs does not descend from the state that the earlier merge took its rows from. The
+   * current merge then translates an old ID to the new one only if the old ID exists in the merge base.
    */
   readonly isOfLater?: boolean;
 }
@@ -243,8 +258,8 @@ export interface EarlierTable extends RememberedTable {
 export interface RowMerge {
   readonly database: string;
   /**
-   * True if the target branch has several databases, whether or not the merge covers all of them. Each conflict must
-   * then identify its database.
+   * True if the target branch has several databases, even if only one of them is merged. Each reported merge conflict
+   * must then name its database.
    */
   readonly isOneOfSeveral?: boolean;
   readonly comparison: RowComparison;
@@ -254,10 +269,13 @@ export interface RowMerge {
    */
   readonly isTargetOfBase: boolean;
   /**
-   * Each side of this merge (ours, theirs) either descends from the merge base, or received its changes through a chain
-   * of earlier merges. In the second case, the side's entry has one mapping per earlier merge, oldest first, from that
-   * merge's source schema objects to its target objects. The entry is undefined in the first case, and if one of the
-   * mappings is not stored.
+   * Maps schema objects across earlier merges, for each branch of this merge (ours, theirs).
+   *
+   * A branch that does not descend from the merge base received the base's changes through a chain of earlier merges.
+   * Its entry has one mapping per merge in that chain, oldest first. Each maps the objects of that merge's source to
+   * those of its target.
+   *
+   * The entry is undefined if the branch descends from the merge base, or if one of the mappings was not stored.
    */
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
   /** True if an earlier merge may already have applied some of the changes that were made since the merge base. */
@@ -265,8 +283,8 @@ export interface RowMerge {
   /** The maximum number of changed rows to merge. Defaults to 500,000. */
   readonly changesMax?: number;
   /**
-   * True if the merge base may be too old: both branches have some of the same later changes, and the records of
-   * earlier merges (`earlier`) do not describe those changes.
+   * True if the merge base may be too old. That is the case if both branches have some of the same changes made after
+   * it, and the stored records of earlier merges (`earlier`) do not account for those changes.
    */
   readonly isBaseUnsure?: boolean;
   /**
@@ -277,9 +295,9 @@ export interface RowMerge {
   /** The stored records of earlier merges, one for each table to which a merge wrote rows, oldest first. */
   readonly earlier?: readonly EarlierTable[];
   /**
-   * Set if the two branches use disjoint sequences: the number of steps by which the target's sequences are ahead of
-   * the source's. A step is a fixed range of values (postgres/sequence-steps.ts). If undefined, each merged sequence
-   * continues from whichever side is further ahead.
+   * Set if the two branches use disjoint sequences. It is how far the target's sequences are ahead of the source's, in
+   * steps of 100,000 or 1,000,000 values (postgres/sequence-steps.ts). If undefined, the merge continues each sequence
+   * from the branch in which it is further ahead.
    */
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
@@ -290,11 +308,14 @@ export interface RowMerge {
    * names only the table.
    */
   readonly rules: ReadonlyMap<string, MergeRule>;
-  /** The keys of the optional merge rules, which need not match any table or column. */
+  /**
+   * The keys of the entries in `rules` that are optional. The merge rejects any other rule that matches no table or
+   * column, but only reports an optional one.
+   */
   readonly optionalRules?: readonly string[];
   /** The rows to cherry-pick. Undefined means a full merge of all rows and the schema. */
   readonly pick?: readonly CherryPickedRows[] | undefined;
-  /** How many of the rows that the merge writes are listed in its outcome, per table. */
+  /** The maximum number of written rows that the merge's result lists for each table. */
   readonly listedRows?: number | undefined;
   /**
    * DDL statements that have already been run and verified on a copy of the merge's target. If the merge generates the
@@ -315,13 +336,16 @@ export interface MergeEnd {
   /** The longest time that a client may wait for the merge's locks (merge/lock-yielding.ts). */
   readonly maxWaitMs?: number | undefined;
   /**
-   * Called just before the merge commits. `xid` is the transaction whose commit decides the merge in all databases.
-   * `startLsn` is the current end of the WAL.
+   * Called just before the merge commits. Each database is merged in its own transaction. `xid` identifies the one that
+   * decides the outcome: the others commit only if it does. `startLsn` is the current end of the WAL.
    */
   readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
 
-/** A row of the target before and after the merge. An update has only the key and the written columns. */
+/**
+ * One row of the merge's target branch, with its values before and after the merge. For an update, only the key columns
+ * and the changed columns are included.
+ */
 export interface MergedRow {
   readonly change: RowChange['kind'];
   readonly before?: Readonly<Record<string, string | null>>;
@@ -357,7 +381,7 @@ export interface CommitPoint {
 }
 
 export interface MergeOutcome {
-  /** True if the database was skipped because the target does not have it yet. */
+  /** True if the merge skipped this database because the target branch does not have it yet. */
   readonly isLeftOut?: true;
   /** The ID of the merge's transaction. Undefined if nothing was changed. */
   readonly xid?: string | undefined;
@@ -368,7 +392,7 @@ export interface MergeOutcome {
    * that is not a cherry-pick.
    */
   readonly counterparts?: Counterparts | undefined;
-  /** The schema changes, as SQL statements. */
+  /** The schema changes that the merge makes in the target branch, as SQL statements. */
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
   /**
@@ -379,12 +403,16 @@ export interface MergeOutcome {
   readonly remembered?: readonly RememberedTable[];
   /** The IDs of the conflicts that occurred in this merge and for which the user had supplied a resolution. */
   readonly settledIds?: readonly string[];
-  /** The merge conflicts that a resolution or the preferred side resolved, up to the listing limit. */
+  /**
+   * The merge conflicts that were resolved, by a user's resolution or by the `prefer` option. At most
+   * LISTED_CONFLICTS_MAX are listed.
+   */
   readonly resolved?: readonly ResolvedConflict[];
   /** The unresolved conflicts. If there are any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   /**
-   * The optional merge rules that match no table or column in any database. Only the first database's outcome has them.
+   * The keys of the rules in `optionalRules` that match no table or column in any merged database. A merge has one
+   * outcome per database, and only the first has this field.
    */
   readonly unusedRules?: readonly string[];
   /** Warnings about steps that destroy data or block clients. Absent if there are none. */

@@ -58,7 +58,7 @@ import {
   readNumber,
 } from './log-fields.ts';
 
-export const PROTOCOL_MAGIC = 0x53525453; // "STRS" in ASCII
+export const PROTOCOL_MAGIC = 0x53525453; // The safekeeper protocol's magic number: "STRS" in ASCII.
 export const PROTOCOL_VERSIONS: VersionRange = { oldest: 4, newest: 4 };
 
 export const FRAME = {
@@ -94,7 +94,7 @@ export const MAX_FRAME_BYTES = 4 * 1024 * 1024;
 export const MAX_WAL_BYTES = 512 * 1024;
 
 const HELLO_FIXED_BYTES = 6;
-/** The size of an append's payload before its WAL bytes. */
+/** In the safekeeper protocol, the size of the fields that precede the WAL bytes in an `append` frame's payload. */
 export const APPEND_FIXED_BYTES = 24;
 const APPEND_REPLY_BYTES = 40;
 /** The size of a `greeting-reply` frame's payload, excluding the safekeeper configuration at its end. */
@@ -117,7 +117,7 @@ const VOTE_REPLY_FIXED_BYTES = 29;
 export interface Greeting {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** The LSN at which the branch begins, which is the end of a complete record. */
+  /** The LSN at which the timeline begins. It is always the end of a complete WAL record. */
   readonly startLsn: Lsn;
   readonly pgVersion: number;
   /** Postgres' system identifier, a u64 in decimal. */
@@ -187,8 +187,8 @@ export interface TimelineProgress {
   readonly timelineId: string;
   readonly commitLsn: Lsn;
   /**
-   * The LSN up to which the safekeeper has flushed the timeline's WAL. If no proposer has connected since the
-   * safekeeper started, the true LSN may be higher.
+   * The LSN up to which the safekeeper has flushed the timeline's WAL. It is only a lower bound until a proposer has
+   * connected since the safekeeper's last start.
    */
   readonly flushLsn: Lsn;
 }
@@ -309,7 +309,10 @@ export function decodeGreetingReply(payload: Buffer): GreetingReply {
   };
 }
 
-/** Encodes an append frame without its WAL bytes, which the caller must write directly after it. */
+/**
+ * Encodes the header of the `append` frame in which a proposer sends WAL to a safekeeper. The caller must write the WAL
+ * bytes directly after it.
+ */
 export function encodeAppendHead(message: Append): Buffer {
   const head = Buffer.allocUnsafe(FRAME_HEADER_BYTES + APPEND_FIXED_BYTES);
   head.writeUInt32LE(APPEND_FIXED_BYTES + message.bytes.length, 0);
@@ -333,7 +336,10 @@ export function encodeProposerMessage(message: Exclude<ProposerMessage, Append>)
   return encodeFrame(FRAME.elected, fixed, encodeHistory(message.history));
 }
 
-/** Returns undefined if the frame is not a proposer's message. An append's bytes share memory with the payload. */
+/**
+ * Decodes a proposer's consensus message to a safekeeper. Returns undefined for any other frame. The WAL bytes of an
+ * `append` message share memory with `payload`.
+ */
 export function decodeProposerMessage(type: number, payload: Buffer): ProposerMessage | undefined {
   switch (type) {
     case FRAME.append:
@@ -441,7 +447,10 @@ export function decodeAcceptorMessage(type: number, payload: Buffer): AcceptorMe
   }
 }
 
-/** Encodes a wal frame without its WAL bytes, which the caller must write directly after it. */
+/**
+ * Encodes the header of the `wal` frame in which a safekeeper sends WAL to a reader. The caller must write the WAL
+ * bytes directly after it.
+ */
 export function encodeWalHead(lsn: Lsn, commitLsn: Lsn, walBytes: number): Buffer {
   const head = Buffer.allocUnsafe(FRAME_HEADER_BYTES + WAL_FIXED_BYTES);
   head.writeUInt32LE(WAL_FIXED_BYTES + walBytes, 0);

@@ -13,7 +13,7 @@ export interface SafekeeperSet {
 
 export interface SafekeeperDirectory {
   readonly current: SafekeeperSet;
-  /** Calls `callback` whenever the set changes. Returns a function that unsubscribes. */
+  /** Calls `callback` whenever the set of safekeepers changes. Returns a function that unsubscribes. */
   watch(callback: () => void): () => void;
   /**
    * Reports that the timeline's leading proposer has settled this version of the safekeeper configuration: the final
@@ -50,8 +50,9 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * By timeline ID, the version of the safekeeper configuration that the timeline has reported as settled. A report is
-   * recorded only if a membership change may still be waiting for that version.
+   * For each timeline ID, the version of the safekeeper configuration that the timeline's proposer has reported as
+   * settled. Settled means that the new set of safekeepers can safely take over. Only versions for which a membership
+   * change may still be waiting are stored.
    */
   get settledVersions(): ReadonlyMap<string, number> {
     return this.#settledVersions;
@@ -75,9 +76,9 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * Returns whether a safekeeper membership change may still be waiting for proposers to settle this configuration
-   * version. Versions newer than the current one count too, because a proposer can learn them from the safekeepers
-   * before this object does.
+   * Returns whether a safekeeper membership change may still need proposers' reports about this configuration version.
+   * That is true for the current version while it is joint. It is also true for any newer version, which a proposer can
+   * learn from the safekeepers before this object does.
    */
   #isAwaited(version: number): boolean {
     const { configuration } = this.#current;

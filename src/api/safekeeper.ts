@@ -71,7 +71,7 @@ export interface SafekeeperAddress {
 export interface TimelineIdentity {
   readonly tenantId: string;
   readonly timelineId: string;
-  /** The LSN at which the branch begins in its ancestor, which is the end of a complete record. */
+  /** The LSN at which the timeline branches from its ancestor. It is always the end of a complete WAL record. */
   readonly startLsn: Lsn;
   readonly pgVersion: number;
   /** Postgres' system identifier, a u64 in decimal. */
@@ -112,8 +112,8 @@ export interface WalSource {
 }
 
 /**
- * Requests that a timeline's committed WAL be checked, and repaired from `sources`. Each source has the WAL up to its
- * own commit LSN.
+ * Asks a safekeeper to check a timeline's committed WAL, and to repair corrupt parts from `sources`. The sources are
+ * safekeepers, each of which has the WAL up to its own commit LSN.
  */
 export interface RepairRequest {
   readonly tenantId: string;

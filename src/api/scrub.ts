@@ -51,7 +51,7 @@ export interface LayerTotals {
 export interface Finding {
   readonly timelineId: string;
   readonly where: 'local' | 'object store';
-  /** The path of the file, or the name of the object. */
+  /** The path of the local file, or the name of the object, in which the scrub found the problem. */
   readonly name: string;
   /** Byte offset of the problem in the file or object. 0 if the problem concerns all of it. */
   readonly offset: number;

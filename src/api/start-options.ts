@@ -11,7 +11,7 @@ export interface StartOptions {
   readonly kind?: PlatformKind;
   readonly dataDir: string;
   readonly pgPort: number;
-  /** The port for pooled connections. Defaults to the port after `pgPort`, if that port is free. */
+  /** The port for pooled connections. Defaults to `pgPort` + 1, if that port is free. */
   readonly pooledPort?: number;
   readonly httpPort: number;
   /**
@@ -21,7 +21,9 @@ export interface StartOptions {
   readonly host?: string;
   /** The TLS certificate and its key. By default, the platform generates its own. */
   readonly tls?: { readonly certFile: string; readonly keyFile: string };
-  /** Defaults to the current number of safekeepers, or to 1 at the first start. */
+  /**
+   * The number of safekeepers to run. Defaults to the number that the platform already has, or to 1 at its first start.
+   */
   readonly safekeeperCount?: number;
   /** The Postgres major of new projects. Defaults to the version in `pgBinDir`, or else to the platform's default. */
   readonly pgVersion: number | undefined;

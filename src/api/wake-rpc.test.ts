@@ -138,7 +138,8 @@ test('a client stops counting as logging in if its wake is aborted or its proxy 
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  // The call above completed the aborted wake from the start of the test. This call completes `inside`.
+  // The fake service completes wakes in order, so two `answer` calls are needed. The first completed the wake that was
+  // aborted earlier in this test. The second completes the wake `inside`.
   service.answer();
   service.answer();
   await inside;

@@ -64,7 +64,7 @@ export interface RunningCompute {
   readonly tlsClients: TlsClients;
 }
 
-/** A running compute that is reserved for a connecting client. */
+/** A running compute to which a client may connect. Its suspend is postponed while the client logs in. */
 export interface Admission extends RunningCompute {
   /** True if the compute is the primary, serving as a fallback for the requested read-only endpoint. */
   readonly isStandIn?: boolean;
@@ -99,9 +99,9 @@ export interface RoleLogin {
   readonly databaseOid?: number | undefined;
   /** The CONNECTION LIMIT of the role and of the database. */
   readonly connectionLimits?: readonly (number | null)[];
-  /** The database has event triggers that run at each login. */
+  /** True if the database has event triggers that run at each login. */
   readonly hasLoginTriggers?: boolean;
-  /** The password expires within seconds, so this result must not be cached. */
+  /** True if the role's password expires within seconds. This login data must then not be cached. */
   readonly expiresSoon?: boolean;
   /**
    * The version of the compute's catalogs, read just before this login data. An agent's gateway sets it for the proxy,

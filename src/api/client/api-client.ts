@@ -7,7 +7,10 @@
 import { StrataError } from '../../base/errors.ts';
 import type { BodyOf, ParamsOf, QueryOf, ResponseOf, RouteName, RoutesWith } from '../v2/routes.ts';
 
-/** A subclass supplies the transport, its errors, and the `Options` that it accepts with each request. */
+/**
+ * The base class of the HTTP API's clients. A subclass sends the requests and reports their failures. `Options` is the
+ * type of the extra options that the subclass accepts with each request.
+ */
 export abstract class ApiClient<Options = unknown> {
   async request<Name extends JsonRouteName>(
     name: Name,
@@ -50,7 +53,10 @@ export interface EncodedRequest {
   readonly body?: unknown;
 }
 
-/** Omits query values that are undefined. */
+/**
+ * Builds the HTTP method, path and body of a request to an API route. Query parameters whose value is undefined are
+ * omitted.
+ */
 export function encodeRequest<Name extends RouteName>(
   name: Name,
   input: NoInfer<RequestInput<Name>> | undefined,

@@ -7,7 +7,7 @@ import type { ApiClient, RequestArguments, RequestTimeout } from '../client/api-
 import type { BackupIndexes, BackupKeys, BackupMetadata, BackupResponse, BackupShards } from '../v2/backups.ts';
 import type { RouteName } from '../v2/routes.ts';
 
-/** The routes below `/backup_source`. */
+/** Implements the API routes below `/backup_source`, from which the CLI downloads a backup of a multi-host cluster. */
 export interface ClusterBackupSource {
   keys(): Promise<BackupKeys>;
   metadata(knowsShards: boolean): Promise<BackupMetadata>;

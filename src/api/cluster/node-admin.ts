@@ -9,7 +9,7 @@ export interface NodeAdmin {
    * stored formats.
    */
   finalize(): void;
-  /** Removes a node that is down from the cluster. */
+  /** Removes a node from the multi-host cluster. The node must be down. */
   remove(name: string): void;
   /** Moves a project to a pageserver. Resolves when the project's computes use that pageserver. */
   moveProject(tenantId: string, pageserver: string): Promise<void>;

@@ -51,8 +51,8 @@ export class EnteringClients {
     };
     const keepAwake = (): void => {
       entering.keepsAwake = true;
-      // The client now only keeps the endpoint awake, and is no longer logging in. Release any suspend that is waiting
-      // for it.
+      // The compute now only relays this client's connection, so the client no longer counts as logging in. Resume any
+      // suspend that is waiting for the login to finish.
       left();
     };
     return { settled, keepAwake };

@@ -39,19 +39,19 @@ export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
 /** The proxy and the gateway each detect an unresponsive peer after five seconds, and then end that peer's sessions. */
 export const GATEWAY_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
 /**
- * TCP keepalive detects a dead peer on a connection that Postgres holds. After this idle time, Node sends ten probes,
- * one second apart.
+ * The idle time before TCP keepalive probes begin on a gateway connection. Keepalive detects a dead peer even after the
+ * socket has been handed off to Postgres. Node sends ten probes, one second apart.
  */
 export const GATEWAY_KEEP_ALIVE_MS = 10_000;
 
 export interface Entered {
-  /** The ticket, in hex. */
+  /** The secret that lets the proxy open one connection through the gateway, in hex. */
   readonly ticket: string;
   readonly tlsClients: TlsClients;
 }
 
 export type HandoffOutcome =
-  /** `cancelKey` is the process ID and the secret, in hex. */
+  /** `cancelKey` is what a Postgres cancel request must present: the backend's process ID and secret key, in hex. */
   | { readonly kind: 'authenticated'; readonly cancelKey: string }
   | { readonly kind: 'wrong-password' | 'returned' | 'ended' };
 

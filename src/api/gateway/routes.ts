@@ -12,7 +12,9 @@ import type { Certificate } from '../../base/trust/certificate.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';
 import type { BranchAccess } from '../settings/allowed-ips.ts';
 
-/** One connection between a role and the control plane. Its signal is aborted when the connection is lost. */
+/**
+ * The RPC connection between a cluster node and the control plane. Its signal is aborted when the connection is lost.
+ */
 export type Peer = Pick<RpcConnection, 'call' | 'signal'>;
 
 export interface GatewayAddress {
@@ -49,7 +51,10 @@ export interface Route {
     readonly writerId: string | undefined;
     /** The endpoints among which this endpoint's new clients are balanced, including itself. */
     readonly balancedIds: readonly string[];
-    /** The endpoints that may keep serving a pooled client of this endpoint, if they served that client before. */
+    /**
+     * The endpoints to which a pooled client of this endpoint may be sent again, if one of them served it last. A
+     * client whose last endpoint is not listed is sent to this endpoint instead.
+     */
     readonly keptIds: readonly string[];
   };
 }

@@ -16,7 +16,10 @@ export interface ComputeSizes {
    * written to the compute's log. `greatestCu` is the upper bound of the compute's size, as in ComputeSpec.
    */
   resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
-  /** The reason why compute sizes cannot be enforced. Always undefined before the first attempt to enforce a size. */
+  /**
+   * Why the computes' CPU and memory limits cannot be enforced on this host. Undefined if they can be, or if enforcing
+   * them has not been tried yet.
+   */
   readonly refusal: string | undefined;
   /** Returns the compute's load, or undefined if the compute is not running or has no size limit. */
   load(endpointId: string): Promise<ComputeLoad | undefined>;
@@ -25,7 +28,7 @@ export interface ComputeSizes {
 export interface ComputeLoad {
   /** The time of the measurement, in milliseconds since the Unix epoch. */
   readonly atMs: number;
-  /** CPU time used since the compute was first given a size. */
+  /** The CPU time that the compute has used since CPU and memory limits were first applied to it. */
   readonly cpuSeconds: number;
   /**
    * Cumulative time for which the compute's runnable processes were throttled by its CPU limit, summed over all CPUs.

@@ -58,7 +58,10 @@ export interface InstalledBuild extends PackageBuild {
 export interface PackageInstaller {
   /** Lists the installable extension builds for this host's CPU architecture. Their versions are pinned. */
   extensionBuilds(): readonly PackageBuild[];
-  /** `notes` are warnings, such as the majors in use for which a requested extension has no build. */
+  /**
+   * Installs the requested extension packages. The result's `notes` are warnings, for example that an extension has no
+   * build for a Postgres major version in use.
+   */
   install(
     request: PackageRequest,
     directory?: string,

@@ -12,7 +12,10 @@ export interface HostMemory {
   readonly wakeBytes: number;
   /** The computes that are running or stopping. */
   readonly computes: readonly ComputeMemory[];
-  /** Present when the other memory figures are totals over the hosts of a cluster. */
+  /**
+   * The memory figures of each host. Present only in a multi-host cluster, where the other fields are totals over all
+   * hosts.
+   */
   readonly hosts?: readonly HostMemory[];
   /** True if each compute runs in a Kubernetes pod with memory of its own. A wake then never waits for memory. */
   readonly isElastic?: boolean;

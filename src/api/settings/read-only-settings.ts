@@ -3,12 +3,15 @@
  * (endpoint-settings.ts), and are also visible in Postgres.
  */
 
-/** Forwards the writes of pooled clients to the branch's primary (proxy/pool/forwarding.ts). */
+/**
+ * The setting that makes a read-only endpoint forward the writes of pooled clients to the branch's primary
+ * (proxy/pool/forwarding.ts).
+ */
 export const FORWARD_WRITES = 'strata.forward_writes';
 
 /**
- * Routes clients to the branch's primary while the read-only endpoint's compute is unavailable
- * (control/scaling/primary-fallback.ts).
+ * The setting that routes a read-only endpoint's clients to the branch's primary while the endpoint's compute is
+ * unavailable (control/scaling/primary-fallback.ts).
  */
 export const FALL_BACK = 'strata.fall_back_to_primary';
 
@@ -45,7 +48,7 @@ export function readReplicaLimits(text: string): ReplicaLimits | undefined {
   return least >= 1 && greatest >= least && greatest <= MAX_REPLICAS ? { least, greatest } : undefined;
 }
 
-/** For each setting, a validator and a description of the valid values. */
+/** For each of Strata's settings for read-only endpoints: a validator, and a description of the valid values. */
 export const READ_ONLY_SETTINGS: ReadonlyMap<string, readonly [takes: (text: string) => boolean, words: string]> =
   new Map([
     [FORWARD_WRITES, [(text) => text === 'on' || text === 'off', 'on or off']],

@@ -14,7 +14,10 @@ export interface ShardRoute extends BucketRange {
   readonly name: string;
   /** The shard's read-write endpoint. Absent for the home shard, whose endpoint is the one that the client named. */
   readonly writerId?: string | undefined;
-  /** The endpoint that serves this shard to clients that connected to a read-only endpoint of the sharded branch. */
+  /**
+   * The shard's read-only endpoint. The router uses it for clients that connected to a read-only endpoint of the
+   * sharded branch.
+   */
   readonly readerId?: string | undefined;
 }
 

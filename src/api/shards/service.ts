@@ -20,19 +20,23 @@ export interface ComputeShards {
   /** Removes the sharding declaration and the schema description that `install` stored in the database. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
   /**
-   * Returns the lowest number that a new shard can get without repeating sequence values. Each shard number has its own
-   * range of sequence values. The result is higher than the number of every range that the database's sequences have
-   * used.
+   * Returns the lowest shard number that a new shard can get. A shard's number selects the range of values that its
+   * sequences generate. The result is higher than every number whose range the database has used, so no sequence value
+   * is repeated.
    */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
-   * Finishes the start of a shard's primary. Upgrades the sharding SQL objects that an earlier release installed. If
-   * the shard has taken back another shard's buckets in the undo of a split, also advances its sequences to the values
-   * that the other shard had reached. Call it before the first client connects, and only when the primary has no
-   * prepared transactions.
+   * Prepares a shard's primary for clients after it has started. Call it before the first client connects, and only
+   * when the primary has no prepared transactions.
+   *
+   * It upgrades the sharding SQL objects that an earlier release installed. If a split was undone, this shard has
+   * absorbed a removed shard. Its sequences are then also advanced to the values that the removed shard had reached.
    */
   finishStart(endpointId: string): Promise<void>;
-  /** Reads the checksums of a primary's reference tables, after the two-phase commits in progress have finished. */
+  /**
+   * Reads the checksums of the reference tables on a shard's primary. First waits for the two-phase commits in progress
+   * to finish.
+   */
   referenceCopies(endpointId: string): Promise<ReferenceCopies>;
   /**
    * Sends the current shard layout to a shard's primary or replica, which then admits transactions for all the buckets
@@ -93,8 +97,9 @@ export interface ComputeShards {
   /** Returns the usage statistics of a shard's primary or replica. The call does not count as compute activity. */
   usage(endpointId: string): Promise<ShardUsage>;
   /**
-   * Returns the layout and the stored schema for the router. `knownSchemaId` identifies the schema that the router has
-   * cached from this shard: 0 for none, or null to request only the layout.
+   * Returns the shard layout and the description of the sharded database's schema, for the router. `knownSchemaId` is
+   * the ID of the description that the router has cached from this shard, or 0 if it has none. Pass null to request
+   * only the layout.
    */
   state(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
 }
@@ -134,10 +139,13 @@ export interface ShardUsage {
   readonly transactions: number;
 }
 
-/** Rows that `readMoved` has returned, for `writeMoved`. Opaque to the control plane. */
+/**
+ * Rows in transit between two shards: `readMoved` returns them on the source shard, and `writeMoved` writes them on the
+ * target shard. The control plane passes them on without decoding them.
+ */
 export interface MovedRows {
   readonly rows: string;
-  /** True if the bucket move had no more rows to copy when this batch was read. */
+  /** True if the source shard had no more rows to send to the target shard when it returned these rows. */
   readonly isLast: boolean;
 }
 
@@ -177,14 +185,15 @@ export interface ShardSteps {
    */
   writeMoved(token: string, rows: string): void;
   /**
-   * On the source shard, after a failed move: stops recording changes. Idempotent, and cheap if no move is in progress.
+   * Cleans up the source shard after a failed move of rows to another shard: stops recording row changes for the move.
+   * Idempotent, and cheap if no move is in progress.
    */
   endMove(): void;
   /** Returns true if any client's statement is running on the shard's compute, which may be a primary or a replica. */
   hasStatements(): boolean;
   /**
-   * On the home shard: returns a batch of names of two-phase commits whose recorded commit decisions are candidates for
-   * deletion. Returns an empty list until enough decisions have accumulated.
+   * On the home shard: returns the names of some two-phase commits whose stored commit decisions may no longer be
+   * needed. Returns an empty list until enough decisions have accumulated to make a cleanup worthwhile.
    */
   listDecisions(): readonly string[];
   /**

@@ -2,7 +2,7 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface UpgradeRequest {
-  /** The major to upgrade to. */
+  /** The Postgres major version to upgrade to. */
   readonly pgVersion: number;
   /**
    * The timeline to upgrade, and the LSN at which the upgraded timeline branches from it. `lsn` is the end of a WAL

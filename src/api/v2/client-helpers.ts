@@ -7,7 +7,7 @@ export interface BranchParams {
   readonly branch: string;
 }
 
-/** The path parameters of a branch's routes. */
+/** Returns the path parameters that identify a branch in API requests. */
 export function branchParams(branch: Branch): BranchParams {
   return { project: branch.project_id, branch: branch.id };
 }

@@ -38,8 +38,8 @@ const timeframe = record(
   { timeframe_start: time, timeframe_end: time },
   {
     /**
-     * Only the `consumption_history/v2` routes return `metrics`. The older consumption route returns the fields below
-     * it instead.
+     * Only the `consumption_history/v2` routes return `metrics`. The older consumption route returns a separate field
+     * for each measurement instead, such as `active_time_seconds`.
      */
     metrics: list(record({ metric_name: text, value: count })),
     active_time_seconds: count,

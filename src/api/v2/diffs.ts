@@ -52,7 +52,7 @@ const objectDifference = record(
   {
     /** The kind of change. A `renamed` object may have other changes too. */
     change: enumOf('added', 'removed', 'changed', 'renamed'),
-    /** For example `table`, `column`, `materialized_view` or `grant`. */
+    /** The kind of schema object, for example `table`, `column`, `materialized_view` or `grant`. */
     kind: text,
     /**
      * The schema object's name. For a function, it includes the argument types. For a grant, it is the name of the

@@ -42,7 +42,7 @@ export const endpoint = record(
     last_active: time,
     started_at: time,
     suspended_at: time,
-    // The endpoint's remaining fields are Strata's additions to Neon's API.
+    // The following fields of an endpoint are not in Neon's API.
     /** The ID of the read-only endpoint that created this one as an additional compute. */
     replica_of: text,
     /** Present if the endpoint serves a shard other than the home shard. `branch_id` is that of the sharded branch. */

@@ -44,8 +44,8 @@ export function object<Fields extends TProperties, Required extends keyof Fields
 }
 
 /**
- * An object in a request that rejects unknown fields, for requests in which an ignored typo would cause an unwanted
- * change.
+ * Returns the schema of a request object that rejects unknown fields. Use it where ignoring a misspelled field would
+ * cause an unwanted change.
  */
 export function exactObject<Fields extends TProperties, Required extends keyof Fields = never>(
   properties: Fields,

@@ -67,8 +67,8 @@ const conflict = record(
   {
     ...conflictFields,
     /**
-     * The sides that can be chosen to resolve the merge conflict. If there are none, one of the branches must change
-     * first.
+     * The branches (source, target) whose version the user can choose to resolve the merge conflict. If there are none,
+     * the conflict cannot be resolved until the user changes one of the branches.
      */
     sides: list(typed<MergeSide>(text)),
   },
@@ -100,7 +100,7 @@ const mergeResponse = record(
     /** The LSN of the merge base. With several databases, this is the merge base of the first database. */
     base_lsn: lsn,
     source_lsn: lsn,
-    /** The target's head before the merge. */
+    /** The LSN of the target branch's head before the merge. */
     lsn,
     /**
      * The merge's schema changes as SQL. With several databases, the statements of each start with psql's `\connect`.
@@ -183,7 +183,10 @@ const mergeRequest = exactObject(
     ),
     /** The side of the merge whose value is used when both branches have changed the same value. */
     prefer: side,
-    /** Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` takes no column. */
+    /**
+     * Rules that resolve merge conflicts automatically, keyed by `table.column` or `schema.table.column`. The rule
+     * `once` applies to a whole table, so its key names only the table.
+     */
     rules: map(enumOf(...MERGE_RULES)),
     default_rules: described(
       map(enumOf(...MERGE_RULES)),
@@ -198,7 +201,10 @@ const mergeRequest = exactObject(
     /** Cherry-pick: merge only these rows, and no schema changes. */
     cherry_pick: cherryPick,
     pick: formerNameOf('cherry_pick', cherryPick),
-    /** Revert the last merge of the source into this branch, and keep later writes. */
+    /**
+     * If true, reverts the last merge of the source branch into this branch, and preserves the writes made since that
+     * merge.
+     */
     undo: flag,
     fast_forward: described(
       flag,
@@ -218,7 +224,10 @@ const mergeRequest = exactObject(
       { type: 'integer', minimum: MERGE_WAIT_MS_MIN } as const,
       'The merge fails with 409 if it would block clients for longer than this many milliseconds',
     ),
-    /** Saves the target's state before the merge as a new branch, unless nothing is merged. */
+    /**
+     * If set, the target branch's state from before the merge is preserved as a new branch with this name. No branch is
+     * created if the merge changes nothing.
+     */
     preserve_under_name: displayName,
   },
   ['source_branch_id'],

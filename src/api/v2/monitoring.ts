@@ -1,4 +1,6 @@
-/** Monitoring: metric history, process status, logs, change events and consistency checks. */
+/**
+ * API routes and schemas for monitoring: metric history, process status, logs, change events and consistency checks.
+ */
 import type { Static } from 'typebox';
 import { enumOf, list, object, orNull, record } from './json-schema.ts';
 import { flagText } from './request-values.ts';

@@ -1,4 +1,4 @@
-/** The nodes of a cluster. */
+/** API routes and schemas for the nodes of a multi-host cluster. */
 import type { Static } from 'typebox';
 import { enumOf, exactObject, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';

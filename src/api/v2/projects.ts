@@ -1,4 +1,4 @@
-/** Projects, and the extensions and libraries that are available to them. */
+/** API routes and schemas for projects, and for the extensions and libraries that are available to them. */
 import type { Static } from 'typebox';
 import { RETENTION_MS } from '../settings/retention.ts';
 import { branch } from './branches.ts';
@@ -62,7 +62,7 @@ const optionalFields = {
   incomplete: flag,
 };
 
-/** The fields that a list item and a single project have in common. */
+/** The fields of a project that the API returns both when it lists projects and when it returns a single one. */
 export type Project = Static<ReturnType<typeof record<typeof fields, typeof optionalFields>>>;
 export type DeletedProject = Project & Required<Pick<Project, 'recoverable_until'>>;
 

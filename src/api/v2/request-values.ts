@@ -1,7 +1,11 @@
 /**
- * Values that requests of several resources share. Clients send more fields than Strata knows, so most requests accept
- * unknown ones; the control plane rejects known but unsupported fields by name. The `description` of a pattern
- * completes the error message "… must be".
+ * JSON schemas of values that many API requests share.
+ *
+ * Clients of Neon's API send fields that Strata does not know, so most requests accept unknown fields. If a field is
+ * known but unsupported, the control plane rejects it with an error that names it.
+ *
+ * When a value does not match a `pattern`, the validation error reads "… must be", followed by the schema's
+ * `description`.
  */
 import type { Static } from 'typebox';
 import { enumOf, map, nullable, object, typed } from './json-schema.ts';

@@ -18,8 +18,8 @@ const storageReply = record({ result: anyObject }, { attachment: text });
 export type StorageReply = Static<typeof storageReply>;
 
 /**
- * One entry of a directory tree that is uploaded for an import. With `data` (base64), it is a part of a file. Without,
- * it is a directory.
+ * One entry of a directory tree that is uploaded for an import. An entry with `data` (base64) has the bytes of a file
+ * from `offset` on. An entry without `data` is a directory.
  */
 const uploadEntry = exactObject({ path: text, offset: count, data: text }, ['path']);
 export type UploadEntry = Static<typeof uploadEntry>;
