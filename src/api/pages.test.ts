@@ -141,7 +141,7 @@ async function serve(): Promise<{ port: number; close: () => void }> {
   return { port: (server.address() as AddressInfo).port, close: () => server.close() };
 }
 
-test('a page error fails only its own pipelined request, unlike a lost connection', async () => {
+test('a failed page read fails one pipelined request, and a lost connection fails all', async () => {
   const server = await serve();
   const client = await PageClient.connect({ ...hello, host: '127.0.0.1', port: server.port });
   const answers = await Promise.all([1, 2, 3, 4].map((blk) => client.getPages({ ...range, blk, count: 200 })));

@@ -46,7 +46,7 @@ const configuration = fc.oneof(
 );
 const bytes = fc.uint8Array({ maxLength: 300 }).map((array) => Buffer.from(array));
 
-test('an append frame has the documented bytes', () => {
+test("the safekeeper protocol's append frame is encoded with the documented byte layout", () => {
   const message = {
     kind: 'append',
     term: 3,
@@ -116,7 +116,7 @@ test('acceptor messages round-trip through encoding and decoding', () => {
   );
 });
 
-test('hello, greeting-reply, wal and progress frames round-trip', () => {
+test('safekeeper frames other than consensus messages round-trip through encoding', () => {
   assert.deepEqual(decodeHello(frame(encodeHello('a.b.c')).payload), { token: 'a.b.c', version: 4 });
   const joint = { version: 4, members: [1], newMembers: [1, 2, 3] };
   const none = { version: 0, members: [] };

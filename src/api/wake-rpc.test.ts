@@ -126,7 +126,7 @@ test('a failed wake reaches the client with its error code and message', async (
   await assert.rejects(waking, { code: 'not-found', message: 'endpoint "ep-one" does not exist' });
 });
 
-test('a client stops counting as logging in if its wake is aborted or its proxy disconnects', async (context) => {
+test('the wake service releases a client whose wake is aborted or whose proxy disconnects', async (context) => {
   const { service, client } = await serve(context);
   const leaving = new AbortController();
   const waking = client.wake(REQUEST, leaving.signal);
