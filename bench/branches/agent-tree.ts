@@ -10,7 +10,7 @@ export interface Shape {
   readonly workerCount: number;
   readonly stepsPerWorker: number;
   readonly depthMax: number;
-  /** Number of INSERT and UPDATE statements per step. */
+  /** The number of INSERT and UPDATE statements that the benchmark runs on each new branch. */
   readonly writeCount: number;
   readonly prunedShare: number;
 }
@@ -42,7 +42,10 @@ interface TreeNode<Branch> {
  */
 const DEEPENING_SHARE = 0.9;
 
-/** Workers begin no further step once `mustStop` returns true. */
+/**
+ * Runs the benchmark's workers, which repeatedly create a branch and run a workload on it. They create no more branches
+ * once `mustStop` returns true.
+ */
 export async function growTree<Branch>(
   system: Branching<Branch>,
   data: OrderEntry,

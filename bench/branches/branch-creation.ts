@@ -7,7 +7,10 @@ import { elapsedMs, median, percentile, type Row } from '../harness/measure.ts';
 import type { Contenders } from '../harness/contenders.ts';
 import type { BenchedPlatform } from '../harness/strata.ts';
 
-/** Number of branches that are created sequentially and timed, after the other branches were created concurrently. */
+/**
+ * The number of branch creations that are timed one by one, after the benchmark has filled the project with many
+ * branches.
+ */
 const MEASURED = 200;
 const AT_A_TIME = 8;
 

@@ -168,7 +168,10 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
     const strict: number[] = [];
     for (let round = 0; round < 3; round++) strict.push(await longest(count, 2, strictly));
     tell(question, Math.max(...strict), `the same with --max-wait 100ms; answers: ${statuses.join(', ')}`);
-    /** Times one write to the first merged row, issued once the merge has locked that row. */
+    /**
+     * Measures how long a merge blocks a writer: waits until the merge has locked the table's first row, and then times
+     * an UPDATE of that row.
+     */
     const once = async (): Promise<number> => {
       await platform.psql(rename(count), many.uri);
       const other = await platform.connect();

@@ -207,7 +207,10 @@ function megabytes(bytes: number): string {
   return `${(bytes / 1e6).toFixed(bytes < 1e7 ? 1 : 0)} MB`;
 }
 
-/** Disables TLS, which would add the same cost to the branch and its baseline, and so flatter the ratios. */
+/**
+ * Returns the connection string with TLS disabled. TLS would add the same cost to both measurements, which would make
+ * their ratio look closer to 1.
+ */
 function withoutTls(connectionString: string): string {
   const url = new URL(connectionString);
   url.searchParams.set('sslmode', 'disable');

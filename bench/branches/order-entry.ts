@@ -1,4 +1,4 @@
-/** An order-entry database, and the work that an agent does on a branch of it. */
+/** The benchmark's order-entry database, and the SQL workload that a simulated AI agent runs on each branch of it. */
 import assert from 'node:assert/strict';
 import type { Client } from 'pg';
 
@@ -6,7 +6,10 @@ const LINES_PER_ORDER = 10;
 /** Number of statements in the transaction that enters an order. */
 const WRITES_PER_ORDER = 5;
 const ITEMS = 10_000;
-/** Number of orders that take about 1 MB, with their lines, customers and indexes. */
+/**
+ * The number of orders that fill about 1 MB of the benchmark's database, including their order lines, customers and
+ * indexes.
+ */
 const ORDERS_PER_MB = 640;
 const ORDERS_PER_CUSTOMER = 4;
 /**

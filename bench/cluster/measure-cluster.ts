@@ -35,7 +35,8 @@ const endpointId = created.endpoints[0]!.id;
 const project = `/projects/${created.project.id}`;
 let tableCount = 0;
 try {
-  // Restart the control plane to drop the long heartbeat timeout with which it was first started.
+  // The control plane was first started with a long heartbeat timeout. Restart it, so that the measurements use the
+  // normal timeout.
   await cluster.kill('control');
   await cluster.start('control');
   cluster.addStandby();
@@ -161,7 +162,9 @@ async function withColdPages<T>(use: (readPage: () => Promise<void>, client: Cli
     `CREATE TABLE ${table} WITH (fillfactor = 10, autovacuum_enabled = off) AS
        SELECT repeat('x', 600) FROM generate_series(1, ${COLD_PAGES})`,
   );
-  await suspend(); // Suspend the parent first, because a new branch would prefetch the pages of a running parent.
+  // Suspend the parent branch first. Otherwise, the new branch would prefetch the pages that the parent's compute uses,
+  // and the measured reads would not be cold.
+  await suspend();
   const body = { branch: {}, endpoints: [{ type: 'read_write' }] };
   const { branch, connection_uris: uris } = await cluster.api<BranchCreated>('POST', `${project}/branches`, body);
   const client = await cluster.connect(uris![0]!.connection_uri);

@@ -13,7 +13,7 @@ import { withVanilla } from '../harness/vanilla.ts';
 
 const installation = findInstallation({ pgBinDir: CONDA_BIN_DIR });
 
-/** Adds `ms` to the round trip between one host and the others. */
+/** Runs `use` while the network round trip between the host `from` and the hosts `to` is `ms` milliseconds longer. */
 export async function withDelay<T>(
   from: TestHost,
   to: readonly TestHost[],

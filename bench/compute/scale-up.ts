@@ -15,8 +15,8 @@ interface Endpoint {
 
 const BUSY = 'SELECT count(*) FROM generate_series(1, 20000)';
 /**
- * The number of connections with which the benchmark makes a read-only endpoint add a compute. To trigger that, it must
- * exceed two fifths of one compute's connection limit.
+ * The number of connections that the benchmark opens to make a read-only endpoint scale out. The endpoint adds a
+ * compute when its connections exceed two fifths of one compute's connection limit.
  */
 const CROWD = 42;
 const TIMEOUT_MS = 90_000;

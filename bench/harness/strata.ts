@@ -199,7 +199,7 @@ export class BenchedPlatform {
     return this.#platform.connect(connectionString);
   }
 
-  /** Connects to the page service for the timeline of the first branch. */
+  /** Opens a page protocol connection to the pageserver, for the timeline of the project's default branch. */
   async connectToPages(): Promise<PageClient> {
     const { branches } = (await this.#platform.api('GET', `/projects/${this.#projectId}/branches`)).body as {
       branches: Branch[];

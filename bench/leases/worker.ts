@@ -1,4 +1,7 @@
-/** One worker process of the lease benchmark. Each simulated test would fail if it saw another test's commit. */
+/**
+ * A worker process of the benchmark that gives each test its own database copy. It runs simulated tests, each of which
+ * fails if it sees another test's commit.
+ */
 import { once } from 'node:events';
 import { type Contender, openSource, readFirstRow } from './contenders.ts';
 

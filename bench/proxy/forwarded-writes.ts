@@ -1,6 +1,6 @@
 /**
- * Measures the latency of a write sent to a read-only endpoint, and the time until the client can read it there. One
- * client runs with and without pauses.
+ * Measures write forwarding: the latency of a write sent to a read-only endpoint, and of the client's next read there,
+ * which must see the write. One client runs the test twice: with and without a pause between writes.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client } from 'pg';

@@ -149,7 +149,7 @@ function changeRows(
   ];
 }
 
-/** Runs a layout change under client load. Throws if any client gets an error. */
+/** Runs `change`, a shard split or its undo, while clients run transactions. Throws if any client gets an error. */
 async function underLoad(
   tenants: Tenants,
   moving: BucketRange,

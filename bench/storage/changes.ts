@@ -58,7 +58,7 @@ export async function changes({ quick }: { readonly quick: boolean }): Promise<R
   }
 }
 
-/** Changes `count` adjacent blocks in the middle of the relation, and flushes. */
+/** Writes changes to `count` adjacent blocks in the middle of the relation, and flushes them to a layer. */
 async function change(timeline: Timeline, blocks: number, count: number): Promise<void> {
   const first = Math.floor((blocks - count) / 2);
   const value = encodeDerived(1, Buffer.alloc(60, count));

@@ -18,7 +18,10 @@ const CHUNK_BYTES = 1024 * 1024;
 interface Measured {
   readonly bytes: number;
   readonly records: number;
-  /** Median throughput of decoding and of the baseline, in MB/s. */
+  /**
+   * Median throughput in MB/s. `speed` is that of WAL decoding, and `floor` that of only computing the CRC of the same
+   * bytes.
+   */
   readonly speed: number;
   readonly floor: number;
 }

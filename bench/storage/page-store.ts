@@ -29,7 +29,7 @@ export interface RecordedCluster {
   /** The WAL from `startLsn` on, without the zeroes at the end of the last segment. */
   readonly wal: Buffer;
   readonly recordCount: number;
-  /** The table that the workload changed. */
+  /** The table that the benchmark's recorded workload inserted into and updated. */
   readonly table: RecordedTable;
   /**
    * An additional table in which each page was written by about ten WAL records. Present only if the workload has
@@ -50,7 +50,7 @@ export interface RecordedTable {
 
 export interface Workload {
   readonly rows: number;
-  /** The size in pages of an additional table that has ten rows per page. */
+  /** If set, the workload also creates a table with this many pages and ten rows per page. */
   readonly pagesOfTenRecords?: number;
 }
 
