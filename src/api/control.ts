@@ -410,9 +410,9 @@ export interface ComputeNode {
 }
 
 /**
- * Increment this with every change to owner privileges (compute/admin/owner-rights.ts), or to the platform's objects in
- * each database (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters with an earlier revision are updated
- * at their next start.
+ * Increment this with every change to owner privileges (compute/admin/owner-privileges.ts), or to the platform's
+ * objects in each database (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters with an earlier revision
+ * are updated at their next start.
  */
 export const PRIVILEGES_REVISION = 5;
 

@@ -5,7 +5,7 @@
  * majority has lost is rebuilt (log-rebuild.ts).
  *
  * Committed WAL on disk is also verified, some time after startup and then hourly, and corrupt ranges are repaired from
- * the other safekeepers (safekeeper/mended-wal.ts).
+ * the other safekeepers (safekeeper/wal-repair.ts).
  *
  * Each safekeeper reports the LSNs of all its timelines in one message, so checking thousands of timelines is cheap.
  */
