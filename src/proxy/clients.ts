@@ -88,8 +88,8 @@ export class Clients {
           this.http.serve(client, { ...arrival, isEncrypted: arrival.isEncrypted || isSecured }),
         tlsBegun: (beginning) =>
           this.#handOffTls(stream, arrival, beginning).catch((error: unknown) => {
-            // The handoff failed, so let the proxy terminate TLS itself. The client can read the error only after the
-            // TLS handshake.
+            // The socket handoff failed. Save the error, and let the proxy terminate TLS itself, because the client can
+            // receive the error only after a TLS handshake.
             refusal = error;
             return false;
           }),
@@ -132,8 +132,8 @@ export class Clients {
     if (access.handsOver === 'none' || !canBeHandedOff(client) || !isNamed || isPooled || arrival.isPooled)
       return false;
     const attempt = { endpointId, serverAddress, clientAddress, user: UNKNOWN_ROLE };
-    // If wrong passwords are being rate-limited for this client, do not hand it off. By terminating TLS, the proxy
-    // learns the client's database role, and can limit only the affected role.
+    // Do not hand off a client that is being rate-limited for wrong passwords. The proxy must terminate TLS itself to
+    // learn the client's database role, so that it can apply the limit to the affected role only.
     if (this.#passwords.isSlowed(attempt)) return false;
     return this.#enter(client, attempt, async ({ passage, said, passwordTried }) => {
       // If a primary is serving in place of a read-only endpoint, do not hand the TLS client off to it. The primary's

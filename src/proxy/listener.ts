@@ -25,8 +25,9 @@ export interface ListenOptions {
   /** If true, the proxy listens only on `host`. By default it also listens on loopback. */
   readonly isHostOnly?: boolean;
   /**
-   * The directories that may hold the proxy's native library. If undefined, the system cannot listen on all loopback
-   * addresses, and the proxy uses only 127.0.0.1.
+   * The directories in which to look for the proxy's native library, which it needs to listen on all loopback
+   * addresses. Undefined if this system does not support that, in which case the only loopback address used is
+   * 127.0.0.1.
    */
   readonly libraryDirs: readonly string[] | undefined;
 }

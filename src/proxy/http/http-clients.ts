@@ -68,8 +68,8 @@ export class HttpClients {
 
   /** Serves HTTP requests on a client's connection, `stream`. */
   serve(stream: Duplex, arrival: Arrival): void {
-    // Reject HTTP that arrives inside a WebSocket, because nested tunnels could overflow the stack. Only a connection
-    // that came through a WebSocket has `isPasswordAhead` set.
+    // Reject HTTP that arrives inside a WebSocket, because nested tunnels could overflow the stack. The flag
+    // `isPasswordAhead` identifies this case, because only WebSocket connections set it.
     if (arrival.isPasswordAhead === true) return void stream.destroy();
     this.#arrivals.set(stream, arrival);
     this.#server.emit('connection', stream);

@@ -14,7 +14,10 @@ const FIRST_PRINTABLE = 0x20;
  */
 const ESCAPES = Array.from({ length: FIRST_PRINTABLE }, (_, byte) => `\\u${byte.toString(16).padStart(4, '0')}`);
 const LONGEST_ESCAPE = 6;
-/** A value is escaped in pieces of this size, so that space is not reserved for the worst case of the whole value. */
+/**
+ * A long value is JSON-escaped in pieces of this size. The output buffer then needs worst-case space for only one
+ * piece, rather than for the whole value.
+ */
 const PIECE_BYTES = 16 * 1024;
 /** Byte ranges of at least this length are copied with a native call, which is then faster than a JavaScript loop. */
 const LONG_RUN_BYTES = 48;
@@ -24,7 +27,7 @@ export class JsonBuffer {
   #bytes = Buffer.allocUnsafe(FIRST_BYTES);
   #length = 0;
 
-  /** Writing more than `maxBytes` throws a SqlError. */
+  /** Creates a JSON output buffer that throws a SqlError if more than `maxBytes` bytes are written to it. */
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes;
   }

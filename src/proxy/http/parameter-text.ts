@@ -17,8 +17,8 @@ export function* readParameterText(reader: JsonReader, first: '{' | '['): Sliced
   const quote = isArray ? '"' : '';
   const escapeJson = isArray ? escapeElement : (text: string) => text;
   /**
-   * While a JSON object is being copied into the parameter's text, the nesting depth at which that object ends.
-   * Undefined outside objects.
+   * The nesting depth at which the JSON object that is being copied into an SQL parameter will end. Undefined if no
+   * object is being copied.
    */
   let objectDepth: number | undefined;
   let needsComma = false;

@@ -9,7 +9,10 @@ import { SLICE_LENGTH, type Sliced } from './slices.ts';
 
 interface Column {
   readonly typeId: number;
-  /** The column's JSON name and a colon, written before its value when rows are objects. */
+  /**
+   * The column's name as a JSON object key, including the colon. It precedes the column's value when rows are written
+   * as JSON objects.
+   */
   readonly key: string;
 }
 
@@ -26,7 +29,10 @@ export class ResultWriter {
     this.#isRawText = isRawText;
   }
 
-  /** `description` is the payload of a RowDescription, or undefined if the statement returns no rows. */
+  /**
+   * Writes the start of a statement's JSON result, including its column descriptions. `description` is the payload of a
+   * RowDescription message, or undefined if the statement returns no rows.
+   */
   begin(description: Buffer | undefined): void {
     const columns: Column[] = [];
     const fields: string[] = [];
@@ -48,7 +54,7 @@ export class ResultWriter {
     this.#json.raw(`{"fields":[${fields.join(',')}],"rows":[`);
   }
 
-  /** `row` is the payload of a DataRow. */
+  /** Writes one result row as JSON. `row` is the payload of a DataRow message. */
   *row(row: Buffer): Sliced<void> {
     const json = this.#json;
     if (this.#rowCount++ > 0) json.raw(',');
@@ -77,7 +83,10 @@ export class ResultWriter {
     json.raw(this.#isArrayMode ? ']' : '}');
   }
 
-  /** `tag` is the tag of a CommandComplete, such as `INSERT 0 1`, or undefined for an empty statement. */
+  /**
+   * Writes the end of a statement's JSON result, including the command and the row count. `tag` comes from the
+   * CommandComplete message, for example `INSERT 0 1`. It is undefined for an empty statement.
+   */
   end(tag: string | undefined): void {
     const [, command = null, first, second] = /^([A-Za-z]+)(?: (\d+))?(?: (\d+))?/.exec(tag ?? '') ?? [];
     const rowCount = second ?? first ?? 'null';

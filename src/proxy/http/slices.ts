@@ -13,8 +13,8 @@ export type Sliced<T> = Generator<void, T, void>;
 export const SLICE_LENGTH = 32 * 1024;
 
 /**
- * Runs the computation, and returns its result synchronously if it has only one slice. The promise rejects when
- * `signal` is aborted.
+ * Runs a generator's computation, and yields to the event loop between its steps. Returns the result directly if the
+ * first step finishes the computation. Otherwise returns a promise, which rejects if `signal` is aborted.
  */
 export function runSliced<T>(work: Sliced<T>, signal: AbortSignal): T | Promise<T> {
   const first = work.next();

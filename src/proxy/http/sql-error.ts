@@ -66,7 +66,10 @@ export function limitExceeded(message: string): SqlError {
   return new SqlError(400, { severity: 'ERROR', code: PROGRAM_LIMIT_EXCEEDED, message });
 }
 
-/** Converts any thrown value. Retryable and internal errors keep their 5xx status, and all others get 400. */
+/**
+ * Converts any thrown value to a SqlError for an HTTP response. Retryable and internal errors keep their 5xx status.
+ * Any other error gets status 400.
+ */
 export function toSqlError(error: unknown): SqlError {
   if (error instanceof SqlError) return error;
   const { code, message } = toStrataError(error);

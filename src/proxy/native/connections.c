@@ -88,7 +88,10 @@ static void on_ready(uv_poll_t *poll, int status, int ready)
 	napi_close_handle_scope(env, scope);
 }
 
-/* watchConnections(receive: () => void): number */
+/*
+ * Creates an epoll instance for watching sockets, and returns its descriptor. Node's event loop calls `receive`
+ * whenever a watched socket is ready. Called from JavaScript as `watchConnections(receive)`.
+ */
 napi_value watch_connections_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 1;
@@ -110,7 +113,11 @@ napi_value watch_connections_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number */
+/*
+ * Reads from all watched sockets that are ready into `bytes`, starting at offset `from`. Records each result in
+ * `events`, and returns the number of results. Called from JavaScript as `receiveFromConnections(watch, events, bytes,
+ * from)`.
+ */
 napi_value receive_from_connections_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 4, events_max, length;
@@ -132,7 +139,10 @@ napi_value receive_from_connections_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number */
+/*
+ * Sets whether to wait for a socket to become readable, writable, both or neither. Its events will carry `id`. Returns
+ * 0, or a negative errno. Called from JavaScript as `awaitConnection(watch, fd, id, reads, writes)`.
+ */
 napi_value await_connection_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 5;
@@ -166,7 +176,10 @@ napi_value await_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* sendToConnection(fd: number, bytes: Buffer): number. Returns the number of bytes sent, or a negative errno. */
+/*
+ * Sends bytes on a socket. Returns the number of bytes sent, or a negative errno. Called from JavaScript as
+ * `sendToConnection(fd, bytes)`.
+ */
 napi_value send_to_connection_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 2, length;
@@ -188,7 +201,10 @@ napi_value send_to_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* Extracts the call's only argument, a descriptor. Throws a JavaScript error and returns false if it is missing. */
+/*
+ * Reads the file descriptor that JavaScript passed as the only argument of a native function. If the argument is
+ * missing, throws a JavaScript error and returns false.
+ */
 static bool get_descriptor(napi_env env, napi_callback_info info, int32_t *fd, const char *error)
 {
 	size_t count = 1;
@@ -202,8 +218,8 @@ static bool get_descriptor(napi_env env, napi_callback_info info, int32_t *fd, c
 }
 
 /*
- * endConnection(fd: number): number. Shuts down writing, so the peer sees the end of the stream. Returns a negative
- * errno on failure.
+ * Ends the output of a socket, so that the peer sees the end of the stream. Returns 0, or a negative errno. Called from
+ * JavaScript as `endConnection(fd)`.
  */
 napi_value end_connection_js(napi_env env, napi_callback_info info)
 {
@@ -216,7 +232,10 @@ napi_value end_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* cutConnection(fd: number): number. Shuts down both directions of the socket. Returns a negative errno on failure. */
+/*
+ * Shuts down both directions of a socket. Returns 0, or a negative errno. Called from JavaScript as
+ * `cutConnection(fd)`.
+ */
 napi_value cut_connection_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;
@@ -228,7 +247,10 @@ napi_value cut_connection_js(napi_env env, napi_callback_info info)
 	return result;
 }
 
-/* copyDescriptor(fd: number): number. Returns the duplicate, or a negative errno. */
+/*
+ * Duplicates a file descriptor. Returns the duplicate, or a negative errno. Called from JavaScript as
+ * `copyDescriptor(fd)`.
+ */
 napi_value copy_descriptor_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;

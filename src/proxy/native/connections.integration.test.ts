@@ -35,8 +35,8 @@ test('a connection receives only its own bytes, even if another closes in the sa
     for (const [index, { taken }] of pairs.entries()) {
       taken.on('data', (bytes) => {
         got[index] += bytes.toString();
-        // When an even-numbered connection receives data, close the next connection, which may have an event in the
-        // same epoll batch.
+        // Test that a connection can be closed while epoll has an unhandled event for it. Each even-numbered connection
+        // closes the following connection when it receives data.
         if (index % 2 === 0) pairs[index + 1]!.taken.destroy();
         if (got.filter((text) => text !== '').length >= pairs.length / 2) resolve();
       });

@@ -18,7 +18,9 @@ export interface Connection {
   on(event: 'data', listener: (bytes: Buffer) => void): unknown;
   on(event: 'error', listener: () => void): unknown;
   once(event: 'end' | 'close' | 'drain', listener: () => void): unknown;
-  /** Returns false if the caller should wait for 'drain'. */
+  /**
+   * Writes bytes to the connection. Returns false if the caller should wait for the 'drain' event before writing more.
+   */
   write(bytes: Buffer): boolean;
   cork(): void;
   uncork(): void;
@@ -209,8 +211,8 @@ class PolledConnection extends EventEmitter implements Connection {
   }
 
   /**
-   * Sends as much as the socket accepts, and queues the rest. Queued bytes are copied, so that they do not keep a
-   * shared receive buffer alive. `isRetained` means that `bytes` is already such a copy.
+   * Sends as many bytes as the socket accepts, and queues the unsent bytes. They are copied for the queue, so that they
+   * do not keep a shared receive buffer alive. Pass true for `isRetained` if `bytes` is already a copy.
    */
   #send(bytes: Buffer, isRetained = false): void {
     if (this.destroyed) return;

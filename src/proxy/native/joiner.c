@@ -32,7 +32,8 @@ struct side {
 	uint32_t events;
 	bool has_ended;
 	/*
-	 * Bytes read from the other socket of the pair that are not sent yet. That socket is not read again until they are.
+	 * Bytes that were read from the other socket of the pair, and are waiting to be sent on this socket. Reading from
+	 * the other socket pauses until they have been sent.
 	 */
 	char *unsent;
 	size_t unsent_start, unsent_end;
@@ -223,7 +224,10 @@ static int start_joiner(void)
 	return -error;
 }
 
-/* startJoiner(): number. Returns the descriptor of the control socket, or a negative errno. */
+/*
+ * Starts the native thread that relays bytes between pairs of sockets. Returns the descriptor of the thread's control
+ * socket, or a negative errno. Called from JavaScript as `startJoiner()`.
+ */
 napi_value start_joiner_js(napi_env env, napi_callback_info info)
 {
 	napi_value result;

@@ -44,8 +44,8 @@ export class Joiner {
       for (const fd of fds) if (fd >= 0) closeSync(fd);
       queueMicrotask(ended);
     };
-    // Forward the bytes that Node has already buffered with a single send. They are the first messages of a TLS
-    // handshake, which always fit into an empty socket buffer.
+    // Node has already read some bytes from the sockets, so forward those first. One send is enough: they are the first
+    // messages of a TLS handshake, which always fit into an empty socket buffer.
     const isSent = (fd: number, bytes: Buffer): boolean => this.#sockets.sendToConnection(fd, bytes) === bytes.length;
     if (fds.every((fd, index) => fd >= 0 && isSent(fd, said[1 - index]!))) {
       this.#endings.set(fds[0]!, end);

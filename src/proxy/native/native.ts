@@ -14,8 +14,9 @@ export interface NativeSockets extends SocketHandoff {
    */
   watchConnections(receive: () => void): number;
   /**
-   * Reads from the connections that are ready, and returns the number of events. For each event, `events` gets the
-   * connection's ID, and either the number of bytes read or a status from connections.c.
+   * Reads into `bytes` from all watched sockets that are ready, and returns the number of events. Writes two integers
+   * per event to `events`. The first is the connection's ID. The second is the number of bytes read, or a negative
+   * status code from connections.c.
    */
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;

@@ -42,7 +42,10 @@ static int listen_on_device(const char *device, struct in_addr host, uint16_t po
 	return fd;
 }
 
-/* listenOnDevice(device: string, host: string, port: number): number */
+/*
+ * Opens a socket that listens on one network device. Returns its descriptor, or a negative errno. Called from
+ * JavaScript as `listenOnDevice(device, host, port)`.
+ */
 static napi_value listen_on_device_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 3, length;
@@ -102,7 +105,10 @@ static int hand_off(const char *path, size_t path_length, int client, uint32_t a
 	return fd;
 }
 
-/* handOver(socketPath: string, clientFd: number, answeredBytes: number, bytes: Buffer): number */
+/*
+ * Hands off a client's socket to Postgres, by calling `hand_off`. Returns the descriptor on which Postgres acknowledges
+ * the handoff, or a negative errno. Called from JavaScript as `handOver(socketPath, clientFd, answeredBytes, bytes)`.
+ */
 static napi_value hand_off_js(napi_env env, napi_callback_info info)
 {
 	size_t count = 4, path_length, length;

@@ -16,8 +16,8 @@ const NO_BYTES = Buffer.alloc(0);
  */
 const OUTDATED = '26000';
 /**
- * The bytes that begin the context field ('W') of an ErrorResponse. That field is present if the error was raised
- * inside a function.
+ * Used to detect that a Postgres error was raised inside a function. Such an ErrorResponse has a context field ('W'),
+ * which begins with these bytes.
  */
 const CONTEXT_FIELD = '\0W';
 const REPEATS_MAX = 5;
@@ -28,9 +28,9 @@ const PREPARES = new Set<number>([FROM_CLIENT.parse, FROM_CLIENT.describe, FROM_
 
 export class Attempt {
   /**
-   * If false, the client's messages are retained for a retry only until Postgres' first response arrives. If true, they
-   * are retained until part of the response has been sent to the client, because they may have to be resent to another
-   * Postgres (forwarding.ts).
+   * Controls how long the client's messages are retained for a retry. If false, they are retained until Postgres' first
+   * response arrives. If true, they are retained until part of the response has been sent to the client. Write
+   * forwarding needs the longer time, to resend them to the primary (forwarding.ts).
    */
   readonly #isRetainedLonger: boolean;
   #isSeen = false;
@@ -42,8 +42,8 @@ export class Attempt {
   /** True if the client has sent a cancel request. */
   isCancelled = false;
   /**
-   * The prepared statements that the client's Bind messages have named in this attempt at a request, before Postgres
-   * sent any response.
+   * The prepared statements that the client's current request has used in Bind messages, before Postgres' first
+   * response. A retry of the request prepares them again.
    */
   bound: Statement[] = [];
   /** An error from Postgres that is withheld from the client, and dropped if the pool retries the client's messages. */
@@ -104,7 +104,7 @@ export class Attempt {
   }
 
   /**
-   * Records that the pool is passing Postgres' response so far on to the client. After that, the client's messages
+   * Call when the pool forwards Postgres' response, or part of it, to the client. After that, the client's request
    * normally cannot be retried. `isWhole` is true if the response answers every message that the client has sent.
    */
   noteSeen(isWhole: boolean): void {
@@ -119,16 +119,16 @@ export class Attempt {
   }
 
   /**
-   * All messages sent so far, or undefined if the client has received part of the response or they were too large to
-   * retain.
+   * The client's messages that were sent to Postgres for the current request, retained for a retry. Undefined if the
+   * client has received part of the response, or if the messages were too large to retain.
    */
   get unseen(): readonly Buffer[] | undefined {
     return this.#isSeen || !this.#isWhole ? undefined : this.#retained;
   }
 
   /**
-   * Returns the messages to retry, or undefined if a retry is unsafe. `isUntouched` means that Postgres has provably
-   * executed none of them.
+   * Returns the client's messages that the pool should resend to Postgres, or undefined if a retry is unsafe. Pass true
+   * for `isUntouched` if Postgres has provably executed none of those messages.
    */
   takeForRetry(isUntouched: boolean): Buffer | undefined {
     if (this.isAnswered || !this.#isWhole || this.#repeats >= REPEATS_MAX) return undefined;

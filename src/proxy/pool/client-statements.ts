@@ -58,7 +58,10 @@ interface Unnamed {
 export class ClientStatements {
   readonly #shared: SharedStatements;
   readonly #named = new NamedStatements();
-  /** Prepared statements, with their names, whose Close message Postgres has not processed yet. */
+  /**
+   * The prepared statements that the client has closed, but whose Close message Postgres has not processed yet. Each
+   * maps to its name.
+   */
   readonly #closing = new Map<Prepared, string>();
   #unnamed: Unnamed | undefined;
   /**
@@ -126,8 +129,8 @@ export class ClientStatements {
   }
 
   /**
-   * Drops a client's prepared statement when Postgres executes its DEALLOCATE. Returns the response for the shim, which
-   * is waiting for the outcome.
+   * Handles the shim's report that Postgres is executing a client's DEALLOCATE. Drops the named prepared statement from
+   * the pool's records. Returns the reply for the shim, which says whether the statement existed.
    */
   deallocate(identifier: Buffer): Buffer {
     return encodeForShim(REPORT.deallocate, Buffer.from([Number(this.#drop(identifier))]));
@@ -166,8 +169,8 @@ export class ClientStatements {
   }
 
   /**
-   * Drops all prepared statements, as DEALLOCATE ALL does. A statement that Postgres has not described yet stays,
-   * because its Parse comes later in the pipeline.
+   * Drops the client's prepared statements for a DEALLOCATE ALL. Statements that Postgres has not described yet are not
+   * dropped, because the client sent their Parse messages after the DEALLOCATE ALL.
    */
   dropAll(): void {
     for (const [name, { description }] of this.#named) if (description !== undefined) this.#named.delete(name);
@@ -217,7 +220,10 @@ export class ClientStatements {
     return settings === undefined ? new Statement(Buffer.from(definition)) : this.#shared.find(definition, settings);
   }
 
-  /** Sends a Bind, or a Describe, for which `isReady` has returned true. Returns the statement that it names. */
+  /**
+   * Sends a client's Bind or Describe message to Postgres, and returns the prepared statement that the message names.
+   * Call it only after `isReady` has returned true for the message.
+   */
   use(server: ServerConnection, type: number, message: Buffer, settings: string | undefined): Statement | undefined {
     const name = statementNameIn(type, message);
     const prepared = name === undefined ? undefined : this.get(name);
@@ -233,8 +239,9 @@ export class ClientStatements {
     const parsed = server.statements.find(prepared);
     if (parsed === undefined || !serves(parsed, prepared)) {
       if (type === FROM_CLIENT.describe && description?.returnsRows === false) {
-        // Answer the Describe from the stored description instead of reporting that the statement has changed.
-        // Postgres, too, does not revalidate a statement that returns no rows when it describes it.
+        // The statement returns no rows, so answer the Describe from the statement's stored description, and do not
+        // report that the statement has changed. This matches Postgres, which does not revalidate such a statement for
+        // a Describe.
         server.send(CLOSE_NOTHING, { isOwn: true, instead: Buffer.concat([description.encodeParameters(), NO_DATA]) });
       } else {
         rejectChanged(server, type, prepared);
@@ -330,9 +337,9 @@ function serves({ owner, sentAt, description }: Parsed, prepared: Prepared): boo
 }
 
 /**
- * Returns true if the pool need not parse the client's prepared statement again on this server connection. Either the
- * connection has a version that the client can use, or a Parse since the last Sync has already shown that the
- * statement's parameter types or result columns changed.
+ * Returns true if the pool need not parse the client's prepared statement again on this server connection. There are
+ * two such cases. In the first, the connection has a prepared statement that the client can use. In the second, a Parse
+ * since the last Sync has shown that the parameter types or result columns changed, so the client will get an error.
  */
 function isDecided(server: ServerConnection, prepared: Prepared): boolean {
   const parsed = server.statements.find(prepared);

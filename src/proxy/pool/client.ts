@@ -29,9 +29,11 @@ import type { SessionState } from './session/session-state.ts';
 import { encodeSessionError, MAY_HAVE_RUN, SessionError } from './session-error.ts';
 
 /**
- * The reason why the client's next message cannot be sent yet. There is at most one reason at a time: a new wait begins
- * only when the client is not waiting, or when its wait for a connection ends. Independently of these waits, messages
- * are also blocked while an error is held for a retry (`Attempt.heldError`).
+ * The reason why a pooled client's next message cannot be sent to Postgres yet. A client has at most one such reason at
+ * a time. A new wait begins only if the client is not waiting, or has just finished waiting for a connection.
+ *
+ * One case is not listed here: messages are also blocked while the pool withholds an error in order to retry the
+ * request (`Attempt.heldError`).
  */
 type Wait =
   | 'none'
@@ -40,15 +42,15 @@ type Wait =
   /** The pooled client is waiting in the queue for a server connection. */
   | 'connection'
   /**
-   * The pooled client is waiting for the read replica to replay the client's writes. It may or may not hold a server
-   * connection meanwhile.
+   * The pooled client is waiting for the read replica to replay the client's writes. This wait can occur with or
+   * without a server connection.
    */
   | 'replay'
   /** The pooled client is waiting for the results of queries that the pool itself has sent on the server connection. */
   | 'pool-queries'
   /**
-   * The pooled client is waiting for Postgres' responses that decide how its next message is sent, or for its cancel
-   * request to reach Postgres.
+   * The pooled client is waiting for one of two things: responses from Postgres that determine how to send its next
+   * message, or the delivery of its cancel request to Postgres.
    */
   | 'responses'
   /**
@@ -57,8 +59,8 @@ type Wait =
    */
   | 'results'
   /**
-   * The pool has forwarded as much of this client's input as it allows in one iteration of the event loop. The client
-   * is waiting for the next iteration, and for Postgres to read the messages already sent.
+   * The pool limits how much of one client's input it forwards per iteration of the event loop. This client has reached
+   * the limit. It waits for the next iteration, and for Postgres to read the messages already sent.
    */
   | 'turn'
   /** The pooled client has no server connection, and the pool is waiting for it to read its pending responses. */
@@ -67,8 +69,8 @@ type Wait =
 /** How much input is buffered for a waiting client before its socket is paused. */
 const WAITING_BYTES_MAX = 64 * 1024;
 /**
- * How many bytes of a client's input one turn of the event loop handles. Each message is charged a few bytes of
- * overhead.
+ * The most bytes of one client's input that the pool handles per iteration of the event loop. Each message counts as
+ * its size plus `MESSAGE_COST_BYTES`.
  */
 const TURN_BYTES = 128 * 1024;
 const MESSAGE_COST_BYTES = 32;
@@ -97,8 +99,9 @@ export class PooledClient implements Borrower, Served {
   #server: ServerConnection | undefined;
   #wait: Wait = 'none';
   /**
-   * Callbacks that resume this client's cancel requests. A cancel request waits until Postgres has finished the pool's
-   * own queries on the server connection, so that it hits the client's query.
+   * Callbacks for this client's postponed cancel requests. The pool postpones a cancel request while Postgres is
+   * running the pool's own queries on the server connection. Otherwise it would cancel one of those instead of the
+   * client's query.
    */
   #cancels: (() => void)[] = [];
   #hasEnded = false;
@@ -115,8 +118,8 @@ export class PooledClient implements Borrower, Served {
   /** True while the client's socket is full. */
   #isUnread = false;
   /**
-   * The pool's reply to the shim's request about the client's prepared statements, if it has not been sent yet. The
-   * shim waits for this reply.
+   * A reply that the pool still has to send to the shim. The shim has asked the pool about the client's prepared
+   * statements, and waits until it gets this reply.
    */
   #owedAnswer: Buffer | undefined;
   /**
@@ -126,8 +129,9 @@ export class PooledClient implements Borrower, Served {
   #isProbing = false;
 
   /**
-   * `parameters` are the ParameterStatus values already sent to the client. `openWriter` returns the source of
-   * connections to the primary, if `source` is a read replica that forwards writes.
+   * Creates the session of a pooled client. `parameters` are the ParameterStatus values that the client has already
+   * received. `source` supplies its server connections. If those go to a read replica that forwards writes,
+   * `openWriter` returns a supplier of connections to the primary.
    */
   constructor(
     stream: Connection,
@@ -224,8 +228,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Returns an error for a request that is still queued in the pool, and has not been sent to Postgres. Discards the
-   * client's messages up to the first one that requires a ReadyForQuery, if that message has arrived.
+   * Sends the client an error for a request that is still queued in the pool, and has not been sent to Postgres.
+   * Discards the request's messages, up to the first one that requires a ReadyForQuery, if that message has arrived.
    */
   #refuseWaiting(error: unknown): void {
     // The client's request cannot be served. If the client has an open transaction that began on the read replica, end
@@ -256,8 +260,8 @@ export class PooledClient implements Borrower, Served {
     if (type === FROM_SERVER.ready) this.#tellSettings();
     if (type === FROM_SERVER.parameterStatus) {
       const { name, value } = decodeParameterStatus(message.bytes);
-      // Do not forward a ParameterStatus with a value that the client already has. It only reverts a setting that the
-      // server connection's previous client changed.
+      // Do not forward a ParameterStatus if the client already has that value. Such a message only reports that the
+      // pool has undone a setting of the server connection's previous client.
       if (this.#parameters.get(name) === value) return;
       this.#parameters = new Map(this.#parameters).set(name, value);
     }
@@ -325,8 +329,9 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Sends the reply that the shim is waiting for after it asked the pool about the client's prepared statements. The
-   * reply cannot be inserted into a partly forwarded CopyData message, so in that case it stays pending.
+   * Sends the pool's pending reply to the shim, which has asked about the client's prepared statements. If one of the
+   * client's CopyData messages is only partly forwarded, the reply stays pending, because it cannot be inserted in the
+   * middle of a message.
    */
   #sendOwedAnswer(): void {
     if (this.#owedAnswer === undefined || this.#incoming.isInsideMessage) return;
@@ -576,8 +581,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Returns true if the client's next message cannot be routed yet. The responses still to come may decide whether it
-   * goes to the primary or to the read replica.
+   * Returns true if the pool cannot yet choose between the primary and the read replica for the client's next message.
+   * The choice can depend on responses that have not arrived.
    */
   #mayGoElsewhere({ refused, writtenLsn }: Forwarding, server: ServerConnection): boolean {
     const isBehind = writtenLsn !== undefined && this.#lender === this.#source;
@@ -666,8 +671,8 @@ export class PooledClient implements Borrower, Served {
     const forwarding = this.#forwarding;
     this.#isProbing = forwarding?.writtenLsn !== undefined && this.#lender === this.#source;
     if (this.#isProbing) {
-      // Wait for the read replica to replay the client's writes before restoring the client's settings, which may name
-      // a newly created role.
+      // Wait for the read replica to replay the client's writes before restoring the client's session settings there. A
+      // setting can refer to a role that those writes created.
       this.#wait = 'replay';
       return forwarding?.askReplayed(server, this.#askedReplayed);
     }
@@ -695,8 +700,8 @@ export class PooledClient implements Borrower, Served {
   }
 
   /**
-   * Resends the client's failed messages on the same server connection. The pool first forgets that their statements
-   * are prepared on that connection, so that it prepares them again.
+   * Retries the client's failed request on the same server connection. The pool first marks the request's prepared
+   * statements as missing from that connection, so that the retry prepares them again.
    */
   #repeat(): void {
     const { bound } = this.#attempt;

@@ -105,8 +105,8 @@ export class EndpointServers implements GroupOwner {
   acquire(group: ServerGroup, client: Borrower): ServerConnection | undefined {
     const server = group.takeIdle(client);
     if (server !== undefined) return server;
-    // Any server connection that is still idle here is retired, so it may serve only the client that used it last.
-    // Close one, to make room in the pool for a new connection.
+    // This client could not use any of the idle server connections, so any that remain are reserved for the clients
+    // that last used them. Close one, to make room in the pool for a new connection.
     if (group.idle[0] !== undefined) this.#end(group, group.idle[0]);
     group.waiting.set(client, Date.now());
     this.#fill(group);
@@ -318,9 +318,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   async #logIn(group: ServerGroup, mayRetry = true): Promise<LoggedIn> {
-    // A server connection is opened on behalf of a client's IP address, which must be allowed to connect. Use the
-    // address of the first waiting client, if there is one. The address in `group.request` belongs to the most recent
-    // client, and may no longer be allowed.
+    // Opening a server connection requires a client IP address that is allowed to connect. Prefer the address of the
+    // first waiting client. The fallback in `group.request` is the most recent client's address, which might have been
+    // blocked since.
     const [first] = group.waiting.keys();
     const request = { ...group.request, ...(first === undefined ? {} : { clientAddress: first.address }) };
     let login: LoggedIn | undefined;
@@ -339,8 +339,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * Closes the pool's idle server connections that have the same role or database as `group` but belong to other groups
-   * of clients. They count towards the same CONNECTION LIMIT. Returns false if there are none.
+   * Makes room under a role's or database's CONNECTION LIMIT for the clients in `group`. Closes the idle server
+   * connections that other groups of clients have for the same role or database. Returns false if there are no such
+   * connections.
    */
   async #closeRivals(group: ServerGroup): Promise<boolean> {
     const closing: Promise<void>[] = [];
@@ -384,8 +385,9 @@ export class EndpointServers implements GroupOwner {
   }
 
   #forget(group: ServerGroup, server: ServerConnection): void {
-    // This method is called when a connection is closed, and again when its backend has exited. The backend counts
-    // towards a CONNECTION LIMIT until it exits, so each call tries to open connections for the waiting clients.
+    // This method runs twice for a server connection: when it is closed, and when its backend has exited. Both calls
+    // try to open connections for waiting clients. The first attempt can fail, because the backend counts towards a
+    // CONNECTION LIMIT until it exits.
     if (group.servers.delete(server)) this.#serverCount--;
     const at = group.idle.indexOf(server);
     if (at >= 0) group.idle.splice(at, 1);
@@ -393,10 +395,10 @@ export class EndpointServers implements GroupOwner {
   }
 
   /**
-   * The pool's server connections are divided into groups, by login and startup parameters. Chooses the group that
-   * should get a connection in place of the one that `group` is releasing: the group whose first waiting client has
-   * waited longest. If `group` has waiting clients too, only groups with at least two connections fewer than `group`
-   * qualify.
+   * Shares a full pool fairly among groups of clients (clients with the same login and startup parameters). When
+   * `group` releases a connection, this chooses another group that should get a connection instead. It chooses the
+   * group with the longest-waiting client. If `group` has waiting clients too, the other group must have at least two
+   * connections fewer than `group`.
    */
   #poorerThan(group: ServerGroup): ServerGroup | undefined {
     let found: ServerGroup | undefined;

@@ -27,8 +27,8 @@ import { SessionError } from './session-error.ts';
 export const FORWARDING_PARAMETER = 'strata.pool_forwards';
 export const REPLAY_POLL_MS = 2;
 /**
- * How long a client's read waits for the replica to replay that client's writes. A conflicting query on the replica can
- * delay replay for at most half of this.
+ * The longest time that a client's read waits for the read replica to replay that client's writes. It is twice the
+ * longest time for which a conflicting query on the replica can delay replay.
  */
 const REPLAY_TIMEOUT_MS = 60_000;
 export const NOT_REPLAYED = new SessionError(
@@ -37,7 +37,8 @@ export const NOT_REPLAYED = new SessionError(
   { hint: 'Run "strata endpoints list" to see the replication lag.' },
 );
 /**
- * The beginning of a response is withheld from the client up to these limits, in case the replica then rejects a write.
+ * Limits how much of a read replica's response the pool withholds from the client, and for how long. While the response
+ * is withheld, the pool can still retry the request on the primary if the replica rejects a write.
  */
 const WITHHELD_BYTES_MAX = 64 * 1024;
 const WITHHELD_MS_MAX = 1_000;
@@ -59,9 +60,9 @@ export class Forwarding {
   /** True if the client's next messages must be sent to the primary instead of the read replica. */
   isDue = false;
   /**
-   * The Query messages that would recreate the client's open transaction on the primary. Undefined if there is no
-   * transaction that can still be moved from the replica. The replica's shim reports these messages before each
-   * ReadyForQuery, so they never belong to an earlier transaction.
+   * The Query messages with which the pool can restart the client's open transaction on the primary. Undefined unless
+   * the read replica has a transaction that can still be moved to the primary. The value never belongs to an earlier
+   * transaction, because the replica's shim reports it anew before each ReadyForQuery.
    */
   begin: readonly Buffer[] | undefined;
   /** An LSN that covers the client's writes. Undefined once the replica has replayed them all. */
@@ -135,9 +136,9 @@ export class Forwarding {
   }
 
   /**
-   * Asks the read replica how far it has replayed the WAL. The server connection is not held between such polls,
-   * because a waiting session could delay the replay. `goOn` is called promptly if the client's writes have been
-   * replayed, and otherwise when the next poll is due.
+   * Checks whether the read replica has replayed the client's writes. If it has, `goOn` is called promptly. Otherwise
+   * `goOn` is called when it is time to check again. The client holds no server connection between checks, because a
+   * waiting session could delay the replay.
    */
   askReplayed(server: ServerConnection, goOn: () => void): void {
     this.#replayDeadlineMs ??= Date.now() + REPLAY_TIMEOUT_MS;

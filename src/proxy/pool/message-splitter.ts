@@ -79,7 +79,10 @@ export class MessageSplitter {
     this.#at = 0;
   }
 
-  /** Puts back the protocol message, or part of a message, that was parsed last, so that it is returned again. */
+  /**
+   * Undoes the last read, so that the next read returns the same protocol message, or the same part of a message,
+   * again.
+   */
   unread(): void {
     this.#at = this.from;
     this.#bulkLeft = this.#bulkLeftBefore;
@@ -136,7 +139,10 @@ export class MessageSplitter {
     return this.#take(Math.min(end, chunk.length));
   }
 
-  /** Returns whether `bytes` bytes are buffered. If so, makes them contiguous in the current chunk. */
+  /**
+   * Returns true if at least `bytes` unread bytes are buffered. In that case, it also joins input chunks as needed to
+   * make those bytes contiguous.
+   */
   #has(bytes: number): boolean {
     const here = this.#chunk.length - this.#at;
     if (here >= bytes) return true;

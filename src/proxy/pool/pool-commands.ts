@@ -31,7 +31,10 @@ export function asksForPool(query: Buffer): boolean {
   return query.length <= LONGEST_SHOW && SHOW_POOL.test(query.toString('latin1', 5, query.length - 1));
 }
 
-/** Rewrites a Query or Parse whose text is a pool command. Returns any other message unchanged. */
+/**
+ * Rewrites a Query or Parse message for a command that the pool implements itself: `SHOW strata.pool`, or
+ * `pg_cancel_backend` for a pooled client. Returns any other message unchanged.
+ */
 export function translate(type: number, message: Buffer, text: string, view: PoolView): Buffer {
   const isQuery = type === FROM_CLIENT.query;
   const instead = (other: string): Buffer => (isQuery ? encodeQuery(other) : withText(message, other));

@@ -58,9 +58,9 @@ export class CatalogWatch {
    */
   groupKey(parameters: ReadonlyMap<string, string>, login: RoleLogin, keys: ScramKeys): string {
     const sorted = [...parameters].sort(([left], [right]) => (left < right ? -1 : 1));
-    // If a startup parameter sets a role, include the catalog version in the grouping key, so that new clients get new
-    // connections after any catalog change. The change may have revoked the privilege to use that role, and Postgres
-    // checks that privilege only at login.
+    // Postgres checks only at login that a role set by a startup parameter is permitted, and any catalog change can
+    // revoke that permission. If a startup parameter sets a role, include the catalog version in the key that decides
+    // which clients share connections. New clients then get new connections after a catalog change.
     const setsRole = sorted.some(([name, value]) => SETS_ROLE.test(name === 'options' ? value : `${name}=`));
     const version = setsRole && (login.catalogVersion ?? this.#place?.catalogVersion());
     return JSON.stringify([loginId(login), keys.serverKey.toString('hex'), String(version), ...sorted]);

@@ -35,13 +35,16 @@ export class CopyIn {
   #hasSyncs: boolean;
   #isInsideMessage = false;
   /**
-   * The latest ReadyForQuery from Postgres, withheld from the client. After a COPY, the pool may send its own Sync,
-   * Close and Sync to resynchronize. Only the next response shows whether this ReadyForQuery answers the pool's Sync or
-   * the client's.
+   * The latest ReadyForQuery from Postgres, withheld until the pool knows whether it is meant for the client. After a
+   * COPY, the pool sometimes sends its own Sync, Close and Sync to resynchronize. Only the next response shows whether
+   * this ReadyForQuery answers the pool's Sync or the client's.
    */
   #heldReady: Buffer | undefined;
 
-  /** `hasSyncs` is true if a Sync has already been sent to Postgres after the command that started the COPY. */
+  /**
+   * Starts tracking a COPY FROM STDIN. `hasSyncs` is true if Postgres has already been sent a Sync since the command
+   * that started the COPY.
+   */
   constructor(out: Outgoing, isExtended: boolean, hasSyncs: boolean, ready: (message: Buffer) => void) {
     this.#out = out;
     this.#isExtended = isExtended;
