@@ -148,7 +148,7 @@ export interface NewImport {
    * new timeline's WAL begins here.
    */
   readonly lsn: Lsn;
-  /** The start of the record that ends at `lsn`. */
+  /** The start LSN of the imported Postgres cluster's last WAL record, which ends at `lsn`. */
   readonly recordLsn: Lsn;
   /**
    * Set only for a major upgrade: the ancestor timeline, and an LSN in it that is below `lsn`. For every key that the
@@ -336,9 +336,11 @@ export class Timelines {
   }
 
   /**
-   * Takes a lease that keeps `lsn` readable through this timeline, or throws `history-gone`. As an exception, a base
-   * (shared page cache) may lease a branch point even after the branch's garbage collection horizon has passed it,
-   * because the ancestor still retains that LSN.
+   * Takes a lease that protects the timeline's state at `lsn` from garbage collection. Throws `history-gone` if that
+   * state is no longer readable.
+   *
+   * There is one exception. A lease for a base (the page cache that computes share) is granted at the timeline's branch
+   * point even if that is below its garbage collection horizon. The ancestor still retains that LSN.
    */
   lease(timeline: Timeline, holder: string, lsn: Lsn): void {
     const owner = timeline.ownerOf(lsn);
@@ -705,8 +707,8 @@ export class Timelines {
     const { directory, index, timelineId } = timeline;
     await mkdir(directory, { recursive: true, mode: 0o700 });
     this.#options.onStep?.('timeline folder made');
-    // The directory fsync and the index write need no ordering. After a power failure, the timeline exists only if both
-    // its directory and its index survived.
+    // It is safe to fsync the parent directory and write the timeline's index file concurrently. After a power failure,
+    // the timeline exists only if both its directory and its index file survived.
     await allDone([
       syncDirectory(this.#directory),
       replaceFile(join(directory, TIMELINE_INDEX_NAME), encodeTimelineIndex(index)),

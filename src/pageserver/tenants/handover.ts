@@ -28,8 +28,8 @@ export async function prepareHandover(
   remote: Remote,
   tenantId: string,
 ): Promise<Handover> {
-  // Pause garbage collection. The destination pageserver takes over the project's LSN leases, so the leased LSNs must
-  // stay readable even if a lease is released on this pageserver during the handover.
+  // Pause garbage collection, so that every currently leased LSN stays readable. The destination pageserver takes over
+  // the project's LSN leases, including any that are released on this pageserver during the handover.
   timelines.garbage.pause(tenantId);
   const own = timelines.ofTenant(tenantId);
   const indexes = await listIndexes(store, tenantId);

@@ -71,8 +71,8 @@ export class Tenants implements TenantService {
   readonly #directory: string;
   readonly #attached = new Map<string, Tenant>();
   /**
-   * For each project, the IDs of the timelines that may have a directory on this pageserver's disk. A timeline that is
-   * created while the project is attached is added only when the project is detached.
+   * For each project, the IDs of the timelines that might have a directory on this pageserver's disk. The list is
+   * incomplete while a project is attached: newly created timelines are added only when the project is detached.
    */
   readonly #onDisk = new Map<string, string[]>();
   readonly #locks = new KeyedMutex();

@@ -40,7 +40,7 @@ export class FlushQueue {
     () => this.#flushAll(),
     () => this.#layers.length > 0 && this.#error === undefined && !this.#isStopped,
   );
-  /** After a failed flush, resolves when the retry begins. */
+  /** A promise that exists while a failed flush is waiting to be retried. It resolves when the retry begins. */
   #retry: Promise<void> | undefined;
   #error: Error | undefined;
 

@@ -25,8 +25,9 @@ export interface FlushOptions {
   /** The end of the LSN range of the layers to write. */
   readonly lsnEnd: Lsn;
   /**
-   * The layer files to which the pages of one very large WAL record were written directly, bypassing memory. They have
-   * the same LSN range as the layers being flushed, so the flushed layers must not overlap their contiguous key range.
+   * The layer files that already hold the pages of one very large WAL record, which bypassed memory. These files cover
+   * one contiguous key range, and have the same LSN range as the layers that the flush writes. The flush must therefore
+   * not write a layer that overlaps that key range.
    */
   readonly bulk: readonly LayerDescription[];
 }

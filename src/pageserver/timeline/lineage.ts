@@ -54,9 +54,9 @@ export function makeLineage(own: History, ancestors: readonly Ancestor[]): Linea
 }
 
 /**
- * Appends `ancestors`, nearest first, to the list of timelines that a read searches. `depth` is the nesting depth of
- * `ancestors[0]`, where the root timeline has depth 1. Groups of `size` ancestors share a Bloom filter, and each group
- * is divided recursively into groups of the `smaller` sizes.
+ * Appends `ancestors`, nearest first, to the list of timelines that a read searches. So that a read can skip many
+ * ancestors at once, each group of `size` ancestors shares one Bloom filter. Each group is divided recursively into
+ * groups of the `smaller` sizes. `depth` is the nesting depth of `ancestors[0]`; the root timeline has depth 1.
  */
 function addSteps(
   steps: LineageStep[],

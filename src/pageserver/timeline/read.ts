@@ -106,7 +106,7 @@ export class HistoryReader {
   #ownerLsn: Lsn = 0;
   readonly #sizes: (KnownSize | undefined)[] = Array.from({ length: 256 }, () => undefined);
 
-  /** `blocks` must be the same block cache that the layers use, for every layer that this reader reads. */
+  /** Creates a reader of page history. Every layer that it reads must use `blocks` as its block cache. */
   constructor(cache: PageCache, blocks: BlockCache, replay: Replay) {
     this.#cache = cache;
     this.#blocks = blocks;

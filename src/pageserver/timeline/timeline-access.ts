@@ -29,10 +29,12 @@ export interface TimelineWriter extends Pick<TimelineReader, 'pgVersion' | 'last
    */
   putRecord(record: WalRecord, block: WalBlock, needsNoPrior: boolean): void;
   /**
-   * Stores the values of the next WAL record that are too large for memory. That record ends at `endLsn`. Keys must be
-   * strictly ascending, and the record's other values must have no key between the first and the last of them. The
-   * values become visible with the `advance` to `endLsn`, and are dropped if that never happens. A second call replaces
-   * the first.
+   * Stores a batch of values that is too large for memory. The values belong to the next WAL record, which ends at
+   * `endLsn`.
+   *
+   * The keys must be strictly ascending. No other value of that record is allowed within their key range. The values
+   * become visible when `advance` reaches `endLsn`, and are dropped if it never does. A second call replaces the batch
+   * of the first call.
    */
   putBulk(pieces: AsyncIterable<readonly KeyValue[]>, endLsn: Lsn, signal?: AbortSignal): Promise<void>;
   /**

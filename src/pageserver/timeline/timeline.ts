@@ -278,7 +278,10 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     return oldestLsn;
   }
 
-  /** The garbage collection horizon, this timeline's or an ancestor's, that determines `oldestLsn`, if any. */
+  /**
+   * The garbage collection horizon that limits how far back this timeline can be read (`oldestLsn`). It belongs to this
+   * timeline or to an ancestor. Undefined if no horizon sets that limit.
+   */
   get oldestHorizon(): Horizon | undefined {
     const { oldestLsn } = this;
     return [this, ...this.ancestors()].find((timeline) => timeline.horizon?.lsn === oldestLsn)?.horizon;
@@ -381,9 +384,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   inheritedIndex(): WalIndexChunk | undefined {
     if (this.ancestor === undefined || this.#lastRecordLsn > this.branchLsn) return undefined;
-    // A layer repair uses a temporary timeline, which has the same ID as its ancestor. Such a timeline inherits no
-    // partial chunk of the WAL record index, because it begins where a flush ended, and that flush stored the complete
-    // chunk.
+    // A timeline with the same ID as its ancestor is a temporary one, used to rebuild a corrupt layer. It need not
+    // continue its ancestor's last chunk of the WAL record index. It begins where a flush ended, and that flush stored
+    // the complete chunk.
     if (this.ancestor.timelineId === this.timelineId) return undefined;
     return chunkAt(new Indexed(this.ancestor), this.branchLsn);
   }
@@ -641,8 +644,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   }
 
   /**
-   * Adds the layer files that were written in advance for a very large record, once that record is ingested. They
-   * become visible, and enter the index, together with the record.
+   * Adds a very large WAL record's layer files to the timeline, once that record is ingested. The files were written in
+   * advance, because the record's pages do not fit in memory. They become readable together with the record, and are
+   * listed in the timeline's index file together with it.
    */
   #takeBulk(endLsn: Lsn, layers: readonly LayerDescription[]): void {
     assert(endLsn === this.#lastRecordLsn, 'what was put in bulk belongs to the record that comes next');

@@ -64,8 +64,9 @@ const CHUNK_HEADER_SIZE = 21;
  */
 const CHUNK_HEADER_SIZE_1 = 15;
 /**
- * The backward step in commit times that counts as a clock change. It is far above a backend's delay between reading
- * the clock and logging its commit, and below typical manual adjustments.
+ * If a commit's timestamp is at least this much older than the latest earlier commit's, the system clock is assumed to
+ * have been set back. The value is far above the normal disorder of timestamps, which arises because a backend reads
+ * the clock before it logs its commit. It is below typical manual clock adjustments.
  */
 export const SET_BACK_US = 10_000_000;
 /** Stands for the latest commit time while there has been no commit. It is less than every real time. */
@@ -114,7 +115,10 @@ export interface ClockState {
    * The latest commit time since Postgres' system clock was last set back, or NO_TIME if there has been no commit yet.
    */
   readonly latestUs: number;
-  /** The start of the last commit at which the clock was set back, or 0 if there is none. */
+  /**
+   * The start LSN of the last commit record whose timestamp shows that Postgres' system clock was set back, or 0 if
+   * there is none.
+   */
   readonly setBackLsn: Lsn;
 }
 
@@ -159,7 +163,10 @@ export class WalIndexTail {
   #bucketEnd: Lsn = 0;
   readonly #chunk = new ChunkEncoder();
 
-  /** Continues the WAL index from `chunk`, its last stored chunk. */
+  /**
+   * Prepares to append entries to a timeline's index of WAL records. `chunk` is the last stored chunk of that index, if
+   * any.
+   */
   constructor(chunk: WalIndexChunk | undefined) {
     this.#before = { latestUs: chunk?.timeBefore ?? NO_TIME, setBackLsn: chunk?.setBackLsn ?? 0 };
     this.#now = chunk === undefined ? this.#before : clockAfter(chunk);

@@ -85,10 +85,12 @@ export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): Time
 }
 
 /**
- * Like `lsnForTimestamp`, but moves the result back to the end of the preceding commit, though not before the
- * timeline's start or garbage collection horizon. Use it if the state at that time will be read or retained. The WAL
- * after that commit is uncommitted, but may already have destroyed data: DROP DATABASE removes its files before it
- * commits.
+ * Returns the LSN to use for reading or retaining the state at a time. It takes the result of `lsnForTimestamp`, and
+ * moves it back to the end of the preceding commit. It never moves before the timeline's start or garbage collection
+ * horizon.
+ *
+ * The WAL after that commit must be excluded because even uncommitted work can destroy data. For example, DROP DATABASE
+ * removes its files before it commits.
  */
 export function stateOfTime(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
   const { kind, lsn } = lsnForTimestamp(timeline, timeUs);
@@ -128,8 +130,8 @@ export function lastCommitEnd(timeline: IndexedTimeline, lsn: Lsn): Lsn {
 }
 
 /**
- * Returns the WAL index chunk with the last record at `lsn`, truncated after that record. A branch at `lsn` continues
- * its own WAL index from it.
+ * Returns the WAL index chunk with which a branch at `lsn` begins its own index of WAL records. This is the chunk that
+ * has the last record ending at or before `lsn`, with all later records removed.
  */
 export function chunkAt(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | undefined {
   const owner = ownerOf(timeline, lsn);
@@ -182,9 +184,9 @@ function lastChunkWithEndAtMost(timeline: IndexedTimeline, lsn: Lsn): WalIndexCh
 }
 
 /**
- * Returns the LSN just before the first commit later than `timeUs`, among the commits between `fromLsn` and `endLsn`.
- * The caller guarantees that such a commit exists, and that the clock was not set back in the range. The result's
- * `timeBefore` is the latest commit time before that commit.
+ * Finds the first commit between `fromLsn` and `endLsn` whose timestamp is later than `timeUs`. Returns the LSN just
+ * before that commit, and the latest timestamp of any earlier commit (`timeBefore`). The caller guarantees that such a
+ * commit exists, and that the clock was not set back in the range.
  */
 function firstLater(
   timeline: IndexedTimeline,
@@ -216,9 +218,9 @@ function firstLater(
   if (chunk === undefined) throw new WalIndexError(`no chunk of the WAL index is at or before ${formatLsn(ownEndLsn)}`);
   const first = chunk.starts[0]!;
   let latest = first > fromLsn ? chunk.timeBefore : NO_TIME;
-  // If the latest commit before this chunk is already later than `timeUs`, the commit being searched for is older than
-  // the indexed WAL. Return the LSN at which the indexed WAL begins: the timeline's import, or its garbage collection
-  // horizon.
+  // A commit later than `timeUs` exists even before this chunk, so the first such commit lies in WAL that is not
+  // indexed. Return the LSN at which the indexed WAL begins. That is the LSN at which the timeline was imported, or its
+  // garbage collection horizon.
   if (latest > timeUs) return { lsn: Math.max(owner.startLsn, owner.horizonLsn ?? 0), timeBefore: latest };
   for (const { record, timeUs: commitTimeUs } of chunk.commits) {
     if (chunk.starts[record]! < fromLsn) continue;

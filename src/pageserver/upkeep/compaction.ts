@@ -65,9 +65,9 @@ export class Compaction {
     () => this.#waiting.size > 0,
   );
   /**
-   * The timeline on which a large compaction is running, if any. Small compactions may run at the same time, and
-   * `#small` resolves when they end. The next queued task that replaces or evicts layers waits for those small
-   * compactions too.
+   * The timeline on which a large compaction is running, if any. Small compactions can run alongside it, and the
+   * promise `#small` resolves when they end. Any queued task that replaces or evicts layers waits for both the large
+   * and the small compactions.
    */
   #large: Timeline | undefined;
   #small: Promise<void> | undefined;

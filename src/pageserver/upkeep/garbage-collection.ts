@@ -44,14 +44,17 @@ export interface GarbageCollectionOptions {
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
   /**
-   * The minimum size of the layers below a timeline's horizon that garbage collection has not processed yet. With less,
-   * it does not rewrite the timeline's layers. These new layers must also be at least half as large as those that it
-   * has already processed.
+   * The threshold at which garbage collection rewrites a timeline's layers. The layers below the horizon that it has
+   * not processed yet must total at least this many bytes. They must also total at least half the size of the layers
+   * that it has already processed.
    */
   readonly collectBytesMin: number;
 }
 
-/** How far the wall clock may jump ahead of the elapsed time before garbage collection stops following it. */
+/**
+ * Garbage collection distrusts a system clock that has jumped forward. It uses a time that is at most this far ahead of
+ * the startup time plus the time that has really elapsed.
+ */
 const CLOCK_AHEAD_MAX_MS = 10 * 60_000;
 /**
  * How long a garbage collection pass works before it yields to the event loop, so that checking thousands of timelines
@@ -135,8 +138,8 @@ export class GarbageCollection {
 
   async #collect(timeline: Timeline, isForced: boolean): Promise<void> {
     const { now, retentionMsOf, lsnAt, compaction, collectBytesMin, repair, log } = this.#options;
-    // Limit the wall-clock time by the time that has really elapsed, because a clock that is set forward by mistake
-    // would make garbage collection destroy history.
+    // Guard against a system clock that was set forward by mistake, which would make garbage collection destroy
+    // history. Cap the current time at the startup time plus the time that has really elapsed, plus a small tolerance.
     const nowMs = Math.min(now(), this.#startedAtMs + this.#elapsedMs + CLOCK_AHEAD_MAX_MS);
     const timeMs = nowMs - retentionMsOf(timeline);
     const found = await readWithRepair(() => lsnAt(timeline, timeMs), repair);
@@ -165,12 +168,13 @@ export class GarbageCollection {
       const slotLsns = await readWithRepair(() => slotLsnsOf(timeline), repair);
       const before = timeline.horizon;
       const { lsn, timeMs } = isMoving() ? wanted : before!;
-      // Find the start of the oldest WAL that is still retained; WAL is removed in whole segments. A replication slot
-      // that needs earlier WAL is already lost, and is ignored.
+      // Ignore replication slots that need WAL that has already been removed. WAL is removed in whole segments, so the
+      // oldest remaining WAL begins at a segment boundary.
       const retainedLsn = segmentStart(before?.slotLsn ?? before?.lsn ?? timeline.index.startLsn);
-      // Do not retain WAL for a replication slot that lags by more than twice SLOT_LAG_MAX_BYTES. This bound is needed
-      // because a slot that was invalidated at a compute's start still looks valid to the pageserver until that compute
-      // stops cleanly. The factor of two lets Postgres enforce its own limit first, at a checkpoint.
+      // Do not retain WAL for a replication slot that lags by more than twice SLOT_LAG_MAX_BYTES. Without this bound,
+      // an invalid slot could keep retaining WAL: if a slot is invalidated when a compute starts, the pageserver learns
+      // of it only when that compute stops cleanly. The factor of two lets Postgres enforce its own limit first, at a
+      // checkpoint.
       const oldestLsn = Math.max(retainedLsn, timeline.lastRecordLsn - 2 * SLOT_LAG_MAX_BYTES);
       const needed = slotLsns.filter((each) => each > 0 && each >= oldestLsn && each < lsn);
       const next = { lsn, timeMs, ...(needed.length === 0 ? {} : { slotLsn: Math.min(...needed) }) };
@@ -181,9 +185,12 @@ export class GarbageCollection {
 }
 
 /**
- * Returns the sorted runs of layers that garbage collection should rewrite, or undefined if that is not worthwhile yet.
- * These are the runs at or below the horizon. The image layers of an import are added once those runs are at least half
- * as large as the image layers. The layers of a multi-part import, whose key ranges overlap, are never added.
+ * Chooses the sorted runs of layers that garbage collection should rewrite. Returns undefined if a rewrite is not
+ * worthwhile yet.
+ *
+ * It chooses the runs at or below the garbage collection horizon. It also chooses the image layers that an import
+ * created, once those runs have at least half the size of the image layers. It never chooses the layers of a multi-part
+ * import, whose key ranges overlap.
  */
 export function runsToCollect(
   runs: readonly LayerRun[],

@@ -45,8 +45,8 @@ export const TAIL_RECORDS_MAX = 20;
 const CHAIN_BYTES_MAX = 64 * 1024;
 const SLICE_MS = 5;
 /**
- * Block memory is allocated in multiples of this size, so that it can be reused. `FREE_COUNT_MAX` buffers of each size
- * are pooled.
+ * The buffers for decoded layer blocks are allocated in multiples of this size, so that one buffer can be reused for
+ * similar blocks. Up to `FREE_COUNT_MAX` free buffers of each size are retained.
  */
 const MEMORY_STEP_BYTES = 16 * 1024;
 const FREE_COUNT_MAX = 4;
@@ -119,9 +119,9 @@ class Merge {
   #sizesOf: Key | undefined;
   #sizes: number[] = [];
   /**
-   * The WAL index has one chunk for each numbered 64 KiB range of WAL. This is the number of the oldest range that a
-   * lookup at the garbage collection horizon needs. `#retainedBuckets` lists the ranges that lookups at branch points
-   * and leased LSNs need.
+   * Determines which chunks of the WAL index compaction must retain. The index has one chunk for each numbered 64 KiB
+   * range of WAL. `#oldestBucket` is the number of the oldest range that a lookup at the garbage collection horizon
+   * needs. `#retainedBuckets` has the ranges that lookups at branch points and leased LSNs need.
    */
   #oldestBucket: number | undefined;
   #retainedBuckets: ReadonlySet<number> | undefined;
@@ -222,7 +222,10 @@ class Merge {
     const ofHorizon = new Set<LayerEntry>();
     let ofHorizonBytes = 0;
     let lastOfHorizon: LayerEntry | undefined;
-    /** The LSN of the key's next newer value that can be read without older ones, such as a page image. */
+    /**
+     * The loop visits a key's values from newest to oldest. This is the LSN of the last visited value that is
+     * self-contained, such as a page image. Reads at or after this LSN need no older value.
+     */
     let nextBaseLsn: Lsn = Infinity;
     for (let i = entries.length - 1; i >= 0; i--) {
       const entry = entries[i]!;
@@ -276,8 +279,9 @@ class Merge {
   }
 
   /**
-   * Returns the sizes of the relation fork that contains the block `key`: one for each retained LSN, followed by one
-   * for the garbage collection horizon. A missing fork has size 0.
+   * Returns the sizes over time of the relation fork that contains the block `key`. The result has the size at each
+   * retained LSN (branch point or leased LSN), and then the size at the garbage collection horizon. The size is 0 where
+   * the fork does not exist.
    */
   #sizesAt(key: Key, { horizonLsn, lsns }: Retention): readonly number[] {
     const of = this.#sizesOf;
@@ -296,8 +300,9 @@ class Merge {
   }
 
   /**
-   * Returns the newest WAL index bucket (64 KiB of WAL) that precedes the bucket of `lsn` and in which a record starts.
-   * A search for the last record at `lsn` may need that bucket. Returns the bucket of `lsn` if there is none.
+   * Finds the earlier part of the WAL index that a search for the last record before `lsn` might need. The index
+   * divides WAL into numbered buckets of 64 KiB. Returns the nearest bucket before that of `lsn` in which a record
+   * starts. If there is none, returns the bucket of `lsn`.
    */
   #bucketBefore(lsn: Lsn): number {
     const { versions } = this.#job;

@@ -186,7 +186,10 @@ function deletedPages(record: WalRecord): number {
   return block === undefined ? 0 : u32(blockData(record, block), 20);
 }
 
-/** Formats isCatalogRel. The field exists from Postgres 16, but is printed only from 17. */
+/**
+ * Formats a WAL record's isCatalogRel flag as pg_waldump does. Records have the flag from Postgres 16, but pg_waldump
+ * prints it only from 17.
+ */
 function catalogFlag(main: Buffer, at: number, version: PgVersion): string {
   return version < 17 ? '' : `, isCatalogRel: ${bool(main, at, 'T', 'F')}`;
 }

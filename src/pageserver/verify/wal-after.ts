@@ -51,8 +51,9 @@ function findRecord(after: Lsn, lsn: Lsn, bytes: Buffer): Lsn | undefined {
 }
 
 /**
- * Returns the LSN of the first WAL page at or after `errorLsn` that has a valid header with the correct address. The
- * page on which reading failed is thus considered only if the failure was at its very start.
+ * Looks for valid WAL after a read error at `errorLsn`. Returns the LSN of the first WAL page that starts at or after
+ * `errorLsn`, and has a valid header with the correct address. The page that contains the error qualifies only if it
+ * starts exactly at `errorLsn`.
  */
 function findPage(errorLsn: Lsn, lsn: Lsn, bytes: Buffer, version: PgVersion): Lsn | undefined {
   const first = Math.max(nextPage(errorLsn), nextPage(lsn));

@@ -115,8 +115,8 @@ export async function openWalDirectoryAtCheckpoint(directory: string): Promise<W
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
-      // Stop searching for a checkpoint, and fall back to the first record. The caller meets the same WAL error when it
-      // reads from there.
+      // The WAL is invalid here, so stop searching for a checkpoint and open the directory at its first record. The
+      // WalError is not lost: the caller gets it when its own reading reaches this position.
       break;
     }
   }

@@ -36,7 +36,7 @@ export class VerifyPages {
   #places = 0;
   #file: number | undefined;
 
-  /** `limit` is how many pages are kept in memory. */
+  /** Creates a page store that holds at most `limit` pages in memory. */
   constructor(limit: number) {
     this.#limit = Math.max(limit, 1);
   }

@@ -38,8 +38,8 @@ before(async () => {
 after(() => wal[Symbol.dispose]());
 
 /**
- * Copies a database with the WAL_LOG strategy, whose WAL omits the bits of the visibility map pages. Then changes some
- * of those maps in the copy.
+ * Generates WAL that changes visibility map pages whose contents redo cannot know. First copies a database with the
+ * WAL_LOG strategy, which logs those pages without their bits. Then changes some visibility maps in the copy.
  */
 async function copyDatabase(client: pg.Client): Promise<void> {
   await client.query('CREATE DATABASE copied STRATEGY wal_log');

@@ -162,8 +162,8 @@ class Verifier {
       }
       await setImmediate();
     }
-    // Report where valid WAL resumes after the point at which verification stopped. If no such WAL was found, use the
-    // LSN at which the source continues after a missing segment file, if any.
+    // Report the LSN at which valid WAL resumes after verification stopped, if it does. If the search above found no
+    // such WAL, but a segment file is missing, report the LSN at which WAL continues after that file.
     if (!isLimited) resumesAtLsn ??= this.#source.resumesAtLsn;
     this.#settlePendingClears();
     this.#progress();
