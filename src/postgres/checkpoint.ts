@@ -127,7 +127,10 @@ function hasWalLevel(version: PgVersion): boolean {
   return version >= 17;
 }
 
-/** Returns the offset of each group of fields, and the struct's size. */
+/**
+ * Returns the size of the CheckPoint struct in this Postgres version, and the byte offsets of the fields whose position
+ * depends on the version.
+ */
 function layoutOf(version: PgVersion): { next: number; oldest: number; time: number; size: number } {
   return version >= 19 ? { next: 32, oldest: 56, time: 72, size: 96 } : { next: 24, oldest: 44, time: 64, size: 88 };
 }

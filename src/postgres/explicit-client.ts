@@ -31,7 +31,10 @@ export class ExplicitClient extends Client {
     this.#connectTimeoutMs = config.connectionTimeoutMillis ?? 0;
   }
 
-  /** Applies the connection timeout with a descriptive error. `pg` itself would report only "timeout expired". */
+  /**
+   * Connects, and enforces the connection timeout with an error that names the database and the host. The `pg`
+   * package's own timeout error says only "timeout expired".
+   */
   override connect = ((callback?: (error: Error) => void): Promise<Client> | void => {
     if (callback !== undefined) return super.connect(callback);
     if (this.#connectTimeoutMs === 0) return super.connect();

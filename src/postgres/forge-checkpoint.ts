@@ -27,8 +27,8 @@ export interface ForgeCheckpoint {
    */
   readonly controlFile: ControlFile;
   /**
-   * The values for the forged checkpoint. Its redo LSN, timeline ID, wal_level, time and oldest running xid are
-   * ignored, and are set when the checkpoint is forged.
+   * The field values for the forged checkpoint record. Five fields are ignored here, because forging sets them: the
+   * redo LSN, timeline ID, wal_level, time and oldest running xid.
    */
   readonly state: CheckPoint;
   /** The end of the last complete WAL record. */

@@ -49,7 +49,8 @@ export function* randomPageOperations(seed: number, kind: 'heap' | 'index', page
   const random = xorshift(seed);
   const item = (): Buffer => Buffer.alloc(1 + random(random(4) === 0 ? 900 : 90), random(256));
   yield { kind: 'init', specialSize: kind === 'heap' ? 0 : 13 };
-  // `holes` is true once the page has line pointers without storage, which some operations on index pages reject.
+  // `holes` becomes true once the page has a line pointer without an item. Some index page operations reject such a
+  // page.
   let holes = false;
   for (let i = 0; i < OPERATIONS; i++) {
     const count = pageMaxOffset(page);

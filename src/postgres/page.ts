@@ -452,9 +452,9 @@ function keep(index: number, offset: number, start: number, length: number): num
 }
 
 /**
- * Lays out the retained items downwards from `special`, in line pointer order. It skips the items that are already in
- * place, copies the rest to a scratch buffer, and copies them back in runs. Postgres has a separate fast path for
- * presorted items, which produces the same bytes.
+ * Defragments a page by packing its remaining items downwards from the special space, in line pointer order. Items that
+ * are already in place are skipped. The items that must move are copied to a scratch buffer, and then copied back in
+ * contiguous groups. Postgres has a separate fast path for presorted items, which produces the same bytes.
  */
 function compactify(page: Buffer, view: DataView, count: number): void {
   let upper = pageSpecial(page);

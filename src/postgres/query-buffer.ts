@@ -98,7 +98,10 @@ export class QueryBuffer {
     }
   }
 
-  /** Reads the psql variable or SQL operator at the colon that begins `line`. Returns the text to scan next. */
+  /**
+   * Handles the colon at the start of `line`. If it begins a psql variable, substitutes the variable's value. Otherwise
+   * copies the colon, `::` or `:=` to the statement. Returns the text that remains to be scanned.
+   */
   #substitute(line: string, expansions: Expansion[]): string {
     VARIABLE.lastIndex = 0;
     const variable = VARIABLE.exec(line);

@@ -66,9 +66,12 @@ export class ScramClient {
   #serverSignature: Buffer | undefined;
 
   /**
-   * `secret` is the password, or the keys derived from it for the server's verifier. To continue an exchange that other
-   * code has begun, pass the `first` message that it sent and, with channel binding, the certificate hash `endPoint`.
-   * The default first message has an empty user name, because Postgres ignores that field.
+   * Creates the client side of a SCRAM exchange. `secret` is the password, or the keys derived from the password for
+   * the server's verifier.
+   *
+   * To continue an exchange that other code has begun, pass that code's first message as `first`. With channel binding,
+   * also pass the certificate hash as `endPoint`. The default first message has an empty user name, because Postgres
+   * ignores that field.
    */
   constructor(secret: Password | ScramKeys, first = `n,,n=,r=${newNonce()}`, endPoint: Buffer = Buffer.alloc(0)) {
     this.#secret = secret;

@@ -1,6 +1,6 @@
 /**
- * Advances sequences, so that new rows in different copies of a database get different values. The distance is measured
- * in *steps*. A step is the number of values that one copy can use before it reaches the range of another copy.
+ * Advances sequences, so that different copies of a database generate different values for new rows. Each copy gets its
+ * own range of values. The size of one such range is called a *step*, and sequences are advanced by whole steps.
  */
 import type { Client } from 'pg';
 import { literal } from './sql-text.ts';

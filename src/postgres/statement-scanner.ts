@@ -33,13 +33,16 @@ type Quoted =
   | { readonly kind: 'comment'; readonly depth: number };
 
 /**
- * BLANK and the patterns below it are the alternatives of TOKEN, the regular expression for one SQL token. For quoted
- * text and block comments, they match only the opening delimiter.
+ * The following patterns each match one kind of SQL token, and are combined into the regular expression `TOKEN`. For
+ * quoted text and block comments, only the opening delimiter is matched.
  */
 const BLANK = /[ \t\n\r\f\v]+|--[^\n\r]*/y;
 const OPENING = /[eE]?'|"|\/\*/;
 const WORD = /[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*/;
-/** A dollar-quote tag. Also matches a tag without its closing dollar sign, which may be in the next chunk of text. */
+/**
+ * Matches an SQL dollar-quote tag, such as `$body$`. The closing dollar sign is optional, because it might be in the
+ * next chunk of text.
+ */
 const DOLLAR_TAG = /\$(?:[A-Za-z_\u0080-\uffff][\w\u0080-\uffff]*)?\$?/;
 /** Matches numbers, operators and the spaces between them. Letters that follow a digit belong to the number. */
 const OTHER = /[^'"$\-/();:\\A-Za-z_\u0080-\uffff]+(?:(?<=\d)\w+)?|[^]/;
@@ -48,8 +51,8 @@ const TOKEN = new RegExp([BLANK, OPENING, WORD, DOLLAR_TAG, OTHER].map(({ source
 const COMMENT_MARK = /\/\*|\*\//g;
 const ESCAPE_OR_QUOTE = /\\[^]|'/g;
 /**
- * Recognizes CREATE [OR REPLACE] FUNCTION and PROCEDURE in a string of the first letters of a statement's first words:
- * `cf`, `cp`, `corf` or `corp`.
+ * Detects CREATE [OR REPLACE] FUNCTION and CREATE [OR REPLACE] PROCEDURE. It is matched against the initials of a
+ * statement's first words, which for these statements are `cf`, `cp`, `corf` or `corp`.
  */
 const ROUTINE = /^c(?:or)?[fp]/;
 const ROUTINE_WORD = /^(?:create|or|replace|function|procedure)$/;
@@ -69,8 +72,9 @@ export class StatementScanner {
   #initials = '';
   #isRoutine = false;
   /**
-   * True if the last token was a string literal with backslash escapes. If another literal follows directly, it is
-   * scanned with escapes too. This handles a doubled quote, which the scanner sees as two adjacent literals.
+   * True if the last token was a string literal with backslash escapes, such as `E'a'`. The scanner sees a literal with
+   * a doubled quote, such as `E'a''b'`, as two adjacent literals. This flag makes it apply backslash escapes to the
+   * second one too.
    */
   #mayContinueEscapes = false;
 

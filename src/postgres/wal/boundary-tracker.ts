@@ -51,8 +51,8 @@ export class WalBoundaryTracker {
   #pageHeaderLength = 0;
 
   /**
-   * `startLsn` must be the end of a record or the start of a WAL page. If a record continues onto that page, the end of
-   * that record is the first boundary reported.
+   * Starts tracking WAL record boundaries at `startLsn`, which must be the end of a record or the start of a WAL page.
+   * If that page begins in the middle of a record, the first boundary reported is that record's end.
    */
   constructor(startLsn: Lsn) {
     this.#lsn = startLsn;

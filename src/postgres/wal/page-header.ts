@@ -30,8 +30,8 @@ import { WalError } from './error.ts';
 export const XLP_FIRST_IS_CONTRECORD = 0x0001;
 export const XLP_LONG_HEADER = 0x0002;
 /**
- * The value of XLP_FIRST_IS_OVERWRITE_CONTRECORD, the highest flag of a WAL page header, in Postgres 15 to 18 and in
- * Postgres 19. In 19, it moved to the bit that XLP_BKP_REMOVABLE had before.
+ * The page header flag XLP_FIRST_IS_OVERWRITE_CONTRECORD is 0x0008 in Postgres 15 to 18. Postgres 19 moved it to
+ * 0x0004, which used to be XLP_BKP_REMOVABLE. In every version it is the highest flag of a WAL page header.
  */
 const XLP_OVERWRITE_15 = 0x0008;
 const XLP_OVERWRITE_19 = 0x0004;
@@ -98,8 +98,8 @@ export function pageHeaderInfo(bytes: Buffer, at: number): number {
 }
 
 /**
- * Returns true if the WAL page was expected to continue a record whose end was never written, and begins with a new
- * record instead.
+ * Returns true if the page header says that the previous WAL record was abandoned. That record should have continued on
+ * this page, but its end was never written, and the page begins with a new record instead.
  */
 export function pageOverwritesRecord(bytes: Buffer, at: number): boolean {
   return (pageHeaderInfo(bytes, at) & overwriteFlag(bytes.readUInt16LE(at))) !== 0;

@@ -304,8 +304,8 @@ test('the WAL writer produces one valid record with the given fields', () => {
 });
 
 /**
- * Returns true if corruption of the byte at `lsn` goes undetected, by this reader and by Postgres. That applies to the
- * padding after a record, and at the end of a page header.
+ * Returns true if neither Strata's WAL reader nor Postgres checks the byte at `lsn`, so that its corruption goes
+ * undetected. The unchecked bytes are the padding after a record, and the padding at the end of a page header.
  */
 function isUnchecked(
   lsn: Lsn,

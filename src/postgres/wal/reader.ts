@@ -89,7 +89,10 @@ export class WalReader {
   #pending: WalRecord | undefined;
   #failure: WalError | undefined;
 
-  /** `startLsn` is the start of a record or the end of one (which may be the start of a page). */
+  /**
+   * Creates a reader for the WAL that begins at `startLsn`. That LSN must be the start or the end of a record. A
+   * record's end can coincide with the start of a page.
+   */
   constructor(startLsn: Lsn, version: PgVersion, options: WalReaderOptions = {}) {
     this.#base = startLsn;
     this.#lastEndLsn = startLsn;
@@ -108,7 +111,7 @@ export class WalReader {
     return this.#lastStartLsn === NO_RECORD ? undefined : this.#lastStartLsn;
   }
 
-  /** The LSN that the next pushed bytes should begin at. */
+  /** The LSN at which the WAL passed to the next call of `push` should begin. */
   get pushLsn(): Lsn {
     return this.#base + this.#bytes.length;
   }

@@ -299,8 +299,8 @@ interface MutableBlock extends WalBlock {
 }
 
 /**
- * Decodes the block reference header at `start`. The result's `imageOffset` is not final yet: it holds the offset at
- * which this header ends, for the caller to continue from.
+ * Decodes a WAL record's block reference header at offset `start`. The result's `imageOffset` temporarily holds the
+ * offset at which this header ends, so that the caller knows where to continue decoding.
  */
 function decodeBlockHeader(
   view: DataView,

@@ -195,8 +195,8 @@ export async function writeSparseSegments(directory: string, segments: readonly 
 }
 
 /**
- * Returns a WAL page header for a page on which a record is to start at offset `used`. The header marks the bytes
- * between itself and that offset as the continuation of an earlier record.
+ * Builds a WAL page header that lets the page's first record start at byte offset `used`. The header declares the bytes
+ * before that offset to be the continuation of an earlier record.
  */
 function pageHeader(pageLsn: Lsn, used: number, version: PgVersion, systemId: bigint): Buffer {
   const bytes = Buffer.alloc(pageHeaderSize(pageLsn));
