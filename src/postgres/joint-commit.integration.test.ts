@@ -153,7 +153,7 @@ test('a cross-database commit completes only once its deciding transaction is du
   assert.equal(await count('waiting'), 3);
 });
 
-test("cross-database commit recovery leaves a user's similarly named prepared transaction", async () => {
+test("cross-database commit recovery ignores a user's look-alike prepared transaction", async () => {
   const admin = await open();
   await admin.query('CREATE ROLE somebody LOGIN');
   const somebody = await postgres.connect('one', 'somebody');
