@@ -29,8 +29,8 @@ export class EagerPeers {
   readonly #latePauses: number[];
 
   /**
-   * `first`, which can be any number, selects the safekeepers that initially form the preferred quorum. Timelines pass
-   * different numbers, to spread their load over the safekeepers.
+   * Chooses the initial quorum of safekeepers that gets WAL first. `first` can be any number, and determines which
+   * safekeepers are chosen. Timelines pass different numbers, to spread their load over the safekeepers.
    */
   constructor(peerCount: number, first: number) {
     this.#order = Array.from({ length: peerCount }, (_, index) => (first + index) % peerCount);

@@ -107,8 +107,8 @@ export class ProposerPeer {
    */
   readonly #failedSources = new Map<number, number>();
   /**
-   * While this safekeeper lags, the proposer copies the missing WAL to it from another safekeeper. These fields hold
-   * the index of that other safekeeper, and the time since which it has sent nothing.
+   * The state of a catch-up, in which the proposer copies missing WAL to this safekeeper from a source safekeeper.
+   * `#source` is the source's index. `#sourceSilentSinceMs` is the time since which the source has sent nothing.
    */
   #source = -1;
   #sourceSilentSinceMs = Infinity;
@@ -154,8 +154,8 @@ export class ProposerPeer {
   }
 
   send(message: VoteRequest | Elected | Renew): void {
-    // When a newly elected proposer announces itself, forget the appends that are unacknowledged from the earlier
-    // election. The safekeeper will never acknowledge them, and they would block new appends.
+    // After a new election, forget the unacknowledged appends that were sent to this safekeeper before it. The
+    // safekeeper will never acknowledge them, and they would block new appends.
     if (message.kind === 'elected') this.#unacknowledged = [];
     this.#connection?.write(encodeProposerMessage(message));
   }
@@ -181,10 +181,10 @@ export class ProposerPeer {
   }
 
   /**
-   * Chooses where to start restoring a log that this safekeeper has lost, and returns `state` adjusted to that LSN. The
-   * restored log starts at the oldest record that another safekeeper has on disk. Earlier WAL need not be copied: it is
-   * in the object store with its layers, or is no longer retained. The skipped WAL is committed, so the returned state
-   * takes the leader's term history for it.
+   * Chooses the LSN from which to restore the WAL that this safekeeper has lost, and returns `state` adjusted to that
+   * LSN. Restoring starts at the oldest record that another safekeeper has on disk. Earlier WAL need not be copied: it
+   * is in the object store with its layers, or is no longer retained. That earlier WAL is committed, so the returned
+   * state copies the leader's term history up to the chosen LSN.
    */
   async #resumed(state: AcceptorState): Promise<AcceptorState> {
     const { state: proposer, index, addressOf, token, timeline } = this.#options;
@@ -246,9 +246,9 @@ export class ProposerPeer {
   }
 
   /**
-   * Called by the proposer's periodic timer, which sends WAL that was delayed to be combined with later WAL. Sends that
-   * WAL to this safekeeper if `maySend` is true. Sends the commit LSN if `isQuiet` is true, which means that no new WAL
-   * has arrived. Returns true if the safekeeper is still behind, so that the timer must run again.
+   * Sends this safekeeper the updates that the proposer has delayed for batching. The proposer's periodic timer calls
+   * it. Delayed WAL is sent if `maySend` is true. The commit LSN is sent if `isQuiet` is true, which means that no new
+   * WAL has arrived. Returns true if the safekeeper is still behind, in which case the timer must run again.
    */
   catchUp(maySend: boolean, isQuiet: boolean): boolean {
     this.pump(maySend ? 'held-back' : 'round');
@@ -466,8 +466,8 @@ export class ProposerPeer {
     const peer = state.peer(index);
     if (source === undefined) throw new StrataError('unavailable', 'no safekeeper with the WAL is connected');
     const { tenantId, timelineId } = timeline;
-    // Read from the last acknowledged LSN, which is a record boundary, so that the CRCs of complete records can be
-    // checked. This may be before the first byte that the safekeeper needs.
+    // Start reading the other safekeeper's WAL at the lagging safekeeper's last acknowledged LSN, even if that repeats
+    // some bytes. That LSN is a record boundary, so the CRC of every record read can be checked.
     const fromLsn = peer.ackedLsn;
     const whole = new WholeRecords(fromLsn, toPgVersion(timeline.pgVersion));
     let { sendLsn } = peer;

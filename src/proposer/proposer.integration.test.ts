@@ -562,7 +562,8 @@ test('a safekeeper that lost its disk gets the WAL back, and only then votes aga
   await first.waitCommitted(wal.endLsn);
   await first.close();
 
-  // After one safekeeper loses its disk, an election needs both of the others, to determine which WAL was committed.
+  // One of the three safekeepers loses its disk. An election then needs both remaining safekeepers, to determine which
+  // WAL was committed.
   await cluster.wipeOne(0);
   await cluster.startOne(0);
   await cluster.stopOne(1);

@@ -27,7 +27,10 @@ import { ProposerPeer } from './proposer-peer.ts';
 import { WalBuffer } from './wal-buffer.ts';
 
 export interface ProposerOptions {
-  /** A `SafekeeperDirectory` is watched for membership changes. A plain list of addresses is a fixed set. */
+  /**
+   * The safekeepers to which the proposer sends WAL. Pass a `SafekeeperDirectory` to follow membership changes, or a
+   * list of addresses for a fixed set.
+   */
   readonly safekeepers: SafekeeperDirectory | readonly SafekeeperAddress[];
   /** A token with scope `control`, or with scope `timeline-write` for this timeline. */
   readonly token: Token;
@@ -40,16 +43,17 @@ export interface ProposerOptions {
   /** How much committed WAL to retain in memory for lagging safekeepers. */
   readonly retainedBytes?: number;
   /**
-   * Whether the timeline's log may be created on safekeepers that lack it. Set this only if the caller knows from
-   * another source that nothing was ever committed to the timeline. If false, a missing log counts as lost, and is
-   * recreated only when that cannot lose a commit.
+   * Whether the proposer is allowed to create an empty log of the timeline on safekeepers that have none. Set this only
+   * if the caller knows independently that nothing was ever committed to the timeline. If false, a missing log counts
+   * as lost, and is recreated only when doing so cannot lose a commit.
    */
   readonly mayCreate: boolean;
   /** The storage lag limits for throttling WAL. The defaults are in api/settings/backpressure-limits.ts. */
   readonly backpressure?: BackpressureLimits;
   /**
-   * If true, the election proceeds only if a quorum of safekeepers has no leader connected. Otherwise it fails with
-   * `conflict`, without raising any safekeeper's term.
+   * If true, this proposer does not depose a running leader. Its election proceeds only if a quorum of safekeepers has
+   * no leader connected. If there is no such quorum, the election fails with `conflict`, and raises no safekeeper's
+   * term.
    */
   readonly yieldsToLeader?: boolean;
   /** How long a safekeeper may take to respond before the proposer reconnects. */
@@ -85,8 +89,8 @@ const RETAINED_BYTES = 8 * 1024 * 1024;
  */
 const PAUSE_MS = 5;
 /**
- * WAL is first sent only to a quorum of the safekeepers. If the quorum has not acknowledged it after this long, the
- * next tick of the batching timer sends it to the other safekeepers too.
+ * The time after which safekeepers count as late in acknowledging WAL. The proposer first sends WAL only to a quorum.
+ * If that quorum is late, the proposer's next periodic check sends the WAL to the remaining safekeepers too.
  */
 const LATE_ROUND_MS = 2;
 /** How long WAL is batched for the safekeepers outside the quorum that gets it first, while more WAL keeps arriving. */
@@ -261,8 +265,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     }
     this.#buffer.append(bytes);
     this.#schedulePump();
-    // The buffer limit counts the WAL that a quorum has not written, not the uncommitted WAL. Only complete records are
-    // committed, so a record larger than the limit would otherwise block appends forever.
+    // Apply the buffer limit to the WAL that a quorum has not written yet, rather than to all uncommitted WAL. Only
+    // complete records are committed, so with a limit on uncommitted WAL, a record larger than the limit would block
+    // appends forever.
     this.#full = this.#pendingBytes() >= this.#maxPendingBytes;
     return !this.#full;
   }
@@ -446,9 +451,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Returns true if the proposer may send this safekeeper a small amount of WAL now. Small amounts go only to a
-   * preferred quorum, in rounds. Each member of that quorum gets one append per round, normally at the round's start. A
-   * member that was still busy with the previous round then gets its append later.
+   * Returns true if the proposer is allowed to send this safekeeper a small amount of WAL now. Only the members of a
+   * preferred quorum get small amounts. They get them in rounds, with one append per member and round. The append is
+   * normally sent when the round starts, or later if the member is still busy with the previous round.
    */
   #mayBegin(index: number): boolean {
     return this.#isEager(index) && (this.#isBeginning || this.#state.peer(index).sendLsn < this.#roundEndLsn);
@@ -495,8 +500,9 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
-   * Runs when the batching timer fires. Sends the batched WAL to the safekeepers outside the preferred quorum in any of
-   * three cases: `HOLD_BACK_MS` has passed, no new WAL has arrived, or the preferred quorum is late.
+   * Runs when the proposer's batching timer fires. New WAL goes first to a preferred quorum, and is delayed for the
+   * remaining safekeepers. This method sends them the delayed WAL if `HOLD_BACK_MS` has passed, if no new WAL has
+   * arrived, or if the preferred quorum is late in acknowledging.
    */
   #pauseOver(): void {
     const nowMs = performance.now();
@@ -525,8 +531,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     const retainedLsn = Math.max(ackedByAll, lsn - (this.#options.retainedBytes ?? RETAINED_BYTES));
     this.#buffer.trim(Math.min(lsn, retainedLsn), ackedByAll);
     this.#startPause();
-    // Schedule another send. The safekeepers that have the newly committed WAL may now be able to supply it to a
-    // lagging safekeeper.
+    // Schedule another attempt to send WAL. A lagging safekeeper might now be able to catch up from the safekeepers
+    // that have the newly committed WAL.
     this.#schedulePump();
   }
 

@@ -24,7 +24,9 @@ const BLOCK_BYTES = 256 * 1024;
 const MAX_SPARE_BLOCKS = 16;
 
 export class WalBuffer {
-  /** Each block has `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`. */
+  /**
+   * The memory blocks that hold the buffered WAL, each of `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`.
+   */
   #blocks: Buffer[] = [];
   /** Memory blocks whose WAL has been dropped from the buffer, and that are available for reuse. */
   readonly #spare: Buffer[] = [];
