@@ -13,7 +13,7 @@ test('the safekeepers that get WAL first form exactly a quorum, and differ betwe
   assert.equal(eagerOf(new EagerPeers(5, 3), 5).length, 3);
 });
 
-test('a safekeeper that gets WAL first loses that role if it is late several times in a row', () => {
+test('a safekeeper that is late several times in a row stops being sent WAL first', () => {
   const peers = new EagerPeers(3, 0);
   for (let pause = 0; pause < 3; pause++) peers.choose((index) => index !== 0);
   peers.choose(() => true); // Safekeeper 0 responds in time once, which resets its count of consecutive late responses.
