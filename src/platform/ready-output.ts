@@ -11,7 +11,10 @@ interface Addresses {
   readonly consoleUrl: string;
 }
 
-/** What reads the output of `strata start`. `program` is a pipe or a file. For `log`, no secret may be printed. */
+/**
+ * The destination of the output of `strata start`. `program` means a pipe or a file. `log` means a log such as
+ * systemd's journal, to which secrets must not be printed.
+ */
 export type Reader = 'terminal' | 'program' | 'log';
 
 export function findReader(environment: NodeJS.ProcessEnv): Reader {

@@ -117,8 +117,8 @@ test('the page service accepts only the permitted token scopes', async () => {
     issuer,
     operations: ['pages'],
     expected: { pages: READERS },
-    // Tell a rejected token from other errors by the error message, because the page protocol has one status for all
-    // errors. Even a request with an accepted token fails here, because the test's timeline does not exist.
+    // The page protocol has one status for all errors, so use the error message to recognize a rejected token. A
+    // request with an accepted token fails too, but with a message that the test's timeline does not exist.
     attempt: (_, { token }) =>
       PageClient.connect({ ...relay.pageAddress, token, timelineId: TARGET.timelineId }).catch((error: Error) => {
         if (/needs scope|not for timeline/.test(error.message)) throw new StrataError('forbidden', error.message);

@@ -19,8 +19,8 @@ export interface WalRepairConfig {
   readonly services: Services;
   readonly store: ObjectStore;
   /**
-   * True if the data directory is a backup, which has no WAL. Rebuilding the WAL is then expected, and is not reported
-   * as a loss.
+   * True if the platform is starting from a backup. A backup has no safekeeper WAL, so the rebuild of that WAL is
+   * expected, and is not reported as data loss.
    */
   readonly isBackup: boolean;
 }
