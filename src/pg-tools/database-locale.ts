@@ -49,8 +49,8 @@ export function createDatabaseSql(name: string, form: DatabaseForm): string {
 export interface EmptyDatabase {
   readonly name: string;
   /**
-   * Connects to `database` on the same server, and runs `use` with that connection. The connection logs in as the role
-   * that owns the database `name`.
+   * Runs `use` with a connection to `database`, which can be any database on the same server as this empty database.
+   * The connection logs in as the owner of the empty database.
    */
   readonly connect: <T>(database: string, use: (client: Client) => Promise<T>) => Promise<T>;
 }

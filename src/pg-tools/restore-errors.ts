@@ -53,8 +53,9 @@ const DEFINITION = /^(?:CREATE|ALTER|DROP|REFRESH)(?: (?:OR REPLACE|UNIQUE|UNLOG
 const STORAGE_SETTING = /^SET default_(?:tablespace|table_access_method|with_oids) /;
 const STATISTICS = /^SELECT \* FROM pg_catalog\.pg_restore_\w+_stats\(/;
 /**
- * Matches the statements that prepare a table for loading: DROP TABLE, and disabling or enabling its triggers. If one
- * failed, the dump's rows would be added to the old rows, or be changed by triggers.
+ * Matches the statements that prepare a table for loading: DROP TABLE, and disabling or enabling its triggers. A
+ * restore must not ignore their failure. The dump's rows would otherwise be added to the old rows, or be changed by
+ * triggers.
  */
 const PREPARES_FOR_DATA = /^(?:DROP TABLE\s|ALTER TABLE .* (?:DIS|EN)ABLE TRIGGER ALL$)/i;
 const PUBLIC_SCHEMA = /^CREATE SCHEMA "?public"?$/i;
@@ -87,7 +88,10 @@ export function restoreError(statement: RestoredStatement, error: Error): Restor
   return { ...describe(statement), message, isFatal };
 }
 
-/** Returns true if this statement can fail without stopping the restore. Whether it does may depend on the error. */
+/**
+ * Returns true if the restore can continue after at least some errors of this statement. The actual error can still be
+ * fatal.
+ */
 export function canContinueAfter(statement: RestoredStatement): boolean {
   const { sql } = statement;
   return mayFail(statement) || REMOVAL.test(sql) || PUBLIC_SCHEMA.test(sql) || SETTING.test(sql);
@@ -113,8 +117,8 @@ export function hasSeveralParts(sql: string): boolean {
 }
 
 function isHarmless(sql: string, code: string): boolean {
-  // Dropping an object that does not exist is harmless, unless the statement has several parts. Its other parts are
-  // then not applied either.
+  // Failing to drop an object that does not exist is harmless. The exception is a statement with several objects or
+  // actions, because the failure prevents all of them from being applied.
   if (UNDEFINED_OBJECT.test(code) && REMOVAL.test(sql)) return /^CREATE/i.test(sql) || !hasSeveralParts(sql);
   // Ignore a failure to restore planner statistics, because Postgres before 18 lacks the functions for it. The import
   // runs ANALYZE anyway.

@@ -39,8 +39,8 @@ export class DumpBounds {
    * `isTerminated` is true if the statement ends with a semicolon, which pg_dump always writes.
    */
   noteStatement(beginning: string, isTerminated: boolean, line: number): void {
-    // If the dump starts with pg_dump's header, leave the truncation error to `assertComplete`, which has the clearer
-    // message.
+    // An unterminated statement means that the dump is truncated. Do not throw here if the dump began with pg_dump's
+    // header comment, because `assertComplete` then reports the truncation with a clearer message.
     if (!isTerminated && this.#isInDump && !this.#isHeaderOpen)
       throw incomplete(`unexpected end of file in the statement at line ${line}`);
     this.#isInDump ||= PG_DUMP_PREAMBLE.test(beginning);

@@ -159,9 +159,9 @@ class Restoration {
   }
 
   /**
-   * Returns true if a dump statement must be skipped, and reports it as not applied. This is the case if it names the
-   * source database, and the target database has another name. The statement could otherwise change an unrelated
-   * database of the branch that has the source's name.
+   * Returns true if a dump statement must be skipped because it names the source database, while the target database
+   * has a different name. Running it could change an unrelated database that happens to have the source's name. The
+   * skipped statement is reported as not applied.
    */
   #skipsSourceDatabase(sql: string): boolean {
     const name = ON_DATABASE.exec(sql)?.[1];

@@ -3,8 +3,8 @@
 type ScriptEncoding = 'utf-8' | 'utf-16le' | 'utf-16be';
 
 /**
- * Detects converted line endings. pg_dump ends this line with a plain LF, so any CRs before that LF were added later,
- * and were added to every line of the file.
+ * Detects whether a dump's line endings were converted to CRLF. pg_dump ends the line `SET check_function_bodies =
+ * false;` with a plain LF. Any CRs before that LF were therefore added later, and were added to every line of the file.
  */
 const ADDED_RETURNS = /^SET check_function_bodies = false;(\r*)\n/m;
 const CR = 13;

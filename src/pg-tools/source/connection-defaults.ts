@@ -26,8 +26,8 @@ export function withDefaults(given: ConnectionParameters, environment: NodeJS.Pr
     ...(service === undefined ? {} : readService(service, given['servicefile'], environment)),
     ...given,
   };
-  // If the connection string has a `host` but no `hostaddr`, drop any `hostaddr` from the environment or the service
-  // file.
+  // A `hostaddr` from the environment or the service file would override the connection string's `host`. Drop it if the
+  // connection string has a `host` but no `hostaddr`.
   if (given['host'] !== undefined && given['hostaddr'] === undefined) delete all['hostaddr'];
   all['port'] ??= '5432';
   const { port } = all;

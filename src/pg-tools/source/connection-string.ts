@@ -148,7 +148,8 @@ function readAddress(text: string): Parameters | string {
     if (!isKnownParameter(name)) {
       if (!/^[\w.-]{1,40}=/.test(part))
         return `expected name=value after ${parameters.at(-1)?.[0] ?? '?'}: write & as %26`;
-      // If an @ follows, this text may be part of the password, so the error must not quote it.
+      // If the text contains an @, the supposed parameter name could be part of the password, so the error must not
+      // quote it.
       const what = text.includes('@')
         ? 'an unrecognized parameter'
         : `the unrecognized parameter ${JSON.stringify(name)}`;
@@ -176,7 +177,8 @@ function decode(text: string, what: string): string {
   try {
     if (!isPassword || !/[@/?#]/.test(text)) return decodeURIComponent(text);
   } catch {
-    // The text has a lone %, or escapes that are not valid UTF-8, so reject it as ambiguous.
+    // Percent-decoding failed because of a lone %, or escapes that are not valid UTF-8. Continue to the error below,
+    // which rejects the connection string as ambiguous.
   }
   throw new CliError(
     `${what} in the connection string is ambiguous, because only some of its special characters are ` +

@@ -18,8 +18,8 @@ import type { ConnectionParameters } from './connection-parameters.ts';
 import { NoSuchDatabase, type SourceAccess, type SourceOptions } from './source-access.ts';
 
 /**
- * The connection parameters that libpq supports but the `pg` package does not, each with the values that work without
- * libpq.
+ * The connection parameters that only libpq implements. Each maps to a pattern of the values that need no special
+ * support, so that the `pg` package can still be used.
  */
 const LIBPQ_ONLY_PARAMETERS: Readonly<Record<string, RegExp>> = {
   ...{ require_auth: /^$/, requirepeer: /^$/, sslcrldir: /^$/, scram_client_key: /^$/, scram_server_key: /^$/ },
