@@ -21,8 +21,8 @@ const IN_PROCESS = new Set([
 ]);
 
 /**
- * True if the test runner started this process. Only then do CLI commands run in-process. Benchmarks also use this
- * harness, and need a new process for each command to measure its startup time.
+ * True if the test runner started this process. Only in that case can CLI commands run inside this process. Benchmarks
+ * use the same harness, but need a new process for each command in order to measure its startup time.
  */
 const isInTestRun = process.env['STRATA_TEST_SCRATCH'] !== undefined;
 

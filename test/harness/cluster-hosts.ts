@@ -31,8 +31,8 @@ export class TestHosts {
   readonly outside: string;
   readonly #root: string;
   /**
-   * The hosts' network prefix. Loopback addresses stay below 127.16.0.0, where the endpoint addresses of a
-   * single-machine platform begin.
+   * The first three bytes of the test hosts' IP addresses. A loopback prefix stays below 127.16.0.0, to avoid the
+   * addresses from there up, which a single-machine platform gives to its endpoints.
    */
   readonly #network = hasNamespaces ? `10.214.${randomInt(255)}` : `127.${randomInt(1, 16)}.${randomInt(256)}`;
   readonly #bridge = `sb${randomInt(1e6)}`;

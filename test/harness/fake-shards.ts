@@ -14,8 +14,8 @@ type ChangeCatalog = (endpointId: string, change: CatalogChange) => Promise<unkn
 
 export class FakeShards implements ComputeShards {
   /**
-   * The recorded calls to the fake agent, such as `adopt ep-…`. A `drain` entry means that the shard's writes were
-   * blocked. A `close` entry means that its reads were blocked too.
+   * The calls that the fake compute agent has received, for tests to assert on. An example entry is `adopt ep-…`. A
+   * call that blocks a shard's writes is recorded as `drain`, and one that also blocks its reads as `close`.
    */
   readonly calls: string[] = [];
   readonly callsOfVersion7 = new Set<string>();
@@ -34,8 +34,8 @@ export class FakeShards implements ComputeShards {
    */
   readonly decisions = new Map<string, Decision>();
   /**
-   * By timeline: how many more calls of `clean` report that rows of other shards remain. `clean` deletes such rows
-   * after a shard split.
+   * Simulates a cleanup that takes several batches after a shard split. For each timeline, this is the number of
+   * further `clean` calls that report that rows of other shards still remain.
    */
   readonly foreignBatches = new Map<string, number>();
   readonly #specs: Map<string, ComputeSpec>;

@@ -292,7 +292,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   /** The schema dump that a fake compute returns, by timeline ID. */
   readonly schemas = new Map<string, string>();
   readonly samples = new Map<string, ActivitySample>();
-  /** The names of the subscriptions that a fake compute finds when it is told to disable subscriptions. */
+  /**
+   * The names of the logical replication subscriptions that exist on a fake compute. The compute reports them when it
+   * is told to disable subscriptions.
+   */
   readonly copiedSubscriptions: string[] = [];
   /** Errors that the next compute starts throw, in order. */
   readonly startFailures: Error[] = [];

@@ -50,8 +50,8 @@ const OFTEN_STARTED = new Set([
   `--pg-version 15 --pg-bin-dir ${DEBIAN_BIN_DIR}`,
 ]);
 /**
- * Matches the `strata start` arguments that have no effect on the contents of a new data directory. `--safekeepers 1`
- * is among them, because it is the default.
+ * Matches the `strata start` arguments that do not affect the contents of a new data directory, and so need no separate
+ * cached directory. `--safekeepers 1` matches because it is the default.
  */
 const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
 

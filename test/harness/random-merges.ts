@@ -127,9 +127,9 @@ function describe({ name, base, changes, later = [] }: RandomSchema & Partial<Di
 }
 
 /**
- * A query that generates statements to add each existing constraint a second time, which makes Postgres validate all
- * rows against it. It covers check constraints, foreign keys and deferrable constraints. Postgres does not enforce the
- * last two kinds while a merge writes rows.
+ * Helps to verify that merged rows satisfy all constraints, because Postgres does not enforce foreign keys and
+ * deferrable constraints while a merge writes rows. This query generates statements that add a duplicate of each such
+ * constraint, and of each check constraint. Adding a duplicate makes Postgres validate all rows.
  */
 const DUPLICATE_CONSTRAINTS = `SELECT format('ALTER TABLE %s ADD %s', conrelid::regclass, pg_get_constraintdef(oid))
   FROM pg_constraint

@@ -53,7 +53,8 @@ const DEFINITIONS = [
 /** Returns every definition and every row of each schema, sorted. */
 export async function contentsOf(client: Client): Promise<Map<string, string[]>> {
   const read = async (text: string) => (await client.query<string[]>({ text, rowMode: 'array' })).rows;
-  // Use json, which keeps each value's text form. jsonb would make some distinct values equal.
+  // Convert the rows to json rather than jsonb, because json keeps each value's text form. With jsonb, some different
+  // values would compare as equal.
   const rows = (await read(TABLES)).map(
     ([schema, name, sql]) =>
       `SELECT '${schema}', '${name} ' || (SELECT json_object_agg(key, value ORDER BY key) ` +

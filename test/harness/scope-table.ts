@@ -6,8 +6,8 @@ import type { TokenHolder } from '../../src/base/trust/credentials.ts';
 import type { Claims, Scope } from '../../src/base/trust/scopes.ts';
 
 /**
- * The IDs of the timeline, tenant and project that the test's scoped tokens are for. The operations under test should
- * use these IDs.
+ * The test issues tokens that are limited to this timeline, tenant and project. The operations under test must address
+ * these same IDs.
  */
 export const TARGET = { timelineId: '1'.repeat(32), tenantId: '2'.repeat(32), projectId: 'own-project' };
 
@@ -33,8 +33,8 @@ const FOREIGN: readonly Claims[] = [
 export interface ScopeTable {
   readonly issuer: Issuer;
   /**
-   * All operations of the server, taken from its code, so that an operation that is missing from `expected` fails the
-   * test.
+   * The names of all operations that the server under test offers. The list must come from the server's code, so that
+   * the test fails if a new operation has no entry in `expected`.
    */
   readonly operations: readonly string[];
   readonly expected: Readonly<Record<string, readonly Scope[]>>;

@@ -36,8 +36,8 @@ export class TestPageServer {
   pageCount = 0;
   connectionCount = 0;
   /**
-   * While this promise is set, the fake pageserver reports that it is repairing a layer, and responds only after the
-   * promise has resolved.
+   * Lets a test simulate a slow layer repair. If set, the fake pageserver reports that it is repairing a layer, and
+   * delays its response until this promise resolves.
    */
   repair: Promise<void> | undefined;
 

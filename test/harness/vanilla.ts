@@ -28,9 +28,9 @@ const run = promisify(execFile);
 for (const pgVersion of PG_VERSIONS) await provideInstallation({ pgVersion }, () => {});
 
 /**
- * Returns true if a slow test should run on the Postgres major version `version`. Versions differ little, so by default
- * the test runs only on the version given as `always`. Other versions need `STRATA_TEST_ALL` or
- * `STRATA_TEST_PG_VERSION`.
+ * Returns true if a slow test should run on the Postgres major version `version`. By default the test runs only on the
+ * version `always`, because versions differ little. Set `STRATA_TEST_ALL` to run all versions, or
+ * `STRATA_TEST_PG_VERSION` to add one.
  */
 export function testsVersion(version: number, always: number): boolean {
   return version === always || testsAll || String(version) === process.env['STRATA_TEST_PG_VERSION'];
@@ -159,8 +159,8 @@ export async function contentsOf(client: Client): Promise<Record<string, string>
 }
 
 /**
- * Asserts equal contents, but lets a sequence be up to 32 values ahead. Postgres logs sequences that far in advance, as
- * it also shows after a crash.
+ * Asserts that two databases have equal contents, except that a sequence in `actual` can be up to 32 values ahead.
+ * Postgres writes sequence values to the WAL that far in advance, so its own crash recovery causes the same gap.
  */
 export function assertSameContents(actual: Record<string, string>, expected: Record<string, string>): void {
   const withoutAdvance = Object.fromEntries(

@@ -69,7 +69,10 @@ export class Cluster implements AsyncDisposable {
     initdb(this.#installation, this.dataDir, ['--no-locale', '-E', 'UTF8', ...checksums]);
   }
 
-  /** Copies the data directory of a stopped cluster. Once both are started, this cluster is its hot standby. */
+  /**
+   * Makes this cluster a hot standby of `primary`, by copying its data directory. `primary` must be stopped during the
+   * copy.
+   */
   becomeStandbyOf(primary: Cluster): void {
     execFileSync('cp', ['-a', primary.dataDir, this.dataDir]);
     writeFileSync(join(this.dataDir, 'standby.signal'), '');

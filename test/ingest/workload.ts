@@ -116,7 +116,8 @@ async function transactions(client: Client): Promise<void> {
       BEGIN INSERT INTO nested VALUES (i); IF i % 3 = 0 THEN RAISE division_by_zero; END IF;
       EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);
-  // Run one transaction whose subtransactions span two clog pages. Then run many transactions without subtransactions.
+  // Create enough subtransactions in one transaction that their status spans two clog pages. Then commit and roll back
+  // many plain transactions.
   await client.query(`DO $$ BEGIN FOR i IN 1..33000 LOOP
       BEGIN INSERT INTO many VALUES (i); EXCEPTION WHEN division_by_zero THEN NULL; END;
     END LOOP; END $$`);

@@ -98,7 +98,10 @@ export class CheckedLoad {
     }
   }
 
-  /** Writers are throttled, because at full speed they would starve the nodes, which share the machine's CPUs. */
+  /**
+   * Opens a connection for a writing client, with a random delay before each query. At full speed, the writers would
+   * take the CPU time that the Kubernetes nodes on this machine need.
+   */
   async #connectWriter(): Promise<Client> {
     const client = await connect(this.database.uri, IMPATIENT);
     const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;

@@ -74,7 +74,8 @@ test('doctor explains a lost volume, and an empty volume replaces the safekeeper
   await cluster('volumes');
   await assertDoctorIsSatisfied();
   assert.equal((await members()).filter((id) => !before.includes(id)).length, 1);
-  // Take another safekeeper down, so that a quorum needs the replacement safekeeper.
+  // Check that the replacement safekeeper takes part in commits. Take another safekeeper down, so that there is no
+  // quorum without the replacement.
   const other = (await release.pods('safekeeper'))[1]!;
   await whileCordoned([other.spec.nodeName], async () => {
     await release.kubectl('delete', 'pod', other.metadata.name);

@@ -144,7 +144,10 @@ async function idOf(name: string): Promise<string | undefined> {
   return /[0-9a-f]{64}/.exec(line ?? '')?.[0];
 }
 
-/** Runs `work` under a lock. The lock is released when a pipe closes, so also when this process dies. */
+/**
+ * Runs `work` under a file lock on the image cache. A child process holds the lock until its standard input closes, so
+ * the lock is also released if this process dies.
+ */
 async function withLock<Result>(work: () => Promise<Result>): Promise<Result> {
   mkdirSync(join(CACHE, 'tmp'), { recursive: true });
   const holder = spawn('flock', [join(CACHE, 'lock'), 'cat'], { stdio: ['pipe', 'pipe', 'inherit'] });

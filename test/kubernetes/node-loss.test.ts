@@ -30,9 +30,9 @@ async function placeOneOn(node: string, component: Component): Promise<{ here: P
 }
 
 /**
- * Moves the compute that the test's clients write to onto the Kubernetes node `node`. If `others` is `here`, the
- * leading control plane, the project's pageserver and a proxy go there too. If it is `elsewhere`, that control plane
- * and that pageserver go on other nodes.
+ * Prepares the failure of the Kubernetes node `node` by choosing which pods run on it. The compute that the test's
+ * clients write to always moves there. If `others` is `here`, so do the leading control plane, the project's pageserver
+ * and a proxy. If `others` is `elsewhere`, the leading control plane and the project's pageserver run on other nodes.
  */
 async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void> {
   const isMisplaced = (pod: Pod): boolean => (nodeOf(pod) === node) !== (others === 'here');
@@ -45,8 +45,8 @@ async function arrange(node: string, others: 'here' | 'elsewhere'): Promise<void
   const pageserver = (await placeOneOn(node, 'pageserver'))[others].metadata.name;
   await release.api('POST', `/projects/${load.database.projectId}/move`, { pageserver });
 
-  // The control plane may choose a spare pod on any node. To move the compute to `node`, delete its pod and the spares
-  // on other nodes.
+  // Move the compute to `node` by deleting its pod. First delete the spare pods on the other nodes, because the control
+  // plane could choose any spare as the replacement.
   const compute = await release.podOf(load.database);
   if (nodeOf(compute) !== node) {
     await whileCordoned(NODES, async () => {

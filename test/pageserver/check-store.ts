@@ -34,7 +34,10 @@ export function advanceModel(model: ModelTimeline, seed: number, lsn: number): v
   }
 }
 
-/** Returns the LSNs at which the store and the model are compared: the oldest, an intermediate one, and the newest. */
+/**
+ * Returns the LSNs at which a test compares the page store with the expected contents. They are the timeline's oldest
+ * LSN, one in between, and its newest LSN.
+ */
 export function sampledLsns({ oldestLsn, lastRecordLsn }: Timeline): number[] {
   return [oldestLsn, oldestLsn + Math.floor((lastRecordLsn - oldestLsn) / 3), lastRecordLsn];
 }
@@ -80,7 +83,7 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
   for (const branch of timelines.all()) {
     if (branch !== root) assert.equal(branch.ancestor, root);
   }
-  // At its branch point, a child timeline must have the contents that the in-memory reference timeline had at that LSN.
+  // Check that a child timeline, read at its branch point, equals the test's in-memory model of the parent at that LSN.
   const branch = [...timelines.all()].find(
     (timeline) => timeline !== root && timeline.isVisible(timeline.index.startLsn),
   );
@@ -92,8 +95,8 @@ export async function checkStore(directory: string, { seed, confirmedLsn, model,
 }
 
 /**
- * Returns the entries without the blocks that lie past the end of their relation fork. Such blocks are never read, and
- * garbage collection can remove them.
+ * Filters out the relation blocks that lie past the end of their fork. A comparison must ignore such blocks, because
+ * they are never read and garbage collection can remove them.
  */
 function readable(entries: [Key, Buffer][]): [Key, Buffer][] {
   const sizes = new Map(entries.map(([key, image]) => [key.kind * 2 ** 32 + key.rel, image]));

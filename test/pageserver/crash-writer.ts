@@ -56,8 +56,8 @@ export function putsOf(seed: number, lsn: number): [Key, Buffer][] {
 }
 
 /**
- * Occasionally, the synthetic WAL record that ends at `lsn` replaces all blocks of one relation. Returns the key-value
- * writes for those blocks, or an empty list for any other record.
+ * Generates a bulk write: key-value writes that replace all blocks of one relation. One in every `BULK_EVERY` synthetic
+ * WAL records has such a write. Returns an empty list if the record that ends at `lsn` has none.
  */
 function bulkOf(seed: number, lsn: number): [Key, Buffer][] {
   if ((lsn / RECORD_BYTES + seed) % BULK_EVERY !== 0) return [];

@@ -28,8 +28,8 @@ export function encodePoke(how: 'derived' | 'record' | 'init', offset: number, b
 }
 
 /**
- * Applies a poke, the tests' small page edit, which sets one byte and increments the next. The tests use this function
- * in place of WAL redo (`Replay`).
+ * The tests' substitute for WAL redo (`Replay`). Applies a "poke" to the page: a small edit that sets one byte and
+ * increments the next byte.
  */
 export function replayPoke(page: Buffer, value: Buffer): void {
   const change = decodeValue(value);

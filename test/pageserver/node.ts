@@ -1,6 +1,7 @@
 /**
- * The layer and object store parts of a pageserver, running in the test's process without WAL, clients or timers.
- * Several nodes may share one object store, each with its own directory and generation.
+ * A reduced pageserver that runs in the test's process. It has only the code for layers and the object store, and no
+ * WAL ingest, clients or timers. Several of these pageservers can share one object store. Each then has its own
+ * directory and generation number.
  */
 
 import { mkdirSync } from 'node:fs';

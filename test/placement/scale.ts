@@ -18,8 +18,8 @@ export async function measureScale(
   report: (line: string) => void,
 ): Promise<void> {
   const { computes, agents, link } = runningComputes(projectCount);
-  // Wire the simulated control plane to the table of running computes, as roles/control-storage.ts does in a real
-  // cluster.
+  // Let the simulated control plane look up running computes in the `ComputeTable`, as roles/control-storage.ts does in
+  // a real cluster.
   const alter = (parts: LeaderParts): void => {
     parts.awake = () => new Set(computes.agentsByTenant().keys());
     parts.announce = async ({ tenantId }) => void computes.agentsByTenant().get(tenantId);

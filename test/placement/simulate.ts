@@ -1,4 +1,7 @@
-/** One seeded simulation run: a period of faults, then a quiet period, after which the cluster must have converged. */
+/**
+ * Simulates the placement of projects on pageservers for one random seed. The run injects faults for a while, and then
+ * continues without faults. At its end, the cluster must have recovered.
+ */
 import assert from 'node:assert/strict';
 import type { Metadata } from '../../src/control/metadata/metadata.ts';
 import { type Host, World, type WorldOptions } from './world.ts';

@@ -1,7 +1,8 @@
 /**
- * Runs the control plane's real placement, failover and heartbeat code against simulated nodes. Time advances in ticks
- * of the heartbeat timer, and messages are delivered in four steps per tick. Calls and replies are delayed and
- * reordered. A call can still run after its connection or the control plane that sent it is gone.
+ * Simulates a cluster to test the control plane's real code for placement, failover and heartbeats. Simulated time
+ * advances in ticks, one per heartbeat interval. Each tick has four rounds of message delivery. RPC calls and replies
+ * are delayed and reordered. A node can still execute a call after the connection has closed, or after the control
+ * plane that sent the call has died.
  */
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
@@ -29,8 +30,8 @@ export interface Host {
    */
   held: Map<string, number>;
   /**
-   * The simulated host does not respond until this tick of the simulation's clock, because it is dead, paused or
-   * partitioned.
+   * The tick of the simulation's clock at which this host starts to respond again. Until then, the host is dead, paused
+   * or partitioned.
    */
   silentUntil: number;
   /** Until this tick, the host cannot reach the object store. */
@@ -64,20 +65,20 @@ export class World {
   readonly tenantIds: string[] = [];
   leader: LeaderParts & { readonly attachments: Attachments; hadMajority: boolean };
   /**
-   * A network partition in which the leading control plane reaches only the host `reached`. `healthy` lists the hosts
-   * that it heard from just before the partition.
+   * The current network partition of the leading control plane, if any. During it, the control plane can reach only the
+   * host `reached`. `healthy` lists the hosts that the control plane heard from just before the partition.
    */
   isolation: { until: number; hasStandby: boolean; reached: Host | undefined; healthy: Host[] } | undefined;
   now = 0;
   /**
-   * Every attachment of a project to a pageserver that the control plane has requested, as a map from generation number
-   * to tenant ID.
+   * Records every request of the control plane to attach a project to a pageserver. Maps the attachment's generation
+   * number to the project's tenant ID.
    */
   readonly issued = new Map<number, string>();
   readonly #metadata: Metadata;
   readonly #options: WorldOptions;
   readonly #safekeepers: Host[];
-  /** By tenant: the highest generation in the object store. */
+  /** For each tenant: the highest pageserver generation number that has been written to the simulated object store. */
   readonly #stored = new Map<string, number>();
   /**
    * Invariant violations are collected instead of thrown, because the control plane catches the errors of its calls.

@@ -23,7 +23,8 @@ async function duplicates(sql: Sql): Promise<void> {
       'AND (k % 3 = 0 OR k = 7)',
   );
   await sql(`VACUUM bt_dup`);
-  // New rows reuse the freed heap slots, whose TIDs fall in the middle of existing posting lists.
+  // Cause B-tree posting list splits. These new rows reuse the heap slots that VACUUM freed, so their TIDs fall in the
+  // middle of existing posting lists.
   await sql(`INSERT INTO bt_dup SELECT i % 20, 'y' FROM generate_series(1, 4000) i`);
   await sql(`INSERT INTO bt_dup SELECT 7, repeat('z', i % 10) FROM generate_series(1, 3000) i`);
   await sql(`DELETE FROM bt_dup WHERE k IN (1, 2)`);
@@ -39,8 +40,8 @@ async function fullPagesOfPostingLists(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX bt_full_k ON bt_full (k) WITH (fillfactor = 100)`);
   await sql(`INSERT INTO bt_full SELECT i * 7919 % 300 FROM generate_series(1, 6000) i`);
 
-  // Give all rows the same key. An insertion then splits a posting list into two items, and the page can split between
-  // those two.
+  // Exercise a B-tree page split that falls between the two halves of a split posting list. To get one, give all rows
+  // the same key.
   await sql(`CREATE TABLE bt_same (k int)`);
   await sql(`INSERT INTO bt_same SELECT 1 FROM generate_series(1, 30000) i`);
   await sql(`DELETE FROM bt_same WHERE ctid::text ~ '[357],'`);
@@ -66,8 +67,8 @@ async function deepTree(sql: Sql): Promise<void> {
   }
   await sql(`DELETE FROM bt_deep WHERE k < (SELECT max(k) FROM bt_deep)`);
   await sql(`VACUUM bt_deep`);
-  // Consume a transaction ID and vacuum again, so that the deleted pages can be reused. That requires a VACUUM which
-  // finds that no transaction can still see them.
+  // Make the deleted index pages reusable. Postgres reuses them only after a VACUUM finds that no transaction can still
+  // see them. So consume a transaction ID, and vacuum again.
   await sql(`SELECT txid_current()`);
   await sql(`VACUUM bt_deep`);
   await sql(`INSERT INTO bt_deep SELECT ${key('99000 + i')} FROM generate_series(1, 60) i`);

@@ -1,9 +1,11 @@
 /**
- * Replays the WAL in a directory with Strata's redo, and compares each page with the image that
- * `wal_consistency_checking` put into the WAL, under the resource managers' masks.
+ * Checks Strata's redo by replaying the WAL in a directory, on pages in memory. Each replayed page must equal the
+ * expected image that `wal_consistency_checking` put into the WAL. The comparison ignores the bytes that Postgres
+ * ignores in its own check.
  *
- * Pages are held in memory. If the first record for a page neither restores an image nor initializes the page, the page
- * is taken from the expected image. It then counts as trusted, not as compared.
+ * If the first record for a page neither restores an image nor initializes the page, there is nothing to replay it on.
+ * The expected image then becomes the page's starting contents, and the report counts the page as `trusted` instead of
+ * `compared`.
  */
 
 import assert from 'node:assert/strict';
@@ -25,11 +27,15 @@ import type { WorkloadSessions } from './recorded-wal.ts';
 export interface AccessMethodRedo {
   readonly redo: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   readonly mask: (page: Buffer, blk: number, version: PgVersion) => void;
-  /** The redo that must still be applied to a page after it was restored from the WAL record's full-page image. */
+  /**
+   * Applies the part of a WAL record's change that its full-page image does not include. It runs after the page was
+   * restored from that image.
+   */
   readonly redoOnImage?: (page: Buffer, record: WalRecord, blockId: number, version: PgVersion) => boolean;
   /**
-   * Replaces `mask` when replayed pages are compared with Postgres' data files. It hides fewer bytes, because the files
-   * also have the fields that Postgres sets after writing the WAL record.
+   * Hides the page bytes to ignore when a replayed page is compared with Postgres' data file. It hides fewer bytes than
+   * `mask`, which is for the page images in the WAL. Those images lack the fields that Postgres sets after writing the
+   * record, but the data file has them.
    */
   readonly fileMask?: (page: Buffer, blk: number, version: PgVersion) => void;
 }
@@ -46,8 +52,8 @@ export interface ReplayReport {
   readonly counts: ReadonlyMap<string, TypeCounts>;
   readonly mismatches: readonly string[];
   /**
-   * The pages after the last record, keyed by `tablespace/database/relation/fork/block`, each with the resource manager
-   * that changed it last.
+   * The final contents of each replayed page, keyed by `tablespace/database/relation/fork/block`. Each entry also names
+   * the resource manager whose WAL record last changed the page.
    */
   readonly pages: ReadonlyMap<string, ReplayedPage>;
 }
@@ -57,7 +63,10 @@ interface ReplayedPage {
   readonly rmid: number;
 }
 
-/** Replays the records of the given resource managers. Skips all other records except full-page images. */
+/**
+ * Replays the WAL in `directory` to check Strata's redo. `methods` has the redo functions by resource manager ID.
+ * Records of other resource managers are skipped, except for full-page image records.
+ */
 export function checkReplay(
   directory: string,
   startLsn: Lsn,

@@ -15,7 +15,8 @@ async function splitsAndOverflow(sql: Sql): Promise<void> {
   await sql(`CREATE INDEX hash_grow_id ON hash_grow USING hash (id)`);
   await sql(`CREATE INDEX hash_grow_k ON hash_grow USING hash (k) WITH (fillfactor = 10)`);
   await sql(`INSERT INTO hash_grow SELECT i, i % 3 FROM generate_series(1, 3000) i`);
-  // Delete all but the end of a bucket's overflow chain, so that VACUUM moves the rest to the front and frees pages.
+  // Make VACUUM compact the overflow pages of a hash bucket. Delete the entries near the start of the bucket's page
+  // chain. VACUUM then moves the later entries to the front, and frees pages.
   for (const rest of [5, 2, 11]) {
     await sql(`DELETE FROM hash_grow WHERE k = 1 AND id % ${rest} <> 0`);
     await sql(`DELETE FROM hash_grow WHERE k = 2 AND id < 2500`);

@@ -25,8 +25,9 @@ export function affectedBy(paths: readonly string[], files: readonly string[], t
   const users = withImporters(paths);
   const isSelected = (file: string): boolean =>
     unlisted.length > 0 || isQuick(file) || users.has(file) || rows.some((row) => matches(file, row.tests));
-  // If a test file itself has changed, run it on all Postgres major versions that the selection table (areas.ts)
-  // requires for it. Otherwise a failure on those versions would go unnoticed until the next change to the shim.
+  // Some tests must run on every Postgres major version after a shim change (see areas.ts). Do the same when such a
+  // test file has itself changed. Otherwise its failure on another version would go unnoticed until the next shim
+  // change.
   const runsOnEveryMajor = (file: string): boolean =>
     (paths.includes(file) ? table : rows).some((row) => matches(file, row.onEveryMajor ?? []));
   return { files: files.filter(isSelected), onEveryMajor: files.filter(runsOnEveryMajor), unlisted };

@@ -12,7 +12,10 @@ import { PG_VERSIONS } from '../../src/postgres/version.ts';
 export interface Row {
   readonly paths: readonly string[];
   readonly tests: readonly string[];
-  /** Tests that also run on each Postgres major version in OTHER_MAJORS. */
+  /**
+   * Path prefixes of the tests that must run on every supported Postgres major version, and not only on the default
+   * version.
+   */
   readonly onEveryMajor?: readonly string[];
 }
 
@@ -44,7 +47,7 @@ const PLATFORM = [
 const OWNER_AND_POOL = endToEnd('compute/owner', 'pool/pool');
 
 export const ROWS: readonly Row[] = [
-  // Documentation, and files that no test uses.
+  // Changes to documentation, and to files that no test uses, select no additional tests.
   { paths: ['docs/', 'ARCHITECTURE.md', 'CHANGELOG.md', 'CONTRIBUTING.md', 'SECURITY.md'], tests: [] },
   {
     paths: ['bench/', 'test/kubernetes/', 'test/vm/', 'test/hosts', 'test/majors', 'test/runner/durations.json'],
@@ -128,8 +131,8 @@ export const ROWS: readonly Row[] = [
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
   { paths: ['src/orchestration/', 'src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
 
-  // A change to the data or scripts in a test directory selects all tests of that directory. A changed module also
-  // selects the tests that import it.
+  // If a fixture or script in a test directory changes, run all tests of that directory. If a test module changes, the
+  // tests that import it run too.
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'library/', 'merge/', 'platform/', 'pool/', 'shards/')
     .concat(endToEnd('storage/'), 'test/simulation/')
     .map((area) => ({ paths: [area], tests: [area] })),

@@ -24,8 +24,9 @@ export function writeBatches(files: readonly string[], directory: string): strin
 }
 
 /**
- * Makes each file a suite, so that its hooks apply to its own tests only. node:test finds the suite only if the file
- * is loaded synchronously, so unit tests cannot use top-level await.
+ * Runs several unit test files in this process. Each file is wrapped in its own suite, so that its hooks apply only to
+ * its own tests. node:test assigns tests to that suite only if the file is loaded synchronously. Unit test files
+ * therefore cannot use top-level await.
  */
 export function runBatch(files: readonly string[]): void {
   const require = createRequire(import.meta.url);

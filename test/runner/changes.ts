@@ -1,7 +1,7 @@
 /**
- * Finds the files that have changed since the last commit at which all tests passed. A checked-in file names that
- * commit, because CI's clone has no base branch. The comparison is between two trees, so it works even if that commit
- * is not an ancestor of HEAD.
+ * Finds the files that have changed since the last commit at which all tests passed, so that CI can select the tests to
+ * run. That commit's hash is stored in the repository, because CI's clone has no base branch to compare with. The
+ * commit need not be an ancestor of HEAD, because only the file contents are compared.
  */
 import { execFileSync } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';

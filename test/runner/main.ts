@@ -38,7 +38,8 @@ const OPTIONS = {
   tier: { type: 'string', multiple: true },
   list: { type: 'boolean' },
   verbose: { type: 'boolean' },
-  // This option is accepted for existing scripts, but has no effect: the runner never retries.
+  // `--no-retries` has no effect, because the runner never retries a test. The option is accepted so that existing
+  // scripts keep working.
   'no-retries': { type: 'boolean' },
   'save-commit': { type: 'boolean' },
   'save-durations': { type: 'boolean' },

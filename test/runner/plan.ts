@@ -40,8 +40,8 @@ export function planRun(request: Request): Plan {
     if (isFiltered) throw new Error('--save-commit runs all tests: omit the areas and tiers');
     const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
     if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-    // `--save-commit` records this commit as fully tested, and CI then selects tests only for later changes. This run
-    // must therefore include the tests on other Postgres major versions that the changes up to this commit require.
+    // Also run on other Postgres major versions the tests that the changes since the last tested commit require. CI
+    // would never run them later, because `--save-commit` marks this commit as fully tested.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
     return { jobs: jobsOf(files, onEveryMajor), description: 'all tests' };
   }

@@ -26,8 +26,8 @@ export type FromAcceptor =
   /** Response to a read if the acceptor has no log. A real proposer learns this from a broken connection. */
   | { readonly kind: 'read-refusal' }
   /**
-   * In the simulation, a vote reply has the voter's whole log in `image`, from which the new leader starts. A real
-   * compute gets that data from the pageserver.
+   * A vote reply. Only in the simulation, it includes the voter's whole log in `image`, so that the new leader can
+   * continue that log. A real compute instead starts from the pageserver's data.
    */
   | (VoteReply & { readonly image?: Buffer })
   | Exclude<AcceptorMessage, VoteReply>;

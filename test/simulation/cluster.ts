@@ -44,8 +44,8 @@ interface Faults {
 }
 
 /**
- * Seeds a separate random number generator for removing old WAL and pruning term histories. Those decisions therefore
- * do not alter the random choices of simulation runs that remove no WAL.
+ * Gives the random decisions about removing old WAL and pruning term histories their own generator. All other random
+ * choices for a seed are thus independent of those decisions.
  */
 const REMOVAL_SEED = 0x5bd1e995;
 const REMOVE_EVERY_MS = [5, 20, 100];
@@ -64,8 +64,8 @@ export interface RunResult {
 
 export interface RunOptions {
   /**
-   * Whether acceptors remove old WAL, so that new members get only what the others still have. If absent, the seed
-   * decides.
+   * Whether acceptors delete old WAL during the run. If they do, a new member receives only the WAL that the other
+   * members still have. If this option is absent, it is chosen at random from the seed.
    */
   readonly removesWal?: boolean | undefined;
   readonly bug?: Bug | undefined;
@@ -103,13 +103,15 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   /** Maps each proposer connection to the index of the acceptor (simulated safekeeper) that it leads to. */
   readonly #connections = new Map<string, number>();
   /**
-   * The pairs that a network partition separates, each as `proposer/acceptor`. A proposer of `*` means all proposers.
+   * The proposers and acceptors that currently cannot reach each other because of a network partition. Each entry has
+   * the form `proposer/acceptor`. `*` in place of the proposer stands for all proposers.
    */
   readonly #cut = new Set<string>();
   readonly #lastArrival = new Map<string, number>();
   #faults: Faults;
   /**
-   * The safekeeper membership configurations, as stored by the simulated control plane, which assigns their versions.
+   * Every safekeeper membership configuration so far. This list stands in for the control plane, which stores the
+   * configurations and assigns their version numbers.
    */
   readonly #configurations: Configuration[];
   readonly #settled = new Set<number>();
@@ -121,9 +123,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   #lateLogCount = 0;
   #unfinishedLogCount = 0;
   /**
-   * Whether any proposer has ever won an election and committed the LSN at which its term begins. From then on, new
-   * proposers are not allowed to treat the timeline's log as never written. The real control plane stores this fact
-   * too.
+   * True once any proposer has won an election and committed the log up to the start of its term. Later proposers must
+   * then assume that the timeline has WAL, and must not treat it as new. The real control plane stores the same flag.
    */
   #wasEstablished = false;
   isHealing = false;
@@ -301,8 +302,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   #startChanger(): void {
-    // Start no membership change while a proposer is still allowed to create the timeline's log on acceptors. Such a
-    // proposer assumes that an acceptor without the log never had it, so no acceptor can be removed yet.
+    // Do not start a membership change while any proposer still regards the timeline as new. Such a proposer assumes
+    // that an acceptor without a log never had one. That assumption is unsafe once acceptors can be removed.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     startChanger(`c${this.#changerCount++}`, this.#faults.changerDeathRate, this);
   }
@@ -332,9 +333,10 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * Wipes the disk of a random acceptor, unless that could lose committed WAL. A member of the configuration is wiped
-   * only if all other members have complete logs, and it is in no set of fewer than three members (a joint
-   * configuration has two sets). A non-member may be wiped at any time.
+   * Wipes the disk of a random acceptor, unless that could lose committed WAL. Wiping a non-member is always safe. A
+   * member is wiped only under two conditions:
+   * - All other members have complete logs.
+   * - Each member set that includes it has at least three members. A joint configuration has two such sets.
    */
   #wipeOne(): void {
     const acceptor = this.random.pick(this.#acceptors);
@@ -345,8 +347,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
       const sets = [members, newMembers ?? []].filter((set) => set.includes(acceptor.index));
       if (sets.some((set) => set.length < 3) || !others.every((other) => other.isWhole)) return;
     }
-    // Wipe no disk while a proposer is still allowed to create the timeline's log on acceptors. Such a proposer assumes
-    // that the log was never written, so it would mistake a wiped acceptor for a new one.
+    // Do not wipe a disk while any proposer still regards the timeline as new. Such a proposer creates an empty log on
+    // each acceptor that has none, so it would mistake a wiped acceptor for a new one.
     if (!this.#wasEstablished || this.#mayStillCreate) return;
     this.#wipeCount++;
     if (acceptor.isUp) {
@@ -378,8 +380,8 @@ class Cluster implements AcceptorWorld, ProposerWorld, ChangerWorld {
   }
 
   /**
-   * At random, partitions a proposer from all acceptors but one. As a leader, it then writes log entries that never
-   * reach a quorum.
+   * With some probability, cuts the proposer off from all acceptors but one. If that proposer is the leader, the log
+   * entries that it writes next do not reach a quorum.
    */
   #isolate(name: string): void {
     if (this.isHealing || !this.random.chance(this.#faults.isolationRate)) return;

@@ -11,11 +11,14 @@ import { type Bug, BUGS } from './simulated-acceptor.ts';
 const SEED_COUNT = 200;
 const MAX_SEEDS_FOR_BUG = 2_000;
 /**
- * The planted bugs that appear only if acceptors remove old WAL and prune their term histories. The search for the
- * other bugs turns removal off, because their known seeds were found without it.
+ * The planted bugs that can appear only if acceptors remove old WAL and prune their term histories. The tests of all
+ * other planted bugs turn WAL removal off, because the seeds that reveal those bugs were found without it.
  */
 const BUGS_OF_REMOVAL: readonly Bug[] = ['remove-unsaved', 'begin-past-commit', 'prune-at-commit'];
-/** For each planted bug that only one seed in hundreds reveals: the seed at which the search for that bug starts. */
+/**
+ * Speeds up the tests of planted bugs that only one seed in hundreds reveals. For each such bug, the test tries seeds
+ * starting from the number given here.
+ */
 const FIRST_SEED: Partial<Record<Bug, number>> = {
   'count-old-term-acks': 730,
   'vote-before-caught-up': 1_480,

@@ -26,12 +26,13 @@ export interface Bounds {
   /** Maximum number of times that a proposer is replaced by a new one. */
   readonly restarts: number;
   /**
-   * Whether an acceptor may, at any time, drop the part of its term history that describes only committed log entries.
+   * True if the model checker includes steps in which an acceptor prunes its term history. Pruning drops the terms that
+   * cover only committed log entries.
    */
   readonly prunes: boolean;
   /**
-   * The successive sets of acceptors that the model checker makes members. A single empty set means that all acceptors
-   * are always members.
+   * The membership changes to explore, as a list of member sets in the order in which they take effect. A list with one
+   * empty set means that the membership never changes and includes all acceptors.
    */
   readonly memberSets: readonly (readonly number[])[];
   readonly maxStates: number;
@@ -84,7 +85,10 @@ export class ExploredWorld {
   readonly #bug: ExploredBug | undefined;
   #acceptors: AcceptorSide[] = [];
   #proposers: ProposerSide[] = [];
-  /** Every entry that was ever committed, with the lowest term whose leader committed it. */
+  /**
+   * Every log entry that was ever committed in the explored run. Each is stored with the earliest election term in
+   * which a leader committed it.
+   */
   #committed: readonly Committed[] = [];
   /** For each election term, the log that the term's leader had when it was elected. */
   #led: readonly Led[] = [];
@@ -94,7 +98,7 @@ export class ExploredWorld {
   #restarts = 0;
   /** The current safekeeper membership configuration, as stored by the control plane, which assigns its versions. */
   #configuration: Configuration;
-  /** Number of successive safekeeper member sets that the explored cluster has used so far. */
+  /** The progress of the membership changes: how many of the sets in `memberSets` the model checker has used so far. */
   #setCount = 1;
   #settledVersion = 0;
   /** True if an election has used a term above the model checker's limit. Such a state is not explored further. */
@@ -411,7 +415,9 @@ export class ExploredWorld {
           proposer.isEstablished = true;
           break;
         case 'added': // Nothing to do yet: the proposer connects to the newly added acceptor in a later step.
-        case 'create': // In the model checker, every acceptor (safekeeper) has the timeline's log from the start.
+        // A request to create the timeline's log needs no action. In the model checker, every acceptor has that log
+        // from the start.
+        case 'create':
         case 'fenced':
         case 'retry':
         case 'stream':
@@ -493,7 +499,7 @@ export class ExploredWorld {
     this.#checkLeaders();
   }
 
-  /** Checks that each leader began with every entry that an earlier term committed. */
+  /** Checks that each leader, when it was elected, had every log entry that was committed in an earlier term. */
   #checkLeaders(): void {
     for (const { term, log } of this.#led) {
       this.#committed.forEach(({ entry, byTerm }, index) => {
@@ -520,7 +526,10 @@ function firstConfiguration({ acceptors, memberSets }: Bounds): Configuration {
   return { version: 0, members: Array.from({ length: acceptors }, (_, nodeId) => nodeId) };
 }
 
-/** Returns the proposer's peer index for an acceptor, or undefined if the acceptor is not one of its members. */
+/**
+ * Returns the position of the acceptor `nodeId` in the proposer's list of peers. Returns undefined if the proposer does
+ * not regard that acceptor as a member.
+ */
 function peerOf(machine: ProposerState, nodeId: number): number | undefined {
   for (let index = 0; index < machine.peerCount; index++) {
     const peer = machine.peer(index);

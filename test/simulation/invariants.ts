@@ -55,9 +55,9 @@ export class Invariants {
    * `log` begins at the LSN LOG_START.
    */
   committed(proposer: string, term: number, log: Buffer, lsn: number, isStart: boolean): void {
-    // A leader's first commit must include everything that was committed in lower terms. Commits of higher terms are
-    // not checked, because a deposed leader can still commit the LSN at which its own term began, though nothing beyond
-    // it.
+    // Check that a leader's first commit includes everything that was committed in lower terms. Higher terms are
+    // exempt, because a deposed leader can make its first commit late. That commit reaches only the LSN at which its
+    // own term began, so it can be behind what newer leaders have committed.
     for (const [other, endLsn] of isStart ? this.#committedIn : []) {
       this.check(other >= term || lsn >= endLsn, `${proposer} starts at ${lsn}, ${endLsn} was committed before`);
     }

@@ -30,7 +30,10 @@ export function makeRecord(previousStart: number, random: Random): Buffer {
 
 export interface LogEnd {
   readonly endLsn: number;
-  /** The LSN at which the last record starts. If `findEnd` found no record, this is its argument `previousStart`. */
+  /**
+   * The LSN at which the last complete log record starts. If `findEnd` found no record, it returns its `previousStart`
+   * argument here.
+   */
   readonly lastStart: number;
 }
 
@@ -80,7 +83,7 @@ export class RecordBoundaries implements BoundaryTracker {
     this.#boundaryLsn = startLsn;
   }
 
-  /** End of the last complete record. */
+  /** The LSN at which the last complete log record received so far ends. */
   get boundaryLsn(): number {
     return this.#boundaryLsn;
   }

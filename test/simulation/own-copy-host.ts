@@ -42,8 +42,8 @@ export interface OwnCopyResult {
   /** Number of times that the safekeeper had to catch up from a stopped compute's local WAL. */
   readonly broughtCount: number;
   /**
-   * Number of times that an earlier compute's lost WAL reappeared and was discarded as outdated, instead of being sent
-   * to the safekeeper.
+   * Number of times that an old compute's missing directory came back after the timeline had moved on. The WAL in that
+   * directory was then discarded, and not sent to the safekeeper.
    */
   readonly outdatedCount: number;
 }
@@ -119,8 +119,9 @@ class Host implements AcceptorWorld, ProposerWorld {
    */
   #nextMark: { readonly term: number | undefined } | undefined;
   /**
-   * The local WAL of an earlier compute. Its directory was missing, and an operator accepted the loss by removing the
-   * marker file for unsent WAL. The simulation may bring the WAL and the marker back later.
+   * The unsent WAL of an earlier compute whose directory went missing, saved so that the simulation can make it
+   * reappear later. Meanwhile, an operator has accepted the loss by deleting the marker file that records unsent WAL.
+   * That file reappears together with the WAL.
    */
   #older: { readonly markTerm: number; readonly copy: Copy } | undefined;
   /** True if an operator removed the marker file for a compute's unsent WAL, so that acknowledged WAL may be lost. */
@@ -289,8 +290,8 @@ class Host implements AcceptorWorld, ProposerWorld {
   }
 
   /**
-   * Simulates `OwnWal.bringBy` (compute/wal/own-wal.ts), which sends a compute's local WAL to the safekeeper through
-   * the given proposer.
+   * Sends the safekeeper the WAL that exists only in a stopped compute's directory, using the given proposer. This
+   * simulates `OwnWal.bringBy` in compute/wal/own-wal.ts.
    */
   *#bringBy(proposer: SimulatedProposer): Process {
     const step = this.#nextStep(proposer);

@@ -1,4 +1,7 @@
-/** A simulated safekeeper: the real acceptor on a simulated disk, with crashes and restarts. */
+/**
+ * A simulated safekeeper. It runs the real consensus state machine (`Acceptor`) on a simulated disk, and can crash and
+ * restart.
+ */
 import { Acceptor, type AcceptorAction, type AcceptorState, blankState } from '../../src/consensus/acceptor.ts';
 import { type Configuration, isMember, NO_CONFIGURATION } from '../../src/consensus/configuration.ts';
 import type { AcceptorMessage, TermHistory } from '../../src/consensus/messages.ts';
@@ -52,7 +55,7 @@ export interface AcceptorWorld {
   reply(from: SimulatedAcceptor, to: string, message: FromAcceptor): void;
   /** Returns the proposer connections that have completed the handshake with this acceptor and may still be open. */
   connectionsOf(acceptor: SimulatedAcceptor): Iterable<string>;
-  /** Called when an acceptor's log is created at a later LSN than LOG_START, where the simulated WAL begins. */
+  /** Called when an acceptor creates a log that lacks the oldest WAL, and so begins after LOG_START. */
   lateLog(acceptor: SimulatedAcceptor): void;
 }
 
@@ -81,8 +84,9 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * True if the acceptor is a member of its configuration and is allowed to vote. That requires that it durably has all
-   * WAL that it ever acknowledged, or has caught up after losing its disk.
+   * True if this acceptor is a voting member of the safekeeper configuration that it has stored. An acceptor that lost
+   * its disk can vote again only after it has caught up. Any other member must durably have all WAL that it ever
+   * acknowledged.
    */
   get isWhole(): boolean {
     const state = this.disk.durableState;
@@ -106,8 +110,9 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * The LSN at which another acceptor's lost log may be recreated: the first record boundary on this acceptor's disk,
-   * as in safekeeper/wal-cursor.ts. Undefined if this acceptor has no log, or no such boundary up to its commit LSN.
+   * The LSN at which a new log can begin for another acceptor that has lost its disk. It is the first record boundary
+   * on this acceptor's disk, as in safekeeper/wal-cursor.ts. Undefined if this acceptor has no log, or has no record
+   * boundary at or before its commit LSN.
    */
   get resumePoint(): number | undefined {
     const acceptor = this.#acceptor;
@@ -182,8 +187,8 @@ export class SimulatedAcceptor {
   prune(): void {
     const acceptor = this.#acceptor;
     if (acceptor === undefined) return;
-    // With the planted bug `prune-at-commit`, the term history is pruned up to one byte past the commit LSN. A term
-    // that begins exactly at the commit LSN is then wrongly treated as partly committed.
+    // The planted bug `prune-at-commit` prunes the term history one byte too far, past the commit LSN. If a term begins
+    // exactly at the commit LSN, it then wrongly appears to have committed WAL.
     acceptor.prune(acceptor.commitLsn + (this.#world.bug === 'prune-at-commit' ? 1 : 0));
   }
 
@@ -212,8 +217,9 @@ export class SimulatedAcceptor {
   }
 
   /**
-   * Creates an empty log for a membership change. Does nothing if the acceptor has a log, or has restarted since it
-   * reported `incarnation`.
+   * Creates an empty log on this acceptor, so that it can join the safekeeper membership. `incarnation` identifies the
+   * start of the acceptor that the caller last saw. Does nothing if the acceptor has restarted since then, or already
+   * has a log.
    */
   give(incarnation: string, state: AcceptorState): void {
     if (this.#isUp && this.#acceptor === undefined && incarnation === this.incarnation) this.#create(undefined, state);
@@ -236,8 +242,9 @@ export class SimulatedAcceptor {
     } else if (message.kind === 'resume') {
       const { resumePoint: lsn } = this;
       if (lsn === undefined) return;
-      // Offload the committed WAL before `lsn`, because the log that is recreated for another acceptor will begin at
-      // `lsn`. In the real system, the earlier WAL is already in the pageserver and the object store, or is not needed.
+      // The other acceptor's new log will begin at `lsn`, so copy the committed WAL before `lsn` to the simulated
+      // object store. The real system needs no such step: there, the earlier WAL is already in the pageserver and the
+      // object store, or is no longer needed.
       this.offload(Math.min(lsn, acceptor.commitLsn));
       this.#world.reply(this, connection, { kind: 'resume-reply', lsn });
     } else if (message.kind === 'read') {
@@ -312,8 +319,8 @@ export class SimulatedAcceptor {
           this.#world.trace(this.#name, () => `writes its control file: ${describeState(action.state)}`);
           this.disk.startPersist(action.state);
           this.#io(() => {
-            // The planted bug omits the directory's fsync after the control file is replaced, so a power cut may bring
-            // back the old control file.
+            // The planted bug `lost-control-file-rename` skips the fsync of the directory after the acceptor's control
+            // file is replaced. A power cut can then bring back the old control file.
             if (this.#world.bug !== 'lost-control-file-rename') this.disk.finishPersist(action.state);
           });
           break;

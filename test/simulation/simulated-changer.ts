@@ -104,8 +104,8 @@ function* change(name: string, isLast: boolean, world: ChangerWorld): Generator<
     }
     const isWhole = target.every((nodeId) => newcomers.includes(nodeId) || world.acceptor(nodeId).hasLog);
     if (found.newMembers === undefined && !isWhole) {
-      // Do not begin the membership change until every safekeeper that stays a member has the timeline's WAL. After the
-      // change, a small set of members would be unable to restore the WAL of a safekeeper that lacks it.
+      // Wait until every safekeeper that stays a member has the timeline's log, before beginning the membership change.
+      // Afterwards there could be too few members to rebuild a missing log.
       yield;
       continue;
     }
@@ -174,9 +174,10 @@ function newLog(world: ChangerWorld, configuration: Configuration): AcceptorStat
 }
 
 /**
- * Waits until a leader has settled the joint configuration, and then returns true. Returns undefined if a new member
- * has no log, so that the membership change must start over. Returns false after a timeout, or if another coordinator
- * has changed the configuration.
+ * Waits until a leader has settled the joint configuration, so that the final configuration can be set. Returns:
+ * - true once the joint configuration is settled;
+ * - undefined if a new member has no log, so that the membership change must start over;
+ * - false after a timeout, or if another coordinator has changed the configuration.
  */
 function* settle(
   world: ChangerWorld,

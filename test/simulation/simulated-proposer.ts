@@ -33,14 +33,20 @@ export interface ProposerWorld {
   readonly invariants: Invariants;
   readonly bug: Bug | undefined;
   readonly trace: Trace;
-  /** If true, acceptors remove old WAL. */
+  /** True if acceptors delete old WAL from their disks in this simulation run. */
   readonly removesWal: boolean;
   /** Opens a connection to an acceptor, replacing any earlier connection. */
   connect(proposer: SimulatedProposer, acceptor: number): string;
   send(connection: string, acceptor: number, message: ToAcceptor): void;
-  /** Called when the leader has settled a safekeeper configuration, so that another set of members may follow. */
+  /**
+   * Called when the leader reports that this version of the safekeeper membership is settled, which means that the next
+   * step of the membership change is safe.
+   */
   settled(proposer: SimulatedProposer, version: number): void;
-  /** Called when the proposer becomes leader, and again when it has committed the LSN at which its term begins. */
+  /**
+   * Called twice in a proposer's term: when it wins the election, and when a quorum has its log up to the LSN at which
+   * the term begins.
+   */
   advanced(proposer: SimulatedProposer): void;
 }
 
@@ -61,13 +67,13 @@ export class SimulatedProposer {
   /** The copy of its log that each simulated acceptor attached to its last vote. */
   readonly #images: Buffer[] = [];
   /**
-   * For each acceptor: a request to create its log that has not been sent yet. The request waits until another acceptor
-   * has reported the LSN at which that log can begin.
+   * For each acceptor that has lost its log: the pending request to create a new log. The proposer sends the request
+   * once another acceptor has reported the LSN at which the new log can begin.
    */
   readonly #creating: (CreateAction | undefined)[] = [];
   /**
-   * The simulated proposer's whole log. A real proposer would not have the part below `#memoryStart` in memory. To send
-   * that part, the simulated proposer therefore reads it from an acceptor instead of from this buffer.
+   * The simulated proposer's whole log. A real proposer keeps only recent WAL in memory, and fetches older WAL from an
+   * acceptor. The simulation does the same for WAL before `#memoryStart`, although this buffer has it.
    */
   readonly #log = Buffer.alloc(LOG_CAPACITY);
   #memoryStart = LOG_START;
@@ -167,8 +173,8 @@ export class SimulatedProposer {
     if (this.#stopped || peer < 0) return;
     this.#heardAt[peer] = this.#world.scheduler.now;
     this.#world.trace(this.name, () => `hears a${this.#nodeOf(peer)}: ${describe(message)}`);
-    // Skip the replies that carry WAL from an acceptor, or the LSN at which a lost log can be recreated. `deliverRead`
-    // and `deliverResumePoint` handle those.
+    // Ignore two kinds of reply here, because other methods handle them. `deliverRead` handles WAL that was read from
+    // an acceptor. `deliverResumePoint` handles the LSN at which a lost log can be recreated.
     if (message.kind === 'read-reply' || message.kind === 'resume-reply') return;
     if (message.kind === 'greeting-reply') {
       this.#perform(this.#state.greeted(peer, message));
@@ -196,8 +202,8 @@ export class SimulatedProposer {
   }
 
   /**
-   * Receives the LSN at which the lost log of the acceptor `peer` may be recreated, and asks that acceptor to create
-   * the log. Chooses the start LSN as proposer/proposer-peer.ts does.
+   * Asks the acceptor `peer`, which has lost its log, to create a new one. `lsn` is the start position that another
+   * acceptor has suggested for the new log. The final choice of the start position follows proposer/proposer-peer.ts.
    */
   deliverResumePoint(peer: number, lsn: number): void {
     const create = this.#creating[peer];

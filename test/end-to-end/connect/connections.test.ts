@@ -216,7 +216,8 @@ describe('clients can log in, select an endpoint, use TLS and cancel queries', (
       await ask(`host=${id}.db.example.com&hostaddr=127.0.0.1&sslmode=require&channel_binding=require`),
       /127\.0\.0\.1\|127\.0\.0\.1\|t$/,
     );
-    // Endpoint options also work when TLS hides them from the proxy.
+    // The startup parameter `options` must also select the endpoint on a TLS connection, where that parameter is
+    // encrypted.
     for (const options of [`endpoint=${id}`, `-c endpoint=${id}`, `-cproject=${id}-pooler -c work_mem=1MB`]) {
       assert.match(await ask(`sslmode=require&options=${encodeURIComponent(options)}`), /\|t$/, options);
     }

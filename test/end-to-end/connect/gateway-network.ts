@@ -165,7 +165,10 @@ export class GatewayNetwork implements AsyncDisposable {
     this.#cleanup.add(() => server.close());
   }
 
-  /** Starts an agent whose computes keep running after they are placed elsewhere, as on a partitioned host. */
+  /**
+   * Starts a fake compute agent with its gateway. The agent keeps serving an endpoint even after the control plane has
+   * moved it to another agent, as an agent on a partitioned host would.
+   */
   async #startAgent(name: string): Promise<void> {
     const socketPath = join(this.postgres.socketDir, '.s.PGSQL.5432');
     const running = (endpointId: string) =>
@@ -199,8 +202,8 @@ export class GatewayNetwork implements AsyncDisposable {
       ...{ host: HOST, port: 0, rpcHost: HOST, rpcPort: 0, log },
       identity: new Identity(await this.issuer.credentials('proxy', name)),
       libraryDirs: [this.postgres.socketDir],
-      // Leave Strata's admin role out of the Postgres roles that the proxy refuses. The tests can then check that the
-      // gateway also rejects a login as that role.
+      // Let the proxy pass logins as Strata's admin role, which it normally refuses. The tests can then check that the
+      // gateway rejects those logins by itself.
       refusedRoles: ['postgres'],
     });
     this.#cleanup.add(() => proxy.close());

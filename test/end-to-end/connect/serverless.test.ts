@@ -498,8 +498,9 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
   test('passwords are normalized as Postgres normalizes them, over HTTP and WebSocket', async () => {
     const passwords = [
       ...['soft\u00adhyphen', 'i\u2764\ufe0fpostgres', 'zero\u200bwidth', 'e\u0301\u00b2', '\u05d0\u00b2\u05d1'],
-      // Postgres does not normalize these passwords: empty result, unassigned code points, characters prohibited only
-      // before normalization, and mixed directions.
+      // Postgres uses the following passwords unchanged, because SASLprep normalization fails for them. The reasons are
+      // an empty result, unassigned code points, characters that are prohibited only before normalization, and mixed
+      // right-to-left and left-to-right text.
       ...['\u00ad', 'm\u00b2\u{1f600}', '\u1d2c', 'a\u0340', '\u05d0\u00aa\u05d1', '\u05d0\u00b2'],
     ];
     const as = (role: string, password: string) => changed({ username: role, password: encodeURIComponent(password) });

@@ -158,7 +158,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
 
   test('an idle connection keeps its endpoint awake until the client disconnects', async () => {
     const client = await platform.connect();
-    // Use the application name of Strata's own sessions. The session must still count as a client.
+    // Give this client the `application_name` of Strata's own sessions. The client must still keep the endpoint awake.
     await client.query("SET application_name = 'strata_admin'");
     await client.query("SET work_mem = '5MB'; CREATE TEMPORARY TABLE mine AS SELECT 7 AS n; LISTEN news");
     await client.query({ name: 'prepared', text: 'SELECT n FROM mine' });

@@ -1,6 +1,6 @@
 /**
- * Tests waking an endpoint. A wake starts Postgres before the election has determined where the branch's WAL ends, so
- * it must notice if the kept cache turns out to be outdated.
+ * Tests waking an endpoint. A wake starts Postgres on the kept cache early, before the proposer's election has
+ * determined where the branch's WAL ends. The wake must therefore detect afterwards if that cache was outdated.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';

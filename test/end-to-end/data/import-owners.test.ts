@@ -1,6 +1,7 @@
 /**
- * Tests ownership after `strata import --pgdata`. Project owners can use the objects of the cluster's former bootstrap
- * superuser, and other roles gain no privileges.
+ * Tests who owns the objects of a cluster after `strata import --pgdata`. Project owners must be able to use the
+ * objects that belonged to the cluster's bootstrap superuser. The import must give no other Postgres role new
+ * privileges.
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
@@ -54,8 +55,9 @@ const REFERENCES = `
    WHERE pktable = 'pg_authid'::regclass AND fktable::text NOT IN ('pg_auth_members', 'pg_db_role_setting')`;
 
 /**
- * Matches the only catalog rows that are allowed to refer to Strata's own Postgres role after an import. A range type's
- * constructors always belong to the bootstrap superuser, and Strata itself creates the view in `neon_local_pg`.
+ * After an import, no catalog row should refer to Strata's own Postgres role. This pattern matches the two exceptions.
+ * One is the constructors of a range type, which always belong to the bootstrap superuser. The other is the view that
+ * Strata itself creates in `neon_local_pg`.
  */
 const EXPECTED = /^pg_proc\|function span|^pg_type\|type neon_local_pg\./;
 

@@ -262,8 +262,8 @@ describe('the pageserver reports which pages and tables have changed', () => {
     const endpoint = endpoints.find((each) => each.branch_id === id)!.id;
     await platform.cli(['endpoints', 'suspend', endpoint]);
     const numbers = await platform.cliJson<Side>(['branches', 'changes', 'side', '--no-wake']);
-    // This branch is suspended, so its changed tables are named by the parent's running compute. That compute knows
-    // only the tables that existed at the branch point.
+    // The command must not wake this suspended branch, so it looks up table names on the parent's running compute. That
+    // compute knows only the tables that existed at the branch point. A newer table is reported by its file number.
     assert.deepEqual(names(numbers), ['public.quiet']);
     assert(numbers.tables.some(({ name, notes }) => /^file \d+$/.test(name) && notes.includes('new')));
     const after = await platform.cliJson<{ id: string; current_state: string }[]>(['endpoints', 'list']);

@@ -13,8 +13,9 @@ const key = (body: string): string =>
   `CREATE OR REPLACE FUNCTION s1.key(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$ SELECT ${body} $$`;
 
 /**
- * The test's schema, `s1`. The owner of its tables cannot create objects in it. The table `members` calls `key()` only
- * from the body of a PL/pgSQL function, so Postgres records no dependency on `key()`.
+ * The SQL that creates the test's schema, `s1`. It has two difficulties for a merge. The owner of the tables cannot
+ * create objects in the schema. Also, Postgres records no dependency of the table `members` on `key()`, because the
+ * table calls it only through the body of a PL/pgSQL function.
  */
 const SCHEMA = `CREATE SCHEMA s1; CREATE ROLE clerk; GRANT clerk TO current_user; GRANT ALL ON SCHEMA s1 TO clerk;
   ALTER ROLE clerk SET search_path = s1; CREATE TYPE s1.tier AS ENUM ('pro'); ${key('lower($1)')};

@@ -5,8 +5,8 @@
 import type { Client } from 'pg';
 
 /**
- * The values in a database's tables, as text, keyed by schema, table OID and column number. Column number 0 stands for
- * the text of entire rows.
+ * All values in a database's tables, as text, grouped by column. A key consists of the schema, the table's OID and the
+ * column number. The entry for column number 0 has each entire row as one text value.
  */
 export type StoredValues = ReadonlyMap<string, readonly string[]>;
 

@@ -35,8 +35,8 @@ async function fastForward(source: string, options: MergedInto = {}): Promise<vo
 }
 
 /**
- * Resolves once a fast-forward has checked that the target has no changes. The sign of that is a temporary copy of the
- * source, which the fast-forward creates next.
+ * Resolves once a running fast-forward merge has verified that its target has no changes. The merge's next step creates
+ * a temporary copy of the source branch, so this function waits for that copy to appear.
  */
 async function whenInspected(source: string): Promise<void> {
   const isStaged = async (): Promise<boolean> =>

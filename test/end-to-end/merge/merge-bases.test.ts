@@ -18,7 +18,10 @@ import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 
-/** How far the pageserver's clock is advanced, which is more than the retention period. */
+/**
+ * The test advances the pageserver's clock by this many seconds, so that all earlier history falls outside the
+ * retention period.
+ */
 const AGE_SECONDS = 8 * 24 * 3600;
 
 const scratch = mkdtempSync(join(tmpdir(), 'strata-merge-bases-'));
@@ -183,8 +186,9 @@ test('merges track renumbered IDs through a third branch and after a table is re
 
 const KEYS = [0, 1, 2, 3, 4, 5];
 /**
- * The expected contents of a branch. Each row has its value (null if deleted) and a version, `count`, which counts the
- * row's writes on all branches. A branch writes a row only if it has the row's latest version.
+ * The rows that the test expects on one branch. `value` is the row's value, or null if it is deleted. `count` is the
+ * row's version: a counter that all branches share and that each write of the row increments. The test writes a row
+ * only on a branch that has its latest version.
  */
 type Versions = readonly { readonly count: number; readonly value: string | null }[];
 

@@ -57,8 +57,8 @@ test('a conflict in one database blocks all databases, and each is resolved sepa
   assert.deepEqual(await names(), before);
   await platform.stop();
   await platform.start();
-  // One database can be merged alone. That merge uses the conflict resolution that was stored before the platform's
-  // restart.
+  // Merge only one of the branch's databases. The merge must use the conflict resolution that was stored before the
+  // platform restarted.
   await branches.merge('both', { db_name: 'stratadb' });
   assert.deepEqual(await names(), ['alone theirs', before[1]]);
   await branches.merge('both', { prefer: 'theirs' });

@@ -21,7 +21,8 @@ test("a merge keeps the grantors of a new role's memberships", async () => {
   await platform.psql(`CREATE TABLE wages (); CREATE ROLE leaver; CREATE ROLE temp; CREATE ROLE guest; CREATE ROLE lead;
     GRANT lead TO CURRENT_USER`);
   await branches.create('roles');
-  // The role `deputy` has no privilege on any object, so the merge does not create it in the target.
+  // The new role `deputy` grants memberships here, but has no privilege on any object. The merge therefore does not
+  // create `deputy` in the target branch.
   await branches.run(
     'roles',
     `CREATE ROLE payroll; CREATE ROLE deputy CREATEROLE; GRANT deputy, payroll TO CURRENT_USER; GRANT payroll TO leaver;

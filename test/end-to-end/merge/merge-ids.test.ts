@@ -1,4 +1,7 @@
-/** Tests that the new rows of two branches keep distinct IDs, through renumbering or disjoint sequence ranges. */
+/**
+ * Tests that a merge keeps the IDs distinct when both branches have inserted rows. Either the merge renumbers the rows,
+ * or the branches use disjoint sequences.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
@@ -48,8 +51,8 @@ test('later merges recognize renumbered rows while the source still has their ol
   assert.deepEqual(await merged('main', back), ['renumbered posts']);
   await branches.run('posting', 'ALTER TABLE posts DROP pinned, DROP stars, DROP shown');
 
-  // Later merges remember which rows were given new IDs, so they need no `renumber` rule. That holds even if the branch
-  // `posting` inserts a row with the same ID that a merge assigned to another row in `main`.
+  // Check that later merges need no `renumber` rule, because they remember which rows were given new IDs. Include a
+  // hard case: the branch `posting` inserts a row with an ID that an earlier merge assigned to another row in `main`.
   const taken = await branches.run('main', "SELECT id FROM posts WHERE title = 'b'");
   await branches.run('posting', `UPDATE posts SET title = 'c'; INSERT INTO posts VALUES (${taken}, 'd')`);
   for (const title of ['c', 'd']) await remark('posting', title);

@@ -102,7 +102,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     client.query('ALTER DATABASE billing SET commit_delay = 100000; ALTER DATABASE billing SET commit_siblings = 0'),
   );
   await branches.create('killed');
-  // The quick test suite kills the merge only at the steps around its decision to commit.
+  // Without STRATA_TEST_ALL, save time by killing the platform only at the steps around the merge's decision to commit.
   for (const { when, reached, isMerged, stallsAt } of testsAll ? KILLS : KILLS.slice(2, 5)) {
     for (const database of DATABASES) {
       await branches.run(

@@ -34,7 +34,10 @@ const DROPPED_BUT_WRITTEN = /dropped in the \w+ branch, but its \w+ changed|^upd
 /** Describes a merge in which one side only migrates, and the other only writes rows. */
 interface Migration {
   readonly side: MergeSide;
-  /** The schemas in which the migration drops values that the other side wrote. */
+  /**
+   * The names of the test schemas in which one branch's migration drops a table or column that the other branch wrote
+   * to.
+   */
   readonly discarding: ReadonlySet<string>;
 }
 

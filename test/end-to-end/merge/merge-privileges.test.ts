@@ -221,9 +221,9 @@ test("a merge runs each schema change that calls functions as the object's owner
     ),
     'looked|temp|t|7\nwages|temp|f|7',
   );
-  // The merge must report a conflict for this view, because a merge runs user code only with the privileges of one
-  // owner. Parsing the view's array literal would run the domain's check function with the combined privileges of all
-  // Postgres roles.
+  // The merge must report a conflict instead of creating this view. Parsing the view's array literal calls the domain's
+  // check function, which would run with the combined privileges of all Postgres roles. A merge must never run user
+  // code with more than one owner's privileges.
   await platform.psql(`CREATE VIEW bureau.texts AS SELECT '{1}'::bureau.number[] AS numbers`, asTemp(temps));
   const { conflicts } = await merge('temps', '--preview');
   assert.deepEqual(

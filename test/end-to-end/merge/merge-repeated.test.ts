@@ -15,8 +15,9 @@ const RUNS = {
 };
 
 /**
- * Row changes that either branch can make. `$` is replaced by a random number. The `%` after `=` or `+` is replaced by
- * the branch's number, 0 or 1, so that one branch changes only even IDs and the other only odd IDs.
+ * Templates of the row changes that the two branches make. `$` is replaced by a random number. A `%` that follows `=`
+ * or `+` is replaced by the branch's number, 0 or 1. One branch therefore changes only even IDs and the other only odd
+ * IDs, so they never conflict.
  */
 const CHANGES = [
   'INSERT INTO shared SELECT ($ * 100 + i) * 2 + %, NULL, i FROM generate_series(1, 20) AS i ON CONFLICT DO NOTHING',

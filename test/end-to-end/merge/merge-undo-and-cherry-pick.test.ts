@@ -157,7 +157,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
   await add('main', 1);
   await add('liked', 1, 'id <> 2');
-  // This subtraction returns row 2 of the source to the value that it has in the merge base.
+  // Subtract the earlier increment, so that row 2 of the source branch has the same value as in the merge base again.
   await add('liked', -5, 'id = 2');
   assert.equal(await after('liked'), '17 11 3');
   await add('main', 100);

@@ -52,8 +52,8 @@ test('a merge combines the row changes of both branches cell by cell', async () 
   );
   // This INSERT must not fail: after the merge, the sequence must return an ID that neither branch has used.
   await platform.psql('INSERT INTO orders (customer, total) VALUES (1, 1)', main);
-  // Repeating a merge changes nothing. The state that was merged becomes the merge base of the next merge, in either
-  // direction.
+  // Repeating a merge must change nothing. After a merge, the source's merged state is the new merge base, for later
+  // merges in either direction.
   assert.match((await platform.cli(['branches', 'merge', 'dev'])).stdout, /main already has all changes from dev/);
   await platform.psql("UPDATE customers SET name = 'later' WHERE id = 2", main);
   await platform.psql("UPDATE customers SET name = 'later too' WHERE id = 3", dev);

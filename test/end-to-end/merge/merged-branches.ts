@@ -58,7 +58,8 @@ export class MergedBranches {
   }
 
   /**
-   * Runs the SQL `meanwhile`, then restores the branch to the LSN before it. The branch continues on a new timeline.
+   * Runs the SQL in the argument `meanwhile` on a branch, and then discards its effects by restoring the branch to the
+   * preceding LSN. The restore moves the branch to a new timeline.
    */
   async restoreAfter(name: string, meanwhile: string): Promise<void> {
     const id = this.#ids.get(name);

@@ -1,6 +1,6 @@
 /**
- * Tests merges of two branches on which developers have each run a real migration tool. Both branches must merge
- * without options, and the tool must still work afterwards.
+ * Tests merging two branches whose schemas were each changed by a real migration tool. The merges must succeed without
+ * any merge options, and the tool must still be able to run migrations afterwards.
  */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
@@ -65,8 +65,9 @@ test('Django models added on two branches merge, and later migrations run', { sk
   const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
   assert.equal(next, 'item.add_item review.add_review');
 
-  // Django's content types and permissions still have different IDs on the branch `bob` than on `main`. Further merges
-  // must not change the content type IDs on `main`, because running application servers cache them.
+  // Check that further merges do not change the IDs of Django's content types on `main`, because running application
+  // servers cache those IDs. At this point, the branch `bob` still has different IDs for the same content types and
+  // permissions.
   const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
   const before = await contentTypes();
   pull('main', 'bob');

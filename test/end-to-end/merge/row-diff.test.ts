@@ -254,7 +254,9 @@ const RUNS = {
   numRuns: rounds(1, 3),
 };
 
-/** Statements for random histories. `$` is replaced by a random number. */
+/**
+ * The statements from which the test builds random sequences of changes to compare. `$` is replaced by a random number.
+ */
 const STATEMENTS = [
   'INSERT INTO random SELECT $ * 7 + i, md5($::text) FROM generate_series(1, 5) AS i ON CONFLICT DO NOTHING',
   "UPDATE random SET text = text || '+' WHERE id % 50 = $",

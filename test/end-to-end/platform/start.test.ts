@@ -118,7 +118,9 @@ describe('a started platform serves its API and CLI, and reports its status', ()
   });
 
   test('strata status shows the processes and WAL, as text and as JSON', async () => {
-    await platform.psql('SELECT 1'); // Use the branch first, because it has no WAL to report before its first use.
+    // The query above gives the branch some WAL. Before a branch's first use, `strata status` has no WAL to report for
+    // it.
+    await platform.psql('SELECT 1');
     assert.match((await platform.cli(['status'])).stdout, /pageserver/);
     assert.match(
       (await platform.cli(['status'])).stdout,

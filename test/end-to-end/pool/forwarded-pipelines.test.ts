@@ -1,7 +1,8 @@
 /**
- * Sends random message pipelines to a read-only endpoint that forwards writes. The responses must equal those of the
- * primary, whichever compute runs each statement. A write may be rejected only if the client has already read in the
- * transaction or has received part of the response.
+ * Tests write forwarding by sending random pipelines of protocol messages to a read-only endpoint. The responses must
+ * equal those that the primary gives, whether a statement runs on the replica or is forwarded. The pool is allowed to
+ * reject a write in only two cases: the client has already read in the same transaction, or has already received part
+ * of the response.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';

@@ -191,8 +191,9 @@ async function outcome(client: Client, statements: readonly string[], queryMode?
 }
 
 /**
- * Asserts that each script has the same outcome as in a session on the primary. A script with several statements in one
- * Query runs only with the simple protocol.
+ * Runs each script on the forwarding read replica and on the primary, and asserts that the outcomes are equal. Scripts
+ * run with both the simple and the extended protocol. A script that has several statements in one string runs only with
+ * the simple protocol.
  */
 async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promise<void> {
   const primary = await platform.connect();
@@ -201,9 +202,9 @@ async function assertLikePrimary(scripts: readonly (readonly string[])[]): Promi
       const isSimple = statements.some((text) => !text.startsWith('DO') && text.includes(';'));
       for (const queryMode of isSimple ? [undefined] : [undefined, 'extended' as const]) {
         const expected = await outcome(primary, statements, queryMode);
-        // Make the client commit an empty transaction on the primary. The pool lets a client read its own writes, so
-        // the client's next read waits until the replica has replayed all earlier WAL. That includes the writes of the
-        // session `primary`.
+        // Make the replica catch up with the writes that the session `primary` has just made. To do so, the pooled
+        // client commits an empty transaction on the primary. The pool then delays that client's next read until the
+        // replica has replayed all WAL up to that commit.
         await client.query('BEGIN READ WRITE; COMMIT');
         assert.equal(await outcome(client, statements, queryMode), expected, `${queryMode}: ${statements.join(' | ')}`);
       }
@@ -331,7 +332,8 @@ test('a statement that has contacted another server is not executed again on the
   await platform.psql('CREATE EXTENSION dblink; CREATE TABLE calls (n int)');
   const call = `dblink_exec('${platform.connectionString}', 'INSERT INTO calls VALUES (1)')`;
   await withClient(async (client) => {
-    // After this commit on the primary, the client's next read waits until the replica has the dblink extension.
+    // Make sure that the replica has the dblink extension. After a client commits on the primary, the pool delays its
+    // next read until the replica has caught up.
     await client.query('BEGIN READ WRITE; COMMIT');
     await assert.rejects(client.query(`SELECT ${call}, mark()`), { code: '25006', hint: /another server|dblink/ });
   });

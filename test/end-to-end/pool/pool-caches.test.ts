@@ -169,8 +169,9 @@ test('a Query message before Sync leaves no open transaction for the next pooled
     const { type } = (await session.next())!;
     if (type === 'Z' || type === 'E') ends.push(type);
   }
-  // Postgres 18 and 19 do not commit the INSERT if a Query message precedes the Sync. The client must get an error
-  // exactly if the INSERT was not committed.
+  // Check that the response matches the outcome: the client must get an error if and only if the INSERT was not
+  // committed. The outcome depends on the version. Postgres 18 and 19 do not commit the INSERT if a Query message
+  // precedes the Sync.
   const isCommitted = ends[1] === 'Z';
   assert.ok(isCommitted || postgres.installation.pgVersion >= 18);
   await admin.query("BEGIN; SET LOCAL lock_timeout = '30s'; LOCK visits; COMMIT");
@@ -187,7 +188,8 @@ test('pooled clients share plans if only timeouts, application names or custom s
     const settings = `SET app.tenant = ${n}; SET statement_timeout = '${n}h'; SET application_name = 'app${n}'`;
     planTimes.push(await playPooled([settings, 'SELECT first()::text']));
   }
-  // Ignore the first client, which may have reused the plans of an earlier test.
+  // All clients must see the same planning time, which shows that they shared one plan. Ignore the first client,
+  // because its backend can still have query plans from an earlier test.
   assert.equal(new Set(planTimes.slice(1)).size, 1);
 });
 

@@ -145,8 +145,9 @@ test('the pool prepares a statement again if a new table shadows the one it refe
 test("a pooled client cannot use or close another client's prepared statement", async (context) => {
   const [owner, other] = (await begin(context, 2)) as [TwinSession, TwinSession];
   await owner.run([parse('mine', 'SELECT $1::int'), SYNC, bind('mine'), SYNC]);
-  // Compute the name that the pool gave the `owner` session's prepared statement on the server. The pool runs in this
-  // process and numbers statements consecutively, so the number in that name is one less than that of a new statement.
+  // Guess the server-side name of the prepared statement of the session `owner`, so that the other client can try to
+  // use it. The pool runs in this process and numbers these names consecutively. So create one more `Statement`, and
+  // subtract one from the number in its name.
   const name = new Statement(Buffer.alloc(3)).name.replace(/\d+$/, (next) => String(Number(next) - 1));
   other.pooled.send(Buffer.concat([close(name), bind(name, '1'), EXECUTE, SYNC]));
   assert.equal(typesOf(await other.pooled.until(1)), '3EZ');
@@ -206,7 +207,8 @@ test('a cancelled COPY, and a query during COPY, leave the pool intact', async (
   client.pooled.send(Buffer.concat([copyData('2\n'), copyData('3\n'), COPY_DONE, SYNC]));
   assert.match((await client.pooled.until(1))[0]!.payload.toString(), /\0C57014\0/);
   client.pooled.send(query('SELECT 1'));
-  // Skip a possible extra ReadyForQuery. The first Sync gets one if the cancel request arrived before that Sync.
+  // Skip ahead to this query's CommandComplete, because an extra ReadyForQuery can precede it. That happens if Postgres
+  // received the cancel request before the Sync that was sent with the COPY command.
   await skipUntil(client.pooled, 'C');
   await client.pooled.until(1);
   rude.pooled.send(start);

@@ -1,7 +1,8 @@
 /**
- * A pooled client keeps its session state, however it was changed, and another client sees none of it. Each script runs
- * through a pool of one connection and on direct connections. After every statement, a second client takes the
- * connection and inspects its own session.
+ * Tests that a pooled client keeps its session state, whichever way it set that state, and that no other client sees
+ * the state. Each test script runs twice for comparison: through a pool with one server connection, and on direct
+ * connections. After every statement, a second client inspects its own session. In the pool, that client reuses the
+ * first client's server connection.
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
@@ -56,8 +57,9 @@ async function connect(isPooled = true): Promise<Client> {
   return client;
 }
 
-// Keep one client connected, so that the pool stays open. An open pool makes the next client wait until a terminated
-// backend has exited. Otherwise that client could exceed the connection limit.
+// Keep one idle client connected for the whole file, so that the pool is not closed between tests. While the pool
+// exists, it waits for a terminated backend to exit before it opens a new one. Otherwise a new backend could exceed the
+// connection limit.
 await connect();
 
 type Step = string | QueryConfig;

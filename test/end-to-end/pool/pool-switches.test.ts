@@ -1,7 +1,8 @@
 /**
- * Backends switch between pooled clients at random. Some clients use a trigger to leave every kind of state in their
- * sessions. The others inspect that state, and each must see the same as on a direct connection that ran the same
- * statements. `STRATA_TEST_RUNS` is the number of switches to reach.
+ * Stress-tests the isolation of pooled sessions while backends switch between clients at random. One group of clients
+ * sets every kind of session state, from inside a trigger. A second group inspects its own sessions. Each client of
+ * that group must see the same state as a direct connection that ran the same statements. `STRATA_TEST_RUNS` sets how
+ * many switches the test waits for.
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
@@ -30,8 +31,8 @@ const LEFT = [
 ];
 
 /**
- * A statement that the clients run only rarely, because it slows the test down. Its temporary table makes the pool
- * close the server connection and open a new one.
+ * A statement that leaves a temporary table in the session. The test's clients run it only rarely, because it is slow:
+ * the pool must close that server connection and open a new one.
  */
 const LEFT_SELDOM = 'CREATE TEMP TABLE secrets AS SELECT 1 AS n';
 

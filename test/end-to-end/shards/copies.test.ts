@@ -122,7 +122,8 @@ test('a branch has each reference table write and each DDL on all shards or on n
     for (let round = 0; round < rounds(2, 10); round++) {
       await sleep(100 + Math.random() * 100);
       ids.push(await createBranch());
-      // Branch at the time of the home shard's commit, when the other shard has only prepared the transaction.
+      // Create a branch in the middle of a two-phase commit. At the time of the home shard's last commit, the other
+      // shard had only prepared that transaction.
       const point = await api<HistoryPoint>('GET', `${project}/branches/${mainId}/point`);
       await sleep(100);
       ids.push(await createBranch({ parent_timestamp: point.last_commit_at }));

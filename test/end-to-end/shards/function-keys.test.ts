@@ -100,8 +100,8 @@ async function copy(table: string, key: number, inTrigger: string): Promise<void
 }
 
 /**
- * Ways to fire the trigger function `run` in a statement or transaction that uses several shard keys. Each fires it for
- * a row with the shard key `key`, and makes it execute the SQL `inTrigger`.
+ * Test cases in which a trigger fires within a statement or transaction that spans several shard keys. Each case fires
+ * the trigger function `run` for a row with the shard key `key`. The trigger then executes the SQL in `inTrigger`.
  */
 const FOR_SEVERAL_KEYS: Record<string, (key: number, inTrigger: string) => Promise<unknown>> = {
   COPY: (key, inTrigger) => copy('notes', key, inTrigger),

@@ -17,7 +17,8 @@ export const LEDGER = `
 export const LEDGER_INIT = 'shards init --key tenant_id --reference rates'.split(' ');
 
 /**
- * The statements of one test payment. They change every account, so a partial commit is visible in any shard layout.
+ * The SQL of the test's "payment" transaction. It updates every account, so that it spans all shards in any shard
+ * layout, and a partial commit is detectable.
  */
 const PAYMENT = TENANTS.map(
   (tenant) => `UPDATE accounts SET balance = balance + 1 WHERE tenant_id = ${tenant};

@@ -157,8 +157,8 @@ test('a running read completes although undoing a split removes its shard', asyn
 });
 
 /**
- * The steps at which the test pauses a shard split, and the undoing of a split. The last step of each comes after the
- * new shard layout was stored.
+ * The steps at which the test pauses a shard layout change to inject a fault. One list is for a split, and one for
+ * undoing a split. At the last step of each list, the new layout has already been stored.
  */
 const STEPS = {
   split: ['drainWrites', 'adopt', 'drainReads', 'drainReads assign'],
@@ -191,8 +191,8 @@ for (const kind of ['split', 'undo'] as const) {
           else if (victim === 'platform') await shop.platform.killEverything();
           else if (victim === 'source') await shop.killCompute((path) => path.includes(sourceId));
           else await shop.killCompute((path) => path.includes(homeId) === (kind === 'undo'));
-          // Wait for new commits before the split or undo continues. The clients thereby wake the killed compute, and
-          // can write to it during the change.
+          // Keep the split or undo paused until the clients have committed again. Their writes wake the killed compute,
+          // which tests writes to it in the middle of the layout change.
           if (victim === 'source' && !step.endsWith('assign')) await ledger.progress();
         });
         if (victim === 'platform') await shop.platform.start();

@@ -242,7 +242,7 @@ test('undoing the splits brings all rows back to one shard', async () => {
   await platform.cli(['shards', 'remove']);
   const whole = await platform.connect(direct);
   assert.deepEqual(await rows('SELECT count(*), sum(total), (SELECT count(*) FROM notes) FROM orders', [], whole), [
-    // With psql installed, the COPY test above has run and added 12 more orders.
+    // The earlier COPY test runs only if psql is installed, and then adds 12 orders.
     noPsql ? ['12', '792', '12'] : ['24', '876', '12'],
   ]);
   await whole.end();

@@ -10,9 +10,9 @@ import { TwinDatabases } from './twin-databases.ts';
 
 const KEYS = [1, 2, 3, 4, 5, 6];
 /**
- * The test's schema. The initial rows of `rules` and `secrets` have values on which the test's statements raise errors.
- * The rows are corrected after the split. The bad values then remain only in the outdated copies that the split left on
- * the old shard, which no statement must evaluate.
+ * A schema for checking that statements never evaluate the outdated row copies that a shard split leaves on the old
+ * shard. The initial rows of `rules` and `secrets` have values that make the test's statements raise errors. The test
+ * corrects those rows after the split, so that only the outdated copies still have the bad values.
  */
 const SCHEMA = `
   CREATE TABLE rules (k int NOT NULL, n int, pattern text, flag jsonb);
@@ -99,8 +99,8 @@ test('partitions are created, attached, written, detached and moved as on one Po
       twin,
       'SET strata.scatter = on',
       'UPDATE events SET day = 2 WHERE k = :k AND day = 15 RETURNING tableoid::regclass',
-      // This must succeed although the default partition still has rows in the new range. They are outdated copies that
-      // the shard split left behind.
+      // Creating this partition must succeed, although the default partition still stores rows in its range. Those rows
+      // are only outdated copies that the shard split left behind.
       'CREATE TABLE middle PARTITION OF events FOR VALUES FROM (10) TO (20)',
       'CREATE TABLE late (what text, day int NOT NULL, k int NOT NULL)',
       "INSERT INTO late VALUES ('before', 20, :k)",

@@ -20,8 +20,8 @@ let round = 100;
 interface Work {
   write(client: Client): Promise<unknown>;
   /**
-   * Returns a query whose result is 1 if the effect of `write` is visible on the shard that owns the shard key value
-   * `tenant`, and otherwise 0.
+   * Returns a query that checks whether `write` took effect on one shard: the shard that owns the shard key value
+   * `tenant`. The query returns 1 if so, and otherwise 0.
    */
   count(tenant: number): string;
 }
@@ -99,8 +99,8 @@ async function holdCommit(client: Client, isDecided: boolean, disturb: () => Pro
       const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
       const untilCommitted = (timeoutMs?: number) =>
         waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
-      // If the home shard has not committed after five seconds, resume the second shard's paused backend. A router that
-      // is short of CPU may still be waiting for that backend's response.
+      // Avoid waiting forever on a slow machine. The router may not have received the second shard's response before
+      // that shard's backend was paused. So resume that backend if the home shard has not committed after five seconds.
       await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
     }
     await disturb();
@@ -184,9 +184,11 @@ test('the home shard prunes two-phase commit decisions, except those that a shar
   const [home, other] = await Promise.all([0, 2].map((index) => shop.platform.connectAdmin(shards[index]!.endpointId)));
   const count = async (client: Client, from: string) =>
     Number((await client.query(`SELECT count(*) FROM ${from}`)).rows[0].count);
-  // Simulate a router that died during a two-phase commit, after the home shard stored the commit decision. The
-  // platform's next periodic check deletes old decisions, but does not yet treat the prepared transaction as abandoned.
-  // It must keep this transaction's decision, so that the transaction can be committed later.
+  // Simulate a router that died during a two-phase commit, after the home shard stored the commit decision. The other
+  // shard is left with a prepared transaction.
+  //
+  // The platform periodically deletes old decisions. On its next pass, the prepared transaction is still too recent to
+  // count as abandoned. That pass must keep the transaction's decision, so that a later pass can commit it.
   await home!.query(`BEGIN; INSERT INTO strata_shards.commits SELECT 'strata shards ' || generate_series(1, 100)`);
   await other!.query(
     `BEGIN; INSERT INTO public.journal VALUES (${shards[2]!.tenant}, -1); PREPARE TRANSACTION 'strata shards 7'`,

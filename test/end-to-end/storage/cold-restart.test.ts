@@ -59,7 +59,8 @@ describe('a compute that restarts without its local files has all committed data
     await platform.psql('UPDATE v SET n = n + 1 WHERE id % 5 = 0');
     await platform.psql('DELETE FROM v WHERE id > 15000');
     await platform.psql('VACUUM v');
-    // Commit a transaction to flush VACUUM's WAL. VACUUM writes no commit record, so the restart could lose its WAL.
+    // Commit a transaction, so that Postgres flushes the WAL that VACUUM wrote. VACUUM has no commit record of its own,
+    // so the restart could otherwise lose that WAL.
     await platform.psql('CREATE TABLE flushed ()');
     const queries = [
       'SELECT count(*), sum(n), sum(id) FROM v',

@@ -48,7 +48,7 @@ export async function survivesEmptyDisk(platform: TestPlatform): Promise<void> {
   assert.deepEqual([await platform.psql(SUM), await platform.psql(SUM, dev), await platform.psql(SUM, dev2)], sums);
   await platform.cli(['branches', 'create', '--name', 'before', '--at', oldLsn]);
   assert.equal(await platform.psql(SUM, await connectionString(platform, 'before')), oldSum);
-  // The platform must accept new writes, and survive a second loss of the disk.
+  // Check that the platform accepts new writes, and that they survive when the pageserver's disk is lost a second time.
   await platform.psql("INSERT INTO orders VALUES (0, 'after')");
   const sum = await platform.psql(SUM);
   await waitUntil(() => isUploaded(platform), 'all is uploaded');

@@ -47,7 +47,9 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       const length = String(Math.max(1, bavail * bsize - leftBytes));
       execFileSync('fallocate', ['-l', length, join(ballast, String(readdirSync(ballast).length))], { stdio: 'pipe' });
     } catch {
-      fill(leftBytes + 65_536); // The platform used some space meanwhile, so retry with a smaller file.
+      // The allocation failed because the platform has used more disk space since it was measured. Retry with a smaller
+      // filler file.
+      fill(leftBytes + 65_536);
     }
     if (leftBytes === 0) untilFull(() => appendFileSync(join(ballast, '0'), Buffer.alloc(4096)));
   };

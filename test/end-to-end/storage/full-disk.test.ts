@@ -67,7 +67,9 @@ test("commits continue while one safekeeper's disk is full, and it catches up af
   const ballast = join(small, 'ballast');
   writeFileSync(ballast, Buffer.alloc(16 * 1024 * 1024));
 
-  await append(half, wal.endLsn); // The second half of the WAL is 40 MB, which does not fit on the small disk.
+  // The safekeeper with the small disk must now report that it is full, because the 40 MB of WAL just appended do not
+  // fit.
+  await append(half, wal.endLsn);
   await assert.rejects(status(), { code: 'unavailable', message: /disk is full/ });
   const [described] = (await client.walStatus()).filter((each) => each.timelineId === timelineId);
   assert.match(described?.failure ?? '', /disk is full/);

@@ -60,7 +60,10 @@ const SETTINGS = `synchronous_standby_names = 'strata_proposer'\nwal_sender_time
 const STANDBY_SETTINGS = 'hot_standby = on\nwal_receiver_status_interval = 1\nwal_retrieve_retry_interval = 100\n';
 const CATCH_UP_MS = 60_000;
 
-/** Runs the rounds of faults. Throws an AssertionError that describes any lost commit. */
+/**
+ * Injects random faults, such as crashes and network partitions, while clients commit through three safekeepers. Throws
+ * an AssertionError if an acknowledged commit is lost.
+ */
 export async function runFaults(options: FaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, withNamespaces = false } = options;
   const random = generator(seed);
@@ -220,8 +223,8 @@ async function restartPostgres({ primary, startPrimary, leader }: World, pauseMs
 }
 
 /**
- * Manages the primary's proposer. A replaced proposer is not told that it has been replaced, so that the new one must
- * fence it.
+ * Starts and replaces the primary's proposer. The old proposer is deliberately not told about its replacement. This
+ * tests that the new proposer deposes it through a higher election term.
  */
 class Leader {
   readonly #primary: Cluster;
@@ -275,8 +278,8 @@ class Leader {
     void started.closed.then(() => {
       if (this.#push === started) this.#isOver = true;
     });
-    // Close the old proposer only after a second. This gives the new proposer the chance to depose it through a higher
-    // term, if the old one can still reach a safekeeper.
+    // Keep the old proposer running for one more second, to test two competing proposers. If the old one can still
+    // reach a safekeeper, it then learns of the new proposer's higher term and is deposed.
     setTimeout(() => void before?.close(), 1_000).unref();
   }
 

@@ -62,8 +62,8 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
   }
 
   /**
-   * Asserts that a safekeeper whose WAL was rebuilt is allowed to vote and knows all three members of the
-   * configuration, before any proposer has connected.
+   * Checks a safekeeper right after its WAL was rebuilt, before any proposer has connected. It must already be allowed
+   * to vote, and its configuration must list all three safekeepers.
    */
   async function assertConfigured(): Promise<void> {
     const { timelineId, safekeeper, close } = await services();

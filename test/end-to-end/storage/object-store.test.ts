@@ -61,8 +61,9 @@ describe('a platform recovers its data from an object store in a directory', () 
     await platform.start(['--refill-object-store']);
     const isBack = async (): Promise<boolean> => isDeepStrictEqual(timelines(), before) && (await isUploaded(platform));
     await waitUntil(isBack, 'all is uploaded again', 60_000);
-    // `--refill-object-store` does not upload the WAL that was offloaded before the object store was lost, so run
-    // `scrub --repair` for it. Do not assert how much WAL is missing, because that depends on timing.
+    // Run `scrub --repair` to upload the WAL that was offloaded to the lost object store, because
+    // `--refill-object-store` does not upload that WAL again. The amount of missing WAL depends on timing, so the test
+    // does not check it.
     const repair = await platform.cli(['scrub', '--repair', '--sample', '0']);
     assert.doesNotMatch(repair.stdout, /^object (?!wal\/|store)/m);
     const { stdout } = await platform.cli(['scrub', '--sample', '50']);

@@ -69,11 +69,14 @@ interface Changed {
 }
 
 export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'> {
-  /** The faults to choose from. Defaults to all. */
+  /** The kinds of fault that the test can inject. Defaults to all kinds. */
   readonly choice?: readonly Fault[];
 }
 
-/** Runs the rounds of faults. Throws an AssertionError that describes any lost commit. */
+/**
+ * Injects one random fault per round into a platform with one safekeeper, while clients write. Throws an AssertionError
+ * if an acknowledged commit is lost.
+ */
 export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, choice = FAULTS } = options;
   const random = generator(seed);
@@ -311,8 +314,9 @@ class World {
       const path = join(directory, walFileName(1, lsn));
       if (!existsSync(path)) return;
       if (this.#random() >= retained) {
-        // Fill a lost WAL write with garbage only if it covers a whole disk sector. The sector in which the last flush
-        // ended already has zeros on disk after that position, so a lost write must leave zeros there.
+        // Choose what the simulated power cut leaves in place of this unflushed WAL. A whole sector can become zeros or
+        // garbage. A partly flushed sector can only have zeros after the flushed part, because the last flush wrote
+        // zeros there.
         const isOther = lsn % SECTOR_BYTES === 0 && this.#random() < 0.5;
         const file = openSync(path, 'r+');
         writeSync(file, Buffer.alloc(nextLsn - lsn, isOther ? 0xa5 : 0), 0, nextLsn - lsn, lsn - segmentStart(lsn));
@@ -322,7 +326,10 @@ class World {
     }
   }
 
-  /** Returns the end of the WAL that is known to be flushed, and the end of the last complete record. */
+  /**
+   * Scans the compute's local WAL and returns two LSNs. `flushedLsn` is the position up to which the WAL must have been
+   * flushed, judging by the acknowledged commits. `endLsn` is the end of the last complete record.
+   */
   #ends(directory: string): { flushedLsn: Lsn; endLsn: Lsn } {
     let flushedLsn = this.#flushedLsn;
     const reader = new WalReader(flushedLsn, this.#pgVersion);

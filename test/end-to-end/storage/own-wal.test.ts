@@ -164,8 +164,9 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
     const signal = (type: string, name: string): void => {
       for (const row of rows) if (row.backend_type === type) process.kill(row.pid, name);
     };
-    // Pause two Postgres processes. Pausing the backend of the platform's own session makes the branch request last
-    // until the suspend ends that session. Pausing the checkpointer delays Postgres' exit.
+    // Make the branch request overlap with the suspend, by pausing two Postgres processes. The request uses the
+    // platform's own session, so pausing that session's backend blocks the request until the suspend ends the session.
+    // Pausing the checkpointer delays Postgres' exit.
     signal('checkpointer', 'SIGSTOP');
     signal('client backend', 'SIGSTOP');
     const created = platform.api('POST', `/projects/${project.id}/branches`, { branch: {} });

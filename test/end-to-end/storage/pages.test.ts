@@ -43,14 +43,15 @@ const PG_VERSION: PgVersion = 17;
 const SCALE = Number(process.env['STRATA_TEST_PAGES_SCALE'] ?? 1);
 const TRANSACTIONS = Number(process.env['STRATA_TEST_PAGES_TRANSACTIONS'] ?? 150);
 /**
- * The test compares the last WAL image of each page with the pageserver's page. To check reads at past LSNs, it also
- * compares every Nth earlier image, where N is this value.
+ * The sampling interval for checking reads at past LSNs. The WAL has many images of each page. The test compares the
+ * newest image with the pageserver's page, and also one in every `PAST_EVERY` older images.
  */
 const PAST_EVERY = 20;
 const SPGIST_METAPAGE = 0;
 /**
- * Offset of the list of pages with free space in an SP-GiST metapage. The list is not WAL-logged, so comparisons ignore
- * it. It follows the magic number in SpGistMetaPageData (src/include/access/spgist_private.h).
+ * Byte offset of the list of pages with free space in an SP-GiST metapage. The list follows the magic number in
+ * SpGistMetaPageData (src/include/access/spgist_private.h). Page comparisons ignore the list, because Postgres does not
+ * write it to the WAL.
  */
 const SPGIST_LAST_USED_AT = PAGE_HEADER_BYTES + 4;
 const SPGIST_LAST_USED_END = SPGIST_LAST_USED_AT + 8 * 8;
@@ -182,8 +183,8 @@ describe("after a pgbench run, the pageserver's pages equal those of Postgres", 
           ]);
           const theirs = rows[0]!.page;
           const { spc, db, rel } = relation;
-          // Ask the pageserver for the page at the LSN in the header of Postgres' copy, if that is later than `endLsn`.
-          // A query may have pruned the page since `endLsn`.
+          // A query can have pruned the page in Postgres after `endLsn`. In that case, request the page from the
+          // pageserver at the later LSN in its header, so that the same versions are compared.
           const lsn = Math.max(endLsn, pageLsn(theirs));
           const ours = await pageserver.getPages(timeline.timelineId, { spc, db, rel, fork }, blk, 1, lsn);
           if (relation.rmid === RM_SPGIST && blk === SPGIST_METAPAGE) forgetLastUsedPages(ours, theirs);

@@ -116,8 +116,8 @@ test('scrub reports corrupt and missing WAL objects, and repairs them from the s
 });
 
 test('scrub finds a wrong page in a layer with valid checksums by replaying WAL', async () => {
-  // Suspend all endpoints, so that no new WAL arrives. Scrub would make the pageserver flush that WAL and rewrite the
-  // layer index, which this test alters.
+  // This test edits the timeline's layer index, so the pageserver must not rewrite that file. Suspend all endpoints to
+  // stop new WAL, because scrub would make the pageserver flush such WAL and rewrite the index.
   const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   for (const { id } of endpoints) await platform.cli(['endpoints', 'suspend', id]);
   await platform.cli(['branches', 'at']);
