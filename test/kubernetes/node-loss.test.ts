@@ -102,7 +102,7 @@ describe('no commit is lost when a Kubernetes node dies under load', () => {
     report('node with a compute lost, to the next commit', await lose('node1'), 's', 10);
   });
 
-  test('no commit is lost if a node dies with the active pod of every component', async () => {
+  test('no commit is lost if one node dies with the compute, pageserver and control plane', async () => {
     await arrange('node2', 'here');
     report('node with one pod of every role lost, to the next commit', await lose('node2'), 's', 15);
   });

@@ -60,7 +60,7 @@ test('the test selection check reports tests that no change selects, and stale p
   ]);
 });
 
-test('the quick suite check reports a missing file and an exceeded time budget', () => {
+test('the check of the npm test file list reports a missing file and too long a run time', () => {
   const tour = endToEnd('platform/tour');
   assert.match(quickSuiteViolations(files.filter((file) => file !== tour)).join(), /no file matches \S+tour.test.ts/);
   const durations = new Map([

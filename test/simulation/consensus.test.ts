@@ -63,7 +63,7 @@ const REGRESSION_SEEDS = [
   90_043,
 ];
 
-test("a safekeeper with recreated WAL keeps voting when the leader's term history is pruned", () => {
+test('a refilled safekeeper can still vote after the leader prunes its term history', () => {
   for (const seed of [15_077, 72_582, 78_896]) simulate(seed);
 });
 

@@ -219,7 +219,7 @@ describe('proxies reach computes through the gateways of the agents', () => {
     assert.deepEqual(computes.calls.slice(-2), [`suspend ${endpointId}`, `start ${endpointId}`]);
   });
 
-  test("two proxies' pools split the connection limit, and DROP DATABASE still succeeds", async () => {
+  test("two proxies' pools share one connection limit, and do not block DROP DATABASE", async () => {
     const clients: Client[] = [];
     for (const { port } of network.proxies) {
       for (let count = 0; count < 9; count++) clients.push(await network.connect({ ...ways().pooled, port }));
@@ -275,7 +275,7 @@ describe('proxies reach computes through the gateways of the agents', () => {
     return socket;
   }
 
-  test('a gateway rejects tokens issued for others, and endpoints that left its agent', async () => {
+  test('a gateway rejects a token meant for another service, and an endpoint that has moved', async () => {
     for (const claims of [{ scope: 'proxy' }, { scope: 'agent' }, { scope: 'door', node: 'agent-1' }] as const) {
       using gateway = await callGateway(claims);
       await assert.rejects(gateway.enter(), { code: 'forbidden' });
@@ -284,7 +284,7 @@ describe('proxies reach computes through the gateways of the agents', () => {
     await assert.rejects(former.enter(), { code: 'unavailable' });
   });
 
-  test("a gateway ticket allows one TLS connection, and no login as Strata's own role", async () => {
+  test("a gateway ticket is single-use, and allows no login as Strata's admin role", async () => {
     using gateway = await callGateway({ scope: 'door', node: 'agent-2' });
     const startup = encodeStartupPacket(new Map([['user', 'alice']]));
     const firstAnswer = async (ticket: Buffer, ...said: readonly Buffer[]): Promise<string | undefined> => {

@@ -174,7 +174,7 @@ describe('strata export writes a data directory that a plain Postgres starts fro
     assert.deepEqual(await amcheck(copy), []);
   });
 
-  test("the platform's own password does not work in an exported directory", async () => {
+  test("Strata's admin password cannot log in to a Postgres started from an export", async () => {
     const secrets = JSON.parse(readFileSync(join(platform.dataDir, 'secrets.json'), 'utf8')) as {
       adminPassword: string;
     };

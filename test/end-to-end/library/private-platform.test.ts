@@ -56,7 +56,7 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test('eight processes share one platform, build a test template once, and share its error', async (t) => {
+test('eight processes on one platform build a test template once, and all see a failure', async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
@@ -239,7 +239,7 @@ test('one platform serves several Postgres versions', { skip: unlessAll }, async
   assert.equal((await db.diff()).tables[0]!.deleted, 1);
 });
 
-test('no process of the test platform remains after the last test runner is killed', async (t) => {
+test("the library's private platform exits after the last process using it is killed", async (t) => {
   const runner = await startWorker(t, { dataDir });
   assert.match(await tell(runner, 'contested'), /^built by/);
   await strata.close();

@@ -47,7 +47,7 @@ function script(code: string): string[] {
   return ['--input-type=module', '-e', imports + code];
 }
 
-test('eight processes share one project, build a test template once, and share its error', (t) =>
+test('eight processes on one project build a test template once, and all see a failure', (t) =>
   assertBuiltOnce(t, access, async () => (await branches('')).map(({ name }) => name)));
 
 test('databases leased by killed processes expire, and the next run frees their space', async () => {

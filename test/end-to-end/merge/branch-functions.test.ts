@@ -155,7 +155,7 @@ describe('the branch_diff SQL functions compare the branches of a project', () =
     assert.doesNotMatch(stdout, /neon_local_pg|branch_diff/);
   });
 
-  test('outdated branch_diff functions are upgraded, and keep their privileges', async () => {
+  test('old versions of the branch_diff functions are upgraded without becoming public', async () => {
     const admin = await connectAdmin();
     await admin.query(
       `CREATE OR REPLACE FUNCTION neon_local_pg.ask_platform(question jsonb) RETURNS jsonb

@@ -44,7 +44,7 @@ async function whenInspected(source: string): Promise<void> {
   await waitUntil(isStaged, 'the source is copied');
 }
 
-test('a rejected merge suggests --fast-forward, which succeeds and can be undone', async () => {
+test('changes that a merge rejects can be applied with --fast-forward, and then undone', async () => {
   await branches.create('dev');
   await branches.run(
     'dev',

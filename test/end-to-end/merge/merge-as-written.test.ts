@@ -238,7 +238,7 @@ test('a merge request with an unknown or misplaced field is rejected', async () 
   assert.equal(await branches.run('main', 'TABLE asked'), '');
 });
 
-test("a merge undo reports a conflict if it cannot restore a dropped type attribute's values", async () => {
+test("undoing a merge that dropped a composite type's attribute reports a conflict", async () => {
   await sides(
     'attribute',
     'CREATE TYPE spot AS (x int, y int); CREATE TABLE spots (id int PRIMARY KEY, at spot); INSERT INTO spots ' +
@@ -274,7 +274,7 @@ test('a merge handles replaced and swapped column names, and a table replaced by
   assert.equal(await branches.run('main', 'SELECT total, total_new, l FROM sums'), '1|7|left');
 });
 
-test('a merge carries column collations, and keeps column grants beside table grants', async () => {
+test('a merge applies collation changes, and a new table grant leaves column grants intact', async () => {
   await sides(
     'collated',
     `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); ` +
@@ -325,7 +325,7 @@ test('enum labels, tables and type changes that both sides made merge without co
   assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
 });
 
-test('a merge conflicts if both sides add a column, and one uses it to replace an old column', async () => {
+test('a merge conflicts if both sides add a column, and one renames it over an old column', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
     'expanded',

@@ -68,7 +68,7 @@ test('changes merged from a branch are not merged again through its child', asyn
   for (const each of ['upper', 'lower']) await branches.delete(each);
 });
 
-test('a branch restored to a point after a merge retains the merge base and renumbered IDs', async () => {
+test('a merge after a branch restore remembers the earlier merge base and renumbered IDs', async () => {
   await branches.run(
     'main',
     'CREATE TABLE posts (id serial PRIMARY KEY, title text); CREATE TABLE remarks (post int REFERENCES posts)',
@@ -85,7 +85,7 @@ test('a branch restored to a point after a merge retains the merge base and renu
   await branches.delete('restored');
 });
 
-test('later merges compare cherry-picked rows with their values at the cherry-pick', async () => {
+test("a cherry-picked row's value becomes that row's merge base for later merges", async () => {
   await branches.run(
     'main',
     `CREATE TABLE picked (id int PRIMARY KEY, a text, b text); INSERT INTO picked SELECT i, 'a', 'b' ` +
@@ -141,7 +141,7 @@ test('a cherry-pick advances the merge base only for the cells that it changed',
   for (const each of ['tagging', 'liking']) await branches.delete(each);
 });
 
-test('undoing a merge does not revert the source branch, even via a third branch', async () => {
+test('undoing a merge leaves the source unchanged, even after merges via a third branch', async () => {
   await branches.run('main', 'CREATE TABLE undone (id int PRIMARY KEY)');
   await branches.create('working');
   await branches.run('working', 'INSERT INTO undone VALUES (1), (2)');

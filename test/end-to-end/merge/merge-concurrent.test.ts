@@ -20,7 +20,7 @@ test('concurrent merges in both directions apply each row once', async () => {
   }
 });
 
-test('a waiting merge survives a restore of its target, but fails if its source is restored', async () => {
+test('a queued merge continues if its target is restored, but fails if its source is', async () => {
   await branches.run(
     'main',
     `CREATE UNLOGGED TABLE opened ();
@@ -81,7 +81,7 @@ test(
   },
 );
 
-test('findCommits returns the commit LSNs of the given transactions only if it finds all', async () => {
+test("findCommits returns the transactions' commit LSNs only if none of them is missing", async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
   await platform.psql('SELECT 1'); // Wakes the compute.
   const client = await platform.connectAdmin(endpoint!.id);

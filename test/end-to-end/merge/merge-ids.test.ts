@@ -99,7 +99,7 @@ test('branches with disjoint sequences never share an ID, across repeated merges
   assert(skipped >= 0 && skipped <= 33, `${skipped} numbers were left out`);
 });
 
-test('sequences stay disjoint after merging one database, branching at an old LSN or a restore', async () => {
+test('sequences stay disjoint after a one-database merge, a past branch point or a restore', async () => {
   const main = await uriOf('main');
   await platform.psql('CREATE DATABASE billing', main);
   const billing = (uri: string) => uri.replace(/\/stratadb(?!_)/, '/billing');

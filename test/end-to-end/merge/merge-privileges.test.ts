@@ -262,7 +262,7 @@ test("deferred triggers see all merged rows, and run as their table's owner", as
   assert.equal(await platform.psql('SELECT * FROM gate.first_ran, gate.second_ran'), 'stratadb_owner|t|guard|t');
 });
 
-test('a merge creates roles before grants, omits passwords, and runs DDL unprivileged', async () => {
+test('a merge creates the roles that its grants need, without their passwords', async () => {
   const branches = await MergedBranches.of(platform);
   await branches.run(
     'main',
@@ -317,7 +317,7 @@ test('user mappings are merged with their passwords, which the response omits', 
   }
 });
 
-test("a user's role that is named like a merge's temporary role is not dropped", async () => {
+test("a merge does not drop a user's role whose name resembles its temporary roles", async () => {
   await platform.psql(`CREATE ROLE strata_merge_fedcba9876543210 LOGIN PASSWORD 'secret'`);
   await create('with_role');
   await merge('with_role');

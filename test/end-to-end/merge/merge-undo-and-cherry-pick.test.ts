@@ -49,7 +49,7 @@ test('undoing a merge reverts its rows and schema changes, and preserves later w
   assert.deepEqual(kinds(await merge('fifth', '--preview')), ['update_update customers name']);
 });
 
-test("after undoing a merge, merging back from the target keeps the source's own changes", async () => {
+test("an undone merge's changes stay in the source when the target is merged into it", async () => {
   const main = await uriOf('main');
   const again = await create('again');
   const shown = 'SELECT name FROM customers WHERE id IN (110, 111) ORDER BY id';

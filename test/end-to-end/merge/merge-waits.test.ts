@@ -118,7 +118,7 @@ test("readers do not queue behind a merge's schema change that waits for a table
   assert.equal((await branches.merge('altered', { max_wait_ms: 100 })).schema_statements.length, 1);
 });
 
-test('a merge with --max-wait finds conflicts on a copy of the target, before taking DDL locks', async (t) => {
+test('a merge with --max-wait reports conflicts without waiting for its DDL locks', async (t) => {
   await branches.create('rehearsed');
   await branches.run('rehearsed', `CREATE INDEX ON late (name); UPDATE late SET name = 'theirs'`);
   await platform.psql(`UPDATE late SET name = 'ours'`);

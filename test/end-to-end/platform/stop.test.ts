@@ -42,7 +42,7 @@ test('the platform stops cleanly when its services also receive termination sign
   });
 });
 
-test('without a quorum, shutdown reports what it waits for, ends, and loses no commit', async (context) => {
+test('shutdown without a quorum reports its wait, still finishes, and loses no commit', async (context) => {
   const platform = await startPlatform(context);
   const held = platform.descendants().filter(({ command }) => /main\.[jt]s safekeeper [23]$/.test(command));
   for (const { pid } of held) process.kill(pid, 'SIGSTOP');

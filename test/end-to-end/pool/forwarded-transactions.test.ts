@@ -238,7 +238,7 @@ test('a write on a replica is forwarded even if an EXCEPTION block catches its e
   ]);
 });
 
-test("a replica's write is forwarded to the primary even after a few rows or a notice", async () => {
+test('a statement that writes after producing rows or a notice is still forwarded', async () => {
   await withClient(async (client) => {
     for (const text of [
       'SELECT n, CASE WHEN n = 1000 THEN mark() END, pg_sleep((n = 999)::int / 50.0) ' +
@@ -293,7 +293,7 @@ test('a forwarded transaction keeps its characteristics, settings and savepoints
   );
 });
 
-test('a prepared read runs on the primary only while the default isolation is serializable', async () => {
+test('a prepared SELECT is forwarded only while the default isolation is serializable', async () => {
   await withClient(async (client) => {
     const where = { name: 'where', text: 'SELECT pg_is_in_recovery() AS is' };
     for (const level of ['read committed', 'serializable', 'repeatable read', 'serializable']) {

@@ -158,7 +158,7 @@ test('after pg_reload_conf, a new pooled client reuses no query plan with old se
   }
 });
 
-test('a Query message before Sync leaves no open transaction for the next pooled client', async () => {
+test('a client that sends Execute, Query, Sync leaves no transaction open in the pool', async () => {
   await admin.query('CREATE TABLE visits (n int)');
   const parameters = { user: 'alice', database: 'alice', options: 'endpoint=ep-test-pooler' };
   const session = await RawSession.connect({ host: '127.0.0.1', port: pooled.port, password: 'secret', parameters });
@@ -179,7 +179,7 @@ test('a Query message before Sync leaves no open transaction for the next pooled
   session.close();
 });
 
-test('pooled clients share plans if only timeouts, application names or custom settings differ', async () => {
+test('differing timeouts, application_name or custom settings do not prevent plan reuse', async () => {
   // The function returns the time at which it was planned, because the literal 'now' is evaluated only then.
   await admin.query(`CREATE FUNCTION first() RETURNS timestamptz LANGUAGE plpgsql SET search_path = public
       AS $$ BEGIN RETURN 'now'::timestamptz; END $$`);
@@ -193,7 +193,7 @@ test('pooled clients share plans if only timeouts, application names or custom s
   assert.equal(new Set(planTimes.slice(1)).size, 1);
 });
 
-test('the weak mode of the isn extension does not leak to another client', async () => {
+test("a pooled client's call of isn_weak(true) does not affect another client", async () => {
   const [one, other] = [await connect(), await connect()];
   await one.query('SELECT isn_weak(true)');
   assert.equal(await play(one, ['SELECT isn_weak()']), true);

@@ -119,7 +119,7 @@ test('after each catalog change, a new pooled client behaves like a new direct c
   await stayer.end();
 });
 
-test("the pool checks each new client's membership in the role of its startup options", async () => {
+test('a new pooled client can start with -c role=… only while it is a member of that role', async () => {
   await admin.query('CREATE ROLE staff; GRANT staff TO alice');
   const create = (): Client => new Client({ connectionString: `${pooled.connectionString()}%20-c%20role%3Dstaff` });
   for (const client of [create(), create()]) {
@@ -131,7 +131,7 @@ test("the pool checks each new client's membership in the role of its startup op
   await assert.rejects(create().connect(), { code: '42501' });
 });
 
-test('a pooled client survives a password change, but shares no backend with newer logins', async () => {
+test('after a password change, an old pooled client works only on its old backends', async () => {
   await admin.query(`CREATE ROLE carol LOGIN PASSWORD 'secret'`);
   const [old, busy] = [await connect('carol'), await connect('carol')];
   await busy.query('BEGIN');
@@ -146,7 +146,7 @@ test('a pooled client survives a password change, but shares no backend with new
   await busy.end();
 });
 
-test('idle backends of earlier logins do not use up a connection limit', async () => {
+test("idle backends with outdated role settings do not use up the role's connection limit", async () => {
   await admin.query(`CREATE ROLE dave LOGIN PASSWORD 'secret' CONNECTION LIMIT 1`);
   const stayer = await connect('dave');
   await admin.query(`ALTER ROLE dave SET work_mem = '5MB'`);

@@ -38,7 +38,7 @@ test("a client's advisory locks are released when it disconnects", async () => {
   await waitUntil(async () => (await count(`pg_locks WHERE locktype = 'advisory'`)) === 0, 'nothing is locked', 5_000);
 });
 
-test('a backend just assigned to a pooled client is freed if the client leaves before Sync', async () => {
+test('the pool frees a backend if its new client disconnects before sending Sync', async () => {
   const parameters = { user: 'alice', application_name: 'unfinished', options: 'endpoint=ep-test-pooler' };
   const address = { host: '127.0.0.1', port: pooled.port, password: 'secret', parameters };
   const [first, second] = [await RawSession.connect(address), await RawSession.connect(address)];

@@ -137,7 +137,7 @@ for (const [name, { set, look, clean = isolated, retires = false }] of Object.en
   }
 }
 
-test("if the pool cannot reset a session, the next client's statements run once on a new one", async () => {
+test("if a session reset fails, the next client's statements run once on a new backend", async () => {
   const one = await connect();
   await one.query('CREATE TABLE done (n int, tenant text)');
   await one.query(`CREATE FUNCTION burden() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN
@@ -193,7 +193,7 @@ test("one client's setseed does not determine the next client's random numbers",
   assert.equal(seen.size, 3);
 });
 
-test('a statement runs only once after the previous client used DEALLOCATE', async () => {
+test("a pooled client's INSERT runs exactly once, even right after another's DEALLOCATE", async () => {
   const owner = await connect();
   await owner.query('CREATE TABLE once (n int)');
   for (let n = 0; n < 10; n++) {
@@ -230,7 +230,7 @@ test("constants in a prepared statement are parsed with its own client's setting
   }
 });
 
-test("a client that replaces the pool's prepared statements leaks no state to the next client", async () => {
+test("a pooled session is reset even if its client redefined the pool's own statements", async () => {
   const one = await connect();
   await one.query(`CREATE FUNCTION replace_reset() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN
     EXECUTE 'DEALLOCATE ALL'; EXECUTE 'PREPARE strata_clear AS SELECT 1'; SET app.tenant_id = 'seven'; RETURN NULL;

@@ -216,7 +216,7 @@ test("a function does not keep the variable types of the previous client's searc
   await Promise.all([one.end(), other.end()]);
 });
 
-test("a pooled function call does not use types resolved for the previous client's role", async () => {
+test("a function does not reuse the types it resolved under another pooled client's role", async () => {
   await admin.query('CREATE ROLE coarse ROLE alice; CREATE ROLE fine ROLE alice');
   const [one, other] = [await connect(), await connect()];
   await one.query('GRANT USAGE ON SCHEMA coarse, fine TO PUBLIC');
@@ -259,7 +259,7 @@ async function pinsOf(client: Client): Promise<string> {
   return rows.map((row) => row.pinned_by).join('');
 }
 
-test('session state that cannot move between backends pins a pooled client until removed', async () => {
+test('a pooled client is pinned only while it has session state that cannot be moved', async () => {
   const client = await connect();
   await client.query(`SET search_path = ''; SET client_min_messages = debug5`);
   for (const [begin, end, reason] of [

@@ -69,7 +69,7 @@ async function look(client: Client, isPrepared: boolean): Promise<unknown[]> {
   return (await client.query<unknown[]>({ ...name, text: LOOK, rowMode: 'array' })).rows[0]!;
 }
 
-test(`no session state leaks between clients in ${SWITCHES} backend switches`, async () => {
+test(`no session state leaks while backends switch pooled clients ${SWITCHES} times`, async () => {
   await pooled.admin.query(
     `ALTER ROLE alice CONNECTION LIMIT ${WITNESSES + SERVERS}; CREATE ROLE guest; GRANT guest TO alice`,
   );

@@ -144,7 +144,7 @@ test('a client that disconnects at any stage has no effect, and leaves no transa
   assert.deepEqual(await rows('TABLE kinds'), []);
 });
 
-test('a statement that waits for DDL fails only if the DDL changes which shard it needs', async () => {
+test('a statement blocked by DDL fails only if that DDL changes how it must be routed', async () => {
   const other = await platform.connect(url);
   const behind = async (definition: string, text: string): Promise<unknown> => {
     await client.query(`BEGIN; ${definition}`);

@@ -192,7 +192,7 @@ test('a snapshot of all shards survives a crash, and can replace its branch', as
   assert.equal(await notesOf(mainUri), `${retained}y`);
 });
 
-test('a sharded branch rejects export and reads of the past, but allows a schema-only branch', async () => {
+test('a sharded branch allows a schema-only copy, but no export or point-in-time read', async () => {
   const rejects = (...args: string[]) => assert.rejects(platform.cli(args), /because it is (or was )?sharded/);
   await rejects('export', '--pgdata', `${platform.dataDir}/exported`);
   await rejects('branches', 'create', '--name', 'past', '--at', '0/1A00000');

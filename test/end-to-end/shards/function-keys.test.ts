@@ -165,7 +165,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a statement trigger that fires on every shard can use only its transition tables`, async () => {
+  test(`${layout}: an all-shard statement trigger can read only its transition tables`, async () => {
     for (const [code, statement] of [
       ['ST-S002', 'INSERT INTO events VALUES (6)'],
       ['ST-S001', 'SELECT count(*) FROM accounts'],
@@ -185,7 +185,7 @@ test('a function can turn strata.require_key off, and then query without a shard
   assert.equal(await sql('SELECT by_balance(balance) FROM accounts WHERE k = 1'), '1');
 });
 
-test('a function cannot use a sharded table in a parallel worker, which does not know the key', async () => {
+test('a function that queries a sharded table is rejected in a parallel worker', async () => {
   const settings = `SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET min_parallel_table_scan_size = 0;
     SET parallel_leader_participation = off`;
   await assert.rejects(sql(`${settings}; SELECT FROM labels WHERE k = 1 AND scalar(7 - tag) > 0`), /ST-S009: a/);

@@ -129,7 +129,7 @@ test('undoing a shard split keeps the last version of a row that a trigger updat
   assert.equal(await shop.sql(`SELECT version FROM drafts WHERE tenant_id = ${UPPER_TENANT} AND id = 0`), '3');
 });
 
-test('reading rows fails with 40001 if undoing a split moved them after the MVCC snapshot', async () => {
+test("a REPEATABLE READ transaction gets 40001 on rows that a split's undo has since moved", async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.change('cleanup');
   const client = await shop.connect();
@@ -142,7 +142,7 @@ test('reading rows fails with 40001 if undoing a split moved them after the MVCC
   await client.end();
 });
 
-test('a running read completes although undoing a split removes its shard', async () => {
+test('a running read completes even if its shard is removed by undoing a split', async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   const { stream } = client.connection;

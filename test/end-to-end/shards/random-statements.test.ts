@@ -49,7 +49,7 @@ for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
     compare(t, count, [1, 2, 5]));
 }
 
-test(`1,000 random statements are accepted or rejected alike on 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
+test(`the router treats 1,000 random statements alike on 1 and 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
   compare(t, 1000, [1, 64]),
 );
 

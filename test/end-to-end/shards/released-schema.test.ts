@@ -48,7 +48,7 @@ async function useEverything(round: number): Promise<void> {
   await shop.ledger.verify();
 }
 
-test('the router serves shards whose strata_shards schema is not upgraded yet', async () => {
+test("the router works with shards that have an older release's strata_shards schema", async () => {
   assert.equal(await onShard(1, revisionOf), 1);
   await useEverything(1);
   await insert('SELECT FROM accounts');

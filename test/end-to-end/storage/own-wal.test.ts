@@ -54,7 +54,7 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
     );
   }
 
-  test('Postgres flushes its own WAL, and waits for no synchronous standby', async () => {
+  test('with one safekeeper, Postgres runs with fsync on and no synchronous standby', async () => {
     assert.equal(await platform.psql('SHOW fsync'), 'on');
     assert.equal(await platform.psql('SHOW synchronous_standby_names'), '');
     assert.equal(marks().length, 1);
@@ -189,7 +189,7 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
     await assertAllThere();
   });
 
-  test('a wake fails until a missing compute directory with unsent WAL is put back', async () => {
+  test("if a compute's directory with unsent WAL is missing, wakes fail until it is back", async () => {
     const before = acknowledged.length;
     const writing = write(2);
     await waitUntil(() => acknowledged.length > before + 20, 'the writers commit');
