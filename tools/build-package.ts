@@ -34,8 +34,8 @@ const directories = new Set<string>();
 const scripts = new Set<string>();
 
 /**
- * Rewrites `import.meta` in each module to the directory that the module would have unbundled, because all modules of a
- * bundle share one directory.
+ * An esbuild plugin that lets bundled modules still find files relative to themselves. In a bundle, all modules would
+ * share one `import.meta`. The plugin rewrites it in each module to point to that module's own directory in `dist/`.
  */
 const places: Plugin = {
   name: 'places',

@@ -86,8 +86,9 @@ function whyForbidden(path: string, target: string): string | undefined {
 }
 
 /**
- * Returns the entry that represents a file in `order`, the list of a directory's contents in allowed import order. The
- * entry is the file's subdirectory if it is in one. Otherwise it is the file's name if `order` lists that, or else `.`.
+ * Finds where a file stands in its directory's import order. `order` lists that directory's subdirectories and some of
+ * its files. Returns the file's subdirectory if it is in one, or else the file's name if `order` lists it. Returns `.`
+ * for any other file.
  */
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');

@@ -1,7 +1,9 @@
 /**
- * Does ahead of time what the first start would otherwise do. It creates the links in the Postgres package, which a
- * service's user may not be allowed to write, and compiles the native libraries and the modules into the cache of
- * bin/node. npm runs this script in a clone. On a machine without a C compiler, the first start reports what to do.
+ * Prepares an installation, so that its first start has less to do. npm runs this script in a clone of the repository.
+ *
+ * The script creates the links in the Postgres package, because the user that runs the service may lack permission to
+ * create them. It also compiles the native libraries and the modules into the cache of bin/node. If the machine has no
+ * C compiler, the first start reports what to do.
  */
 import { buildNativeLibrary } from '../src/base/native-library.ts';
 import { findInstallation } from '../src/compute/process/installation.ts';

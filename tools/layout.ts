@@ -38,8 +38,9 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
 };
 
 /**
- * The subdirectories of each directory, from the top layer down. An entry may import only the entries after it. `.`
- * stands for the files directly in the directory, except those that are listed by name.
+ * The allowed import order within each directory of src/. Each list has the directory's subdirectories and some of its
+ * files. An entry is allowed to import only from entries later in the list. `.` stands for the directory's own files
+ * that the list does not name.
  */
 export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   agent: ['main.ts', 'gateway', 'shards', '.', 'merging', 'resources'],
