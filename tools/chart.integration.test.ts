@@ -109,7 +109,7 @@ describe('the Helm chart renders valid and secure manifests', { skip: noHelm }, 
     assert.doesNotMatch(JSON.stringify(production), /trial/);
   });
 
-  test('only the safekeepers of a production cluster require separate nodes', () => {
+  test('the chart forces pods onto separate nodes only for safekeepers in production mode', () => {
     const strict = (objects: Manifest[]) =>
       names(objects.filter(({ spec }) => /requiredDuring|DoNotSchedule/.test(JSON.stringify(spec ?? {}))));
     assert.deepEqual(strict(trial), []);
@@ -142,7 +142,7 @@ describe('the Helm chart renders valid and secure manifests', { skip: noHelm }, 
     assert.deepEqual(byAddress(full), [PRIVATE_SERVER]);
   });
 
-  test("a compute pod's revision annotation depends on image and settings, not the spare count", () => {
+  test("a compute pod's revision changes with its image and settings, not the spare count", () => {
     const revision = (objects: Manifest[]) => pod(objects, 'compute').metadata.annotations!['strata/revision'];
     const revisionWith = (values: Values) => revision(renderChart({ ...TRIAL, ...values }));
     assert.equal(revisionWith({ compute: { spares: 0, resources: { limits: { cpu: 2 } } } }), revision(trial));
