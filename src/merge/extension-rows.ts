@@ -65,8 +65,8 @@ export async function findEditedRows(
 }
 
 /**
- * Merges users' changes to an extension's own rows. Call it after the extension's install or update scripts have run in
- * the target.
+ * Merges the edits that users made to rows which an extension's install or update script wrote. Call it after those
+ * scripts have run in the target.
  */
 export async function mergeEditedRows(
   ours: Client,
@@ -84,8 +84,8 @@ export async function mergeEditedRows(
     const kind = VIOLATIONS[error.code ?? ''] ?? 'schema';
     conflicts.add({ kind, schema: table.schema, table: table.name, message: error.message });
   }
-  // Call `actAsOwnerOf` only to record that the merge has used each table. It does not switch to the owner here,
-  // because an extension's table belongs to a superuser.
+  // Tell the role manager that the merge has used each of these tables, which `actAsOwnerOf` records. The call does not
+  // switch to the table's owner here, because an extension's table belongs to a superuser.
   for (const table of merged) await role?.actAsOwnerOf(table);
   if (merged.length > 0) await role?.actAsMergeRole();
   return merged;

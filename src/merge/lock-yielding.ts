@@ -40,11 +40,11 @@ export interface Watch {
 }
 
 /**
- * Runs `merge`, and retries it if it was rolled back to unblock clients that waited for its locks. `watcher` is a
- * superuser session that polls for such clients. `merge` must close its own sessions.
+ * Runs `merge`. If clients wait too long for its locks, it is rolled back and retried. `watcher` is a superuser session
+ * that polls for such clients. `merge` must close its own sessions.
  *
- * With `maxWaitMs`, the merge is rejected if every attempt blocks a client for too long. Without it, the second attempt
- * runs to its end, because clients that it blocks again would probably be blocked by every attempt.
+ * With `maxWaitMs`, the merge is rejected if every attempt blocks a client for longer than that. Without `maxWaitMs`,
+ * the second attempt is never interrupted, because further attempts would probably block clients too.
  */
 export async function withLockYielding<T>(
   watcher: Client,
@@ -115,9 +115,9 @@ class LockWatch implements Watch {
 }
 
 /**
- * Builds the SQL that polls for clients blocked by the merge's locks, and measures their wait. A client can wait for
- * several locks in a row, so one wait lasts for as long as successive polls see any blocked client. A wait counts from
- * the previous poll at the earliest, because the merge was blocking no client then.
+ * Builds the SQL that polls for clients blocked by the merge's locks, and measures how long they wait. A client can
+ * wait for several locks in a row, so consecutive polls that each see a blocked client count as one wait. A wait is
+ * never dated before the last poll that saw no blocked client.
  */
 function watching(pids: readonly number[], key: number, limitMs: number): string {
   return `DO $$

@@ -68,8 +68,8 @@ const BASE_UNSURE =
   'the merge does not detect it';
 
 /**
- * The statements that had to commit before the merge's transaction (`SchemaStep.alone`) and already have, with their
- * notes. They persist when the merge retries.
+ * The statements that a merge has already committed in a separate transaction (`SchemaStep.alone`), with their notes.
+ * This record is carried over to the merge's next attempt.
  */
 export interface DoneAlone {
   readonly statements: string[];
@@ -262,8 +262,8 @@ class Merger {
   }
 
   /**
-   * Returns true if a trial merge into a copy of the target has already run exactly the same statements and produced
-   * the expected schema.
+   * Returns true if schema verification can be skipped. That is so if a trial merge into a copy of the target has run
+   * exactly the same statements, and produced the expected schema.
    */
   #isVerified(after: readonly string[]): boolean {
     return isDeepStrictEqual(this.#statements(after), this.#merge.verifiedStatements);
@@ -275,9 +275,11 @@ class Merger {
   }
 
   /**
-   * Commits new roles and enum labels in a separate transaction, and then restarts the merge. It is harmless if they
-   * remain after the merge fails. The statements refer to objects by their post-merge names, so the transaction applies
-   * the merge's renames first, and reverts them before it commits.
+   * Creates new roles and enum labels in a separate transaction, commits it, and then restarts the merge. If the merge
+   * later fails, the roles and labels remain, which is harmless.
+   *
+   * `statements` use the names that objects have after the merge. The transaction therefore applies the merge's renames
+   * first, and reverts them before it commits.
    */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
     const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
@@ -333,9 +335,9 @@ class Merger {
     if (this.#isClean && !isSame) this.#pendingLabels = await namePendingLabels(sides);
     if (this.#isClean && !isPicked) this.#partitions = await alignPartitions(sides, roles);
     if (this.#partitions.isAnyMoved) {
-      // Give objects the same names in the base, the source and the target a second time. Renaming a parent table's
-      // column no longer affects a partition that was just detached, so the columns of that partition must be renamed
-      // separately.
+      // Partitions were attached or detached, so align the object names of the base, the source and the target again. A
+      // detached partition no longer follows the column renames of its former parent, so its columns need their own
+      // renames.
       const own = await alignNames(sides, lineage);
       this.#partitions = { ...this.#partitions, detached: [...this.#partitions.detached, ...own.statements] };
       for (const conflict of own.conflicts) this.#conflicts.addOnce(conflict);

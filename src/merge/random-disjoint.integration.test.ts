@@ -28,8 +28,8 @@ test(`three branches with disjoint changes merge in any order (seeds from ${SEED
     await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'c' });
     await mergeAll(schemas, { base: 'base', theirs: 'c', ours: 'b_later' });
     await assertSame(schemas, ['b_later', 'expected'], 'a into c, and that into b');
-    // Merge the same changes a second time from the original base, which must not alter the result. This happens in
-    // practice when the first merge cannot be used as the next merge base.
+    // Merging the same changes again, from the original merge base, must not alter the result. Real merges do this if
+    // an earlier merge could not advance the merge base.
     await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
     await assertSame(schemas, ['merged', 'expected'], 'merged twice');
   }));

@@ -11,11 +11,12 @@ const CONSTANT = /^(?:('(?:[^']|'')*'|NULL)::[^']+|([\d.]+|true|false))$/;
 export const NO_VALUE = 'NULL::text';
 
 /**
- * Returns SQL for the value that old rows have in a column that `table` gained since `before`. The SQL is valid in all
- * three databases. Returns undefined if the default computed a separate value for each row.
+ * Returns SQL for the value that existing rows got when `column` was added to `table`. `before` is the table's earlier
+ * version. The SQL is valid in the merge's base, source and target. Returns undefined if the column's default computed
+ * a separate value for each row.
  *
- * Postgres stores that value in the catalog until the table is rewritten. After a rewrite, it can only be inferred from
- * the default.
+ * Postgres keeps this initial value in the catalog until the table is rewritten. After a rewrite, it can only be
+ * inferred from the default.
  */
 export function oldCellOf(before: Table | undefined, table: Table, column: Column): string | undefined {
   if (column.missing !== null) return `${literal(column.missing)}::text`;
@@ -35,8 +36,9 @@ export function constantDefaultOf(column: Column): string | undefined {
 }
 
 /**
- * For undoing a merge: returns the tables from before that merge (`before`), and marks the columns that it dropped and
- * the undo restores. Rows that were inserted after the merge get such a column's default.
+ * Prepares the undo of a merge that dropped columns. Returns the tables from before that merge (`before`), with
+ * `isBack` set on each column that the undo restores. In rows that were inserted after the merge, a restored column
+ * gets its default.
  */
 export function withColumnsBack(after: readonly Table[], before: readonly Table[]): Table[] {
   return before.map((table) => {

@@ -39,8 +39,8 @@ export function hasKeyIn(key: readonly Compared[], keys: readonly Cells[]): stri
 }
 
 /**
- * Returns a SQL condition that `condition` holds for any of `rows`. `condition` receives SQL expressions for the
- * `width` text cells of one row.
+ * Builds a SQL condition that is true if at least one of `rows` matches. Each row has `width` text cells. The callback
+ * `condition` receives SQL expressions for one row's cells, and returns the test for that row.
  */
 export function isTrueOfAny(
   rows: readonly Cells[],

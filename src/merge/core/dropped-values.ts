@@ -1,9 +1,11 @@
 /**
- * Decides whether one side wrote values into a column that the other side dropped. Such values would be lost.
+ * Decides whether one side of a merge wrote new values into a column that the other side dropped. Such values would be
+ * lost.
  *
- * An inserted row has no new value in the column if the cell is NULL or the column's constant default, or if the row
- * replaces a deleted row with that value. A row replaces another if only their keys differ. In a table without a key,
- * every update appears as a replacement, so equal values in the column are enough.
+ * A value in an inserted row is not new if it is NULL or the column's constant default. It is not new either if the row
+ * replaces a deleted row that had the same value. In a table with a key, a row replaces another if only their keys
+ * differ. In a table without a key, every update appears as a delete and an insert, so only the dropped column is
+ * compared.
  */
 import type { Client } from 'pg';
 import type { Cells, ComparedTable, RowChange } from '../../api/row-comparison.ts';
@@ -29,8 +31,9 @@ export class DroppedValues {
   readonly #matchedAt: readonly number[];
   readonly #defaults: Cells;
   /**
-   * The number of inserted minus deleted rows, keyed by the cells that are used to pair an insert with a delete. A
-   * positive count means that some inserted row does not merely replace a deleted one.
+   * Detects inserted rows that do not merely replace a deleted row. Rows are grouped by the cells on which an insert
+   * and a delete must agree, and each group's value is its inserts minus its deletes. A positive value means that the
+   * group has a new row.
    */
   readonly #surplus = new Map<string, number>();
   #characterCount = 0;

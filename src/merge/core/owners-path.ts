@@ -1,7 +1,9 @@
 /**
- * Strata's sessions resolve only built-in names. User code, such as a function body or a cherry-pick's condition,
- * expects the search path of the owner's session. That path is set only while the user code runs. It is never set for a
- * table that a superuser owns, because the code would run with superuser privileges.
+ * Runs user code, such as a function body or a cherry-pick's condition, with the search path that the object's owner
+ * would have. This is needed because the search path of Strata's own sessions has only built-in objects.
+ *
+ * The owner's path is set only while the user code runs. It is never set for a table that a superuser owns, because the
+ * code would run with superuser privileges.
  */
 import type { Client } from 'pg';
 import { literal } from '../../postgres/sql-text.ts';

@@ -207,8 +207,8 @@ class Acting implements MergeRole {
       this.#tablesOfExtensions.add(table);
       return actAs(this.#client, this.#role);
     }
-    // A table that the merge has just created belongs to the merge's privileged temporary role until it gets its owner,
-    // so user functions must not run on it.
+    // Disallow user functions if the table still belongs to the merge's temporary role, as a newly created table does.
+    // They would otherwise run with all of that role's privileges.
     if (owner.name === this.#role) return actAs(this.#client, this.#role, KEEP_ALONE);
     await this.#lend(owner, table, quoteName(schema));
     this.#owners.add(quoteName(owner.name));
@@ -273,8 +273,8 @@ class Acting implements MergeRole {
     }
     const heir = await this.#ownerOfAll(this.#client);
     await this.#client.query(`REASSIGN OWNED BY ${this.#role} TO ${heir}`);
-    // Fire any further triggers that the deferred triggers have queued. It is unknown which tables those are on. If the
-    // merge wrote to the tables of several owners, the triggers therefore run as a role without privileges.
+    // Fire any further triggers that the deferred triggers have queued. Their tables are unknown, so if the merge wrote
+    // to tables of several owners, the right owner is unknown too. In that case, run them as a role without privileges.
     await actAs(this.#client, others.length === 0 ? (onlyOwner ?? heir) : UNPRIVILEGED_ROLE);
     await this.#client.query('SET CONSTRAINTS ALL IMMEDIATE');
   }

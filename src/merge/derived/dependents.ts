@@ -1,8 +1,9 @@
 /**
- * Finds everything in a database that is computed from some objects, directly or through other objects. It follows
- * pg_depend, and the names in function bodies for which Postgres records no dependencies (function-bodies.ts).
+ * Finds everything in a database that is computed from given objects, directly or indirectly. Most dependencies come
+ * from pg_depend. Postgres records none for the names in a function's body, so the bodies are searched too
+ * (function-bodies.ts).
  *
- * It ignores the merge's scope, which follows only pg_depend.
+ * The search is not limited to the merge's scope, because the scope is computed from pg_depend alone.
  */
 import type { Client } from 'pg';
 import {
@@ -36,12 +37,15 @@ export interface DatabaseObject {
 
 export interface Changes {
   readonly objects: readonly DatabaseObject[];
-  /** Names in function bodies that, after the merge's schema changes, may refer to a different object or to none. */
+  /**
+   * The names that the merge's schema changes have given to a different object, or to none. A function whose body uses
+   * one of these names may now give a different result.
+   */
   readonly names?: readonly Name[];
   readonly hasNewLabels?: boolean;
   /**
-   * A function whose body does not show what it uses normally counts as depending on everything. With this option, a
-   * volatile one counts as depending only on the objects that it names.
+   * If true, a volatile function is assumed to depend only on the objects that its body names. Otherwise, a function
+   * whose body can hide what it uses, as with dynamic SQL, is assumed to depend on every object.
    */
   readonly skipsVolatile?: boolean;
 }
@@ -50,9 +54,9 @@ const UNNAMED = 'NULL::oid, NULL::name';
 const isIn = (catalog: string, oid = 'oid'): string => `classid = '${catalog}'::regclass AND ${oid} = objid`;
 
 /**
- * SQL condition that a dependent object calls a user function or operator. Only such indexes, partition keys and
- * generated columns can become stale when an enum label or a type attribute is renamed, because immutable built-in
- * functions do not depend on those names.
+ * SQL condition that an object calls a user-defined function or operator. It limits what a merge treats as stale after
+ * an enum label or a type attribute is renamed. An index, partition key or generated column that uses only built-in
+ * functions is unaffected, because immutable built-in functions do not depend on those names.
  */
 const CALLS_USER_CODE = `EXISTS (SELECT FROM pg_depend WHERE classid = d.classid AND objid = d.objid
   AND refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass))`;
@@ -91,9 +95,9 @@ const TYPES = `SELECT 'type', oid, 0, typnamespace, typname FROM pg_type WHERE $
 const COLUMNS = `SELECT 'column', objid, objsubid, ${UNNAMED} WHERE classid = 'pg_class'::regclass AND objsubid > 0`;
 
 /**
- * Queries for the parent tables, the row type and the partition key of the table `object`. A merge treats these as
- * dependents of the table. They are read from their own catalogs, because pg_depend has these relationships in the
- * opposite direction.
+ * Queries for three things that a merge treats as dependents of the table `object`: its parent tables, its row type and
+ * its partition key. pg_depend records these relationships in the opposite direction, so the queries read other
+ * catalogs instead.
  */
 const PARENTS = `SELECT 'relation', oid, 0, relnamespace, relname FROM pg_inherits JOIN pg_class ON oid = inhparent
   WHERE inhrelid = object`;

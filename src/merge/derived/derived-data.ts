@@ -41,8 +41,8 @@ export interface DerivedTarget {
 const ROW_CONDITIONS: readonly RowCondition[] = ['generated', 'partitionKey', 'check'];
 
 /**
- * Sessions cache partition keys and domain constraints with SQL functions inlined. Replacing a function does not
- * invalidate those caches, but a write to these catalog rows does.
+ * No-op catalog updates that make sessions discard their cached partition keys and domain constraints. Those caches
+ * contain inlined SQL functions, and replacing a function does not invalidate them.
  */
 const FORGET_PARTITION_KEYS = `UPDATE pg_class SET relname = relname
   WHERE oid IN (SELECT relid FROM unnest($1::oid[]) AS key, pg_partition_tree(pg_partition_root(key)))`;
@@ -87,8 +87,9 @@ export class DerivedData {
     this.#definitions = await readDefinitions(client);
     const changes = { ...changesBetween(before, this.#definitions), hasNewLabels };
     const stale = await Dependents.find(client, changes);
-    // Unless the merge changed a function, do not re-evaluate a check constraint merely because its volatile function
-    // might use a changed table or type. Calling that function could have side effects.
+    // Avoid needlessly re-evaluating a check constraint that calls a volatile function, because the call could have
+    // side effects. Unless the merge changed a function, assume that a volatile function uses only the objects that its
+    // body names.
     const skipsVolatile = !changes.hasChangedFunction && stale.oidsOf('check').length > 0;
     const checked = skipsVolatile ? await Dependents.find(client, { ...changes, skipsVolatile }) : stale;
     this.#markRelations(stale, 'definition');
@@ -104,8 +105,9 @@ export class DerivedData {
   }
 
   /**
-   * After rows are merged, recomputes or checks the data derived from changed definitions, and recreates the dropped
-   * indexes. `tables` are the tables merged since the last call.
+   * Brings derived data up to date after rows were merged. It recomputes generated columns and rechecks partition keys
+   * and check constraints if their definitions changed, and recreates the indexes that were dropped as stale. `tables`
+   * are the tables merged since the last call.
    */
   async rebuild(tables: readonly MergedTable[] = []): Promise<void> {
     const { client, role } = this.#target;

@@ -44,9 +44,8 @@ const calls = (condition: string): string => String.raw`CASE WHEN prosqlbody IS 
   END`;
 
 /**
- * SQL condition that a built-in or extension function may run a query that is given in its arguments. It matches the
- * functions that are neither immutable nor parallel safe, because a function that runs arbitrary queries cannot be
- * either.
+ * SQL condition that matches the built-in and extension functions which might execute a query passed as an argument.
+ * Such a function cannot be immutable or parallel safe, so the condition matches all that are neither.
  */
 const MAY_RUN_QUERY = `proparallel <> 's' AND provolatile <> 'i' AND (oid < 16384 OR oid = ANY (ARRAY(
   SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND refclassid = 'pg_extension'::regclass

@@ -40,9 +40,9 @@ const named = (oid: string): string =>
     FROM pg_class r JOIN pg_namespace n ON n.oid = relnamespace WHERE r.oid = ${oid})`;
 
 /**
- * `query` lists checks for rows that no longer satisfy a changed definition, such as a generated column's expression.
- * Returns a query that adds the name and the partition root of each check's table. `query` must return five columns:
- * `relation`, `name`, `condition`, `assignment` and `path`.
+ * Wraps `query` so that each result row also names its table and that table's partition root. Each row of `query`
+ * describes how to find a table's stale rows after a definition has changed. It must have five columns: `relation`,
+ * `name`, `condition`, `assignment` and `path`.
  */
 const inTables = (query: string): string =>
   `SELECT ${named('c.oid')} AS "table", ${named('COALESCE(pg_partition_root(c.oid)::oid, c.oid)')} AS root, name,
@@ -106,8 +106,8 @@ const QUERIES = { generated: GENERATED, partitionKey: PARTITIONS, check: CHECKS 
 export type RowCondition = keyof typeof QUERIES;
 
 /**
- * Returns SQL that finds the rows which no longer satisfy each generated column, partition key or check constraint.
- * `oids` identify these objects as `DatabaseObject.oid` does (dependents.ts).
+ * Builds queries that find stale rows after a definition has changed. There is one result for each generated column,
+ * partition key or check constraint in `oids`. The OIDs are those of `DatabaseObject.oid` (dependents.ts).
  */
 export async function readStaleRows(client: Client, kind: RowCondition, oids: readonly number[]): Promise<StaleRows[]> {
   if (oids.length === 0) return [];
@@ -115,8 +115,9 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
   return rows.map(({ condition, path, ...found }) => ({
     ...found,
     rows: (path ?? []).reduce((from, step, at) => {
-      // Filter out null arrays, composites and ranges, because they contain no domain values. A null value of the
-      // domain itself is retained, because the domain's constraint applies to it.
+      // This query unpacks arrays, composites and ranges to reach the domain values in them. Skip a null container,
+      // because it holds no domain values. Do not skip a null domain value, because the domain's constraint applies to
+      // it.
       const isContainer = at > 0 && at < path!.length - 1;
       const where = isContainer ? ' WHERE value IS DISTINCT FROM NULL' : '';
       return `(SELECT ${step} AS value FROM ${from}${where}) AS step`;
@@ -126,9 +127,9 @@ export async function readStaleRows(client: Client, kind: RowCondition, oids: re
 }
 
 /**
- * Returns the statements that create and drop a no-op BEFORE trigger, to run around the UPDATE that recomputes
- * generated columns. With such a trigger, an UPDATE recomputes all generated columns. Without it, the UPDATE would have
- * to assign their inputs, which is impossible for an identity column.
+ * Lets an UPDATE recompute a table's generated columns. Returns the statements that create a no-op BEFORE trigger
+ * before that UPDATE, and drop it afterwards. With such a trigger, Postgres recomputes all generated columns. Without
+ * it, the UPDATE would have to assign their input columns, which is impossible for an identity column.
  */
 export function recomputingTrigger({ schema, name }: Owned): readonly [create: string, drop: string] {
   const table = quoteName(schema, name);

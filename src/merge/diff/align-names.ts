@@ -121,7 +121,7 @@ ORDER BY kind IN (${Array.from(PARTS, (kind) => escapeLiteral(kind)).join(', ')}
 export interface AlignedNames {
   /** The statements that renamed or moved objects in the target. */
   readonly statements: readonly string[];
-  /** The statements that restore the target's original names. */
+  /** The statements that undo the merge's renames and moves of objects in the target. */
   readonly reverse: readonly string[];
   readonly conflicts: readonly FoundConflict[];
   readonly replaced: readonly Replaced[];

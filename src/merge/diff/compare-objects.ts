@@ -165,9 +165,9 @@ async function readObjects(
 }
 
 /**
- * Extends the schema objects that the pg-delta library has read with the properties that it omits. Some items, such as
- * a view's columns, are missing from its list altogether. Such an item is added if it has properties in either compared
- * database.
+ * Adds the properties that the schema diff library pg-delta does not read to the schema objects in `own`. pg-delta
+ * omits some objects altogether, such as a view's columns. Such an object is added if it has properties in either
+ * compared database.
  */
 function withProperties(own: SchemaObjects, other: SchemaObjects): SchemaObjects {
   const objects = new Map(own.objects);
@@ -242,7 +242,8 @@ function differences(
 ): ObjectDifference[] {
   const formerNames = new Map(renamed.map((each) => [keyOfRenamed(each), each]));
   const found: ObjectDifference[] = [];
-  // A default grant is not reported if it differs only because its object was added, dropped or given a new owner.
+  // Postgres gives every object some default grants. Do not report a difference in such a grant if it only results from
+  // the object being added, dropped or given a new owner.
   const isNoChange = ({ impliedBy = '' }: SchemaObject, own: SchemaObjects, other: SchemaObjects): boolean => {
     const [here, there] = [own, other].map(({ objects }) => objects.get(impliedBy));
     return here !== undefined && (there === undefined || there.attributes['owner'] !== here.attributes['owner']);

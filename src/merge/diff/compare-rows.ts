@@ -30,8 +30,8 @@ export async function* compareRows(
   const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
   await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
   const isWhole = scansBefore.isWhole || scansAfter.isWhole;
-  // An integer key serves as its own hash, except in a full table scan, which groups rows by hash for checksums and
-  // needs evenly distributed hashes.
+  // Rows are compared in the order of their key's hash. An integer key can be used directly in place of a hash, except
+  // in a full table scan. That scan groups rows by hash to compute checksums, so it needs evenly distributed values.
   const isKeyHash = pair.isKeyInteger && !isWhole;
   const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
   let where = '';
@@ -137,8 +137,8 @@ class HashedRows {
   #hashes: readonly bigint[] = [];
   #at = 0;
   /**
-   * The end of the buffered rows that are ready to compare. For each row before this index, all rows with the same key
-   * hash have been fetched. The next fetch may bring more rows with the hash of the rows after it.
+   * The buffered rows before this index are ready to compare, because all rows with their key hashes have been fetched.
+   * Rows from this index on must wait, because the next fetch may bring more rows with the same hash.
    */
   #end = 0;
 

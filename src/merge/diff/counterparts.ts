@@ -1,24 +1,26 @@
 /**
  * Determines which objects of two databases correspond. If one database descends from the other, equal OIDs identify
- * the same object. But an object that a merge created has a different OID than in its source, and unrelated objects can
- * share an OID by chance. Each merge therefore records the mapping for the next merge, whose base is the source state
- * that it merged.
+ * the same object. That does not hold after a merge: an object that the merge created has different OIDs in the source
+ * and the target, and unrelated objects can share an OID by chance.
+ *
+ * Each merge therefore records a mapping from the source's objects to the target's. The merged state of the source is
+ * the next merge's base, so that merge uses the mapping to match its base with the target.
  */
 import type { Counterparts } from '../../api/row-comparison.ts';
 import type { Named } from './named.ts';
 
 /**
- * A special key in the mapping from source objects to target objects that a merge records. If it is present, an
- * unlisted object has no counterpart, unless `SAME_UP_TO` covers it. An object can be unlisted because it was dropped
- * before that merge, yet exist in an older merge base.
+ * A merge records which target object corresponds to each source object. This special key marks such a mapping as
+ * complete: an unlisted object has no counterpart, unless `SAME_UP_TO` covers it. For example, an object of an older
+ * merge base is unlisted if it was dropped before the recording merge.
  *
- * Mappings of earlier releases lack this key. In those, an unlisted object has the same ID on both sides.
+ * Mappings that earlier releases recorded lack this key. In those, an unlisted object has the same ID on both sides.
  */
 const ALL_OTHERS = '*';
 /**
- * A special key in a merge's mapping from source objects to target objects. A merge that reads only some schema objects
- * (its scope) lists only those, and stores an OID limit under this key. An unlisted object whose OID is at most that
- * limit has the same ID in the source and the target.
+ * A merge records which target object corresponds to each source object. If the merge read only part of the schema, it
+ * lists only that part, and stores an OID limit under this special key. An unlisted object with an OID up to that limit
+ * has the same ID in the source and the target.
  */
 const SAME_UP_TO = '<=';
 
@@ -32,8 +34,9 @@ const SAME_UP_TO = '<=';
 export type Correspondence = readonly Counterparts[] | 'past' | undefined;
 
 /**
- * Maps each object of `first` to its counterpart in `second`. An object that `known` does not map, or that was
- * recreated, is matched by name. In `first`, each object must come after the object that contains it.
+ * Matches the schema objects of two databases, and maps each object of `first` to its counterpart in `second`. `known`
+ * says which IDs correspond. An object without a known counterpart, or one that was recreated, is matched by name.
+ * `first` must list containers before the objects in them.
  */
 export function pairNamed(
   first: readonly Named[],
@@ -56,8 +59,9 @@ export function pairNamed(
     const parent = firstById!.get(object.parent);
     const otherParent = parent === undefined ? '' : found.get(parent)?.id;
     const numbered = byNumber(object);
-    // Reject a match by OID or attribute number if the two objects' parents do not correspond. A column or other part
-    // cannot move to another parent. Only a direct member of a schema can.
+    // Reject a match by OID or attribute number if the two objects are in different containers, because a part such as
+    // a column cannot move to another table. An object that is directly in a schema is exempt, because it can move to
+    // another schema.
     const isInOther = parent !== undefined && parent.kind !== 'schema' && numbered?.parent !== otherParent;
     const other = (isInOther ? undefined : numbered) ?? byPlace.get(placeOf(otherParent, object));
     if (other !== undefined) found.set(object, other);
@@ -76,9 +80,9 @@ export function counterpartsOf(theirs: readonly Named[], ours: readonly Named[])
 }
 
 /**
- * Extends the source-to-target object mapping of a merge to the objects outside its scope. The source has not changed
- * those since the merge base, so they map to the same target objects as before. `base` has the base's objects in scope,
- * and the base's highest OID.
+ * Completes the mapping from source objects to target objects for a merge that read only part of the schema (its
+ * scope). The source has not changed any object outside the scope since the merge base, so such an object keeps its
+ * earlier counterpart in the target. `base` has the merge base's objects in scope, and its highest OID.
  */
 export function withUnchanged(
   inScope: Counterparts,
@@ -116,8 +120,8 @@ function counterpartOf(id: string | null, known: Counterparts): string | null {
   if (id === null) return null;
   if (id in known) return known[id]!;
   if (!(ALL_OTHERS in known)) return id;
-  // If a merge's object mapping lists a table, it lists all its columns too, so an unlisted column of that table has no
-  // counterpart.
+  // The mapping does not list this ID. If the ID is a column's and the mapping lists its table, the column has no
+  // counterpart, because a table is always listed with all its columns.
   const [catalog, oid] = id.split('/');
   return Number(oid) <= sameUpTo(known) && !(`${catalog}/${oid}` in known) ? id : null;
 }

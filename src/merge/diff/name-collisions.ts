@@ -5,8 +5,8 @@
 import type { Named } from './named.ts';
 
 /**
- * The name and schema that an object of the merge base will have in the base, the source and the target once renames
- * are applied.
+ * The final name and schema of an object from the merge base. The merge renames the object to this in the base, the
+ * source and the target.
  */
 export interface Place {
   readonly object: Named;
@@ -25,9 +25,11 @@ const NAME_BYTES_MAX = 63;
 export const INDEXED = 'indexed';
 
 /**
- * Returns `places` with a temporary name for each dropped object whose name another object needs. `taken` has all
- * existing names, and `created` the objects that only one side has. A dropped type is also renamed if a created object
- * needs its name, because the type cannot be dropped until its columns have their new type.
+ * Frees the names of dropped objects that other objects need. Returns `places` with a temporary name for each such
+ * dropped object. `taken` has all existing names.
+ *
+ * `created` has the objects that only one side has. If one of them needs the name of a dropped type, that type gets a
+ * temporary name too. The type cannot simply be dropped first, because columns use it until they get their new type.
  */
 export function resolveNameCollisions(
   places: readonly Place[],

@@ -22,13 +22,13 @@ const RANGES_MAX = 1000;
 /** The minimum number of pages or rows to prefetch. For fewer, the prefetch statement costs more than it saves. */
 export const PREFETCH_MIN = 16;
 /**
- * The most pages that updating one row should change: those of its old and new versions. If a relation file has more
- * changed pages per changed row, it was probably vacuumed or newly built, and it is not prefetched.
+ * The expected maximum number of pages that one row update changes: one for the old row version and one for the new. A
+ * relation file with more changed pages per changed row was probably vacuumed or newly built, so it is not prefetched.
  */
 const PAGES_PER_ROW = 2;
 /**
- * The maximum number of changed rows for which the target's pages are prefetched while the changes are still being
- * read. With more rows, the merge may yet be rejected as too large.
+ * A merge starts to prefetch the target's pages while it still reads the source's changes, but only for up to this many
+ * changed rows. A larger merge may be rejected as too large, which would waste the prefetch.
  */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;
@@ -47,8 +47,8 @@ export async function prefetch(client: Client, all: readonly FileBlocks[]): Prom
 }
 
 /**
- * Prefetches in the merge's target the table and index pages that the source wrote, because applying the source's
- * `rowCount` changes needs mostly the same pages. Returns the files that were prefetched.
+ * Speeds up applying the source's `rowCount` row changes to the target. That needs mostly the same table and index
+ * pages as the source wrote, so this prefetches those pages in the target. Returns the files that were prefetched.
  */
 export async function prefetchAsChanged(
   client: Client,
@@ -93,8 +93,8 @@ export async function prefetchRows(client: Client, { table, key }: KeyedTable, k
     return (results as unknown as QueryResult<{ pages: number }>[])[1]!.rows[0]!.pages;
   };
   if (keys.length === 0) return;
-  // Prefetch a sample of the rows first, and the rest only if the sample is spread over many pages. If it shares few
-  // pages, those probably hold the remaining rows too.
+  // Prefetch a sample of the rows first. If the sampled rows lie on only a few pages, those pages probably hold the
+  // unsampled rows too. Prefetch all rows only if the sample is spread over many pages.
   const sample = keys.filter((_, at) => at % SAMPLED_EACH === 0);
   if ((await fetch(sample)) > sample.length / 2) await fetch(keys);
 }

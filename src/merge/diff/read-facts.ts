@@ -29,8 +29,8 @@ const OPTIONS = `SELECT json_build_object('id', id, 'options', ARRAY(SELECT unne
 const VIRTUAL = ' /* virtual */';
 
 /**
- * pg-delta does not know a publication's EXCEPT list. A table in that list is therefore presented to it as a published
- * table with this row filter.
+ * A placeholder row filter that marks a table in a publication's EXCEPT list. The schema diff library pg-delta does not
+ * support EXCEPT, so it is told that the table is published with this filter.
  */
 export const EXCLUDED = 'false /* EXCEPT */';
 /** A publication FOR ALL SEQUENCES is represented by this entry among its published operations. */

@@ -67,8 +67,9 @@ const properties = (...parts: readonly string[]): string =>
     FROM (${parts.join(' UNION ALL ')}) AS found (name, value, give, take_away))`;
 
 /**
- * Combines queries that each return an object's properties with the SQL that sets and resets them. Prefixes that SQL
- * with `head`, the start of an ALTER statement.
+ * Combines the property queries in `parts` into one query. Each part returns a property's name and value, and the
+ * clauses that set and reset it. The clauses become full statements by being appended to `head`, the start of an ALTER
+ * statement.
  */
 const altering = (head: string, ...parts: readonly string[]): string =>
   `SELECT name, value, head || give, head || take_away
@@ -116,8 +117,8 @@ const IS_NO_COLUMN_FACT = `c.relkind IN ('v', 'm', 'c') OR NOT attislocal`;
 
 /**
  * Selects the identity property (GENERATED AS IDENTITY) that a child table has added to an inherited column, with the
- * statements that add and drop it. Changing that property causes a merge conflict, because Postgres rejects ADD
- * GENERATED AS IDENTITY on a column that is already an identity column.
+ * clauses that add and drop it. A merge can add or drop this property, but reports a change to it as a conflict. That
+ * is because Postgres rejects ADD GENERATED AS IDENTITY on an existing identity column.
  */
 const OWN_IDENTITY = `SELECT 'identity', to_jsonb(kind || ' ' || options),
     format('ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', kind, seqrelid::regclass, options), 'DROP IDENTITY'

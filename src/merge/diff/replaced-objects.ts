@@ -17,9 +17,9 @@ export interface Replaced {
 }
 
 /**
- * Returns the tables and columns that one side of a merge renamed, and whose old name it gave to a new table or column.
- * `paired` maps each object of the merge base to that side's object. `placed` has the objects' names after the merge,
- * keyed by their ID in the base.
+ * Finds the tables and columns that one side of a merge replaced: it renamed the original, and created a new object
+ * with the old name. `paired` maps each object of the merge base to its counterpart on that side. `placed` has the
+ * objects' names after the merge, keyed by their ID in the base.
  */
 export function findReplaced(
   side: MergeSide,
@@ -38,9 +38,11 @@ export function findReplaced(
 }
 
 /**
- * Returns notes on tables and columns that one side renamed and replaced with new ones of the same name. For a rename
- * in the target, there is a note only if the source wrote the table. For a rename in the source there always is one,
- * because the merge does not know which tables the target wrote.
+ * Returns warnings about tables and columns that one side renamed in order to create a new one with the old name. The
+ * other side's changes end up in the renamed object, not in the new one.
+ *
+ * A rename in the target gets a warning only if the source wrote to the table. A rename in the source always gets one,
+ * because the merge does not know which tables the target wrote to.
  */
 export function notesOnReplaced(replaced: readonly Replaced[], written: readonly MergedTable[]): string[] {
   return replaced.flatMap(({ side, table, kind, formerName, name }) => {

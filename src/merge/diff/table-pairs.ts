@@ -51,15 +51,15 @@ export interface PairOptions {
   readonly changed: ChangedPages | string;
   readonly isBase: boolean;
   /**
-   * Set only when tables are compared for a merge. Returns a column's definition in the merge's target, and the
-   * compared values are cast to that type. The comparison then also includes the columns that only the second compared
-   * database has. If unset, values are compared in their own types.
+   * Returns a column's definition in the merge's target, so that the compared values can be cast to the target's type.
+   * Setting this option also makes the comparison include the columns that only the second compared database has. Only
+   * merges set it. Without it, values are compared in their own types.
    */
   readonly columnIn?: (table: Table, column: string) => Column | undefined;
   /**
-   * Set only for a merge: the target's table definitions from before the merge. A column that only the target has is
-   * added to the comparison of the base and the source. Both are read as if they had that column, with the value that
-   * existing rows got when it was added.
+   * The target's table definitions from before the merge, which show the columns that only the target has. The base and
+   * the source are compared as if they had those columns too, filled with the value that existing rows got when each
+   * column was added. Only merges set this option.
    */
   readonly own?: ReadonlyMap<string, Table>;
   /** If true, a value that is too long for the target's column is truncated, as by a cast. */
@@ -140,17 +140,18 @@ function newTable(table: Table, target: Table | undefined): TablePair {
 }
 
 function pair(before: Table, after: Table, options: PairOptions): TablePair {
-  // Match columns by attribute number only if the table has the same OID on both sides, because a recreated table has
-  // new numbers. In a merge, renamed columns already have the same name on both sides.
+  // Match columns by attribute number, in order to follow renames, only if the table has the same OID on both sides. A
+  // recreated table has new numbers. A merge always matches by name, because it has already given renamed columns the
+  // same name on both sides.
   const { columns, added, notes, isAnyOther } = pairColumns(
     before,
     after,
     options.isBase && before.oid === after.oid && options.columnIn === undefined,
   );
   const extra = options.columnIn === undefined ? [] : added;
-  // A column that seems to be added in the second version of the table may have had values in the first: undoing a
-  // merge can restore a dropped column, and a generated column can become a plain one. Its values can then differ even
-  // on unchanged pages, so the table may need a full scan.
+  // A column that only the table's second version has is not always new. An undo of a merge can restore a dropped
+  // column, and a generated column can become a plain one. Such a column's values can differ even on unchanged pages,
+  // so the table may need a full scan.
   const isAnyBack = extra.some(({ name, number }) => number <= before.lastNumber || before.generated.includes(name));
   const isUntold = (isAnyOther || isAnyBack) && hasOldFile(before, after);
   const own = ownCells(before, after, options.own?.get(nameOf(after)));
@@ -187,9 +188,9 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       // The column is generated in the merge base, and is a plain column in the source. Compare the source's values
       // with the base's generated values.
       else if (before.generated.includes(column.name)) addLacking(column.name, quoteName(column.name));
-      // The first compared database lacks this added column, so substitute the value that existing rows got when the
-      // column was added. If the default computed a separate value for each row, substitute a value that no row has, so
-      // that every row counts as changed.
+      // This column was added, so the first compared database lacks it. Read it there as the value that existing rows
+      // got when the column was added. If the default computed a separate value for each row, use a dummy value
+      // instead, so that every row counts as changed.
       else addLacking(column.name, oldCellOf(before, after, column) ?? `${literal(column.default)}::text`);
     }
     for (const [name, cell] of own) addLacking(name, cell);
@@ -275,8 +276,8 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
   const notes: string[] = [];
   const added: Column[] = [];
   let isAnyOther = false;
-  // If one table descends from the other, match columns by attribute number first, so that renames are followed. Match
-  // the remaining columns by name.
+  // Pair the columns of the table's two compared versions. If one version descends from the other, pair them by
+  // attribute number first, so that a renamed column is recognized. Pair the remaining columns by name.
   const sameNumber = after.columns.map((column) =>
     isBase ? take(({ number }) => number === column.number) : undefined,
   );
@@ -298,9 +299,9 @@ function pairColumns(before: Table, after: Table, isBase: boolean): ColumnPairs 
 }
 
 /**
- * Returns the WHERE clause that excludes an extension's built-in rows from a comparison, if the extension was created
- * or updated since the databases diverged. Its script writes those rows in each database, so they are not user changes.
- * Otherwise returns undefined, because only a user can have changed them.
+ * Returns a WHERE clause that excludes the rows of an extension's own script from a table comparison. It applies if the
+ * extension was created or updated since the databases diverged, because the script then wrote those rows, not a user.
+ * Otherwise this returns undefined, because any change to those rows is a user's.
  */
 export function filterFor(before: Table | undefined, { extension }: Table): string | undefined {
   const hasScriptRun = extension !== null && extension.version !== before?.extension?.version;
@@ -313,9 +314,9 @@ interface PartPairs {
 }
 
 /**
- * Chooses which rows a table comparison reads. A differing row is either at a position that one side wrote, or in a
- * file that the other side lacks. Both sides therefore read the same positions of their shared files, and scan the
- * other files in full.
+ * Chooses which rows to read when two versions of a table are compared. In a relation file that both versions have,
+ * only the row positions that either side wrote can differ, so both sides read those positions. A file that only one
+ * version has is scanned in full.
  */
 function pairParts(before: Table, after: Table, { databaseOids, changed }: PairOptions): PartPairs {
   const [beforeOid, afterOid] = databaseOids;

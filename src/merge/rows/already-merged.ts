@@ -38,8 +38,7 @@ export class AlreadyMerged {
    */
   readonly #isShared: readonly boolean[];
   /**
-   * For each distinct row value, keyed by its JSON: the number of such rows in the merge's target minus the number in
-   * the merge base.
+   * How many more copies of each row the merge's target has than the merge base. The key is the row's values as JSON.
    */
   readonly #more = new Map<string, number>();
 

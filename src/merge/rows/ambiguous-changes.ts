@@ -125,8 +125,8 @@ export class AmbiguousChanges {
       // Merge rules do not apply to a cell whose value in the merge base is unknown.
       const rule = was === AS_PICKED ? undefined : rules.get(at)?.rule;
       if (rule !== 'json' && (rule !== undefined || cell !== is)) return;
-      // Equal values in a column that both sides added come from running the same backfill, so they need no note about
-      // a possibly lost counter increment.
+      // Equal new values on both sides normally get a note, because a counter increment may have been lost. Omit that
+      // note for a column that both sides added, where equal values come from running the same backfill.
       if (was === null && this.#addedByBoth.includes(at)) return;
       if (SUMMED_AS.has(type)) return this.#add('counter', before, at);
       const isNested = /^jsonb?$/.test(type)
@@ -148,9 +148,9 @@ export class AmbiguousChanges {
   }
 
   /**
-   * Returns the notes on changes that merged without a conflict but may be wrong. `inserted` returns the rows that the
-   * merge inserts. If the merge base is uncertain, identical changes on both sides may come from an earlier merge, and
-   * get a single note that says so.
+   * Returns notes on changes that merged without a conflict but may be wrong. The callback `inserted` supplies the rows
+   * that the merge inserts. `isBaseUnsure` means that an earlier merge may have copied changes between the branches.
+   * Identical changes on both sides then get just one note, which says so.
    */
   async notes(inserted: () => readonly Cells[], isBaseUnsure: boolean): Promise<string[]> {
     const { table, key } = this.#keyed;

@@ -72,9 +72,9 @@ export class Composites {
   }
 
   /**
-   * Reports a conflict for attributes of composite types that were dropped and added again. That clears their values
-   * without writing any row, so the row comparison cannot see it. Requires the source to be a descendant or an ancestor
-   * of the base.
+   * Reports a conflict if an attribute of a composite type was dropped and added again. Doing so clears the attribute's
+   * values without writing any row, so comparing rows would miss the change. The source must be a descendant or an
+   * ancestor of the merge base.
    */
   reportRecreated(pair: TablePair): void {
     for (const column of pair.table.columns) {

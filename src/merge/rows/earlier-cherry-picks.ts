@@ -33,8 +33,9 @@ export function keyOfChange({ table: { key, columns } }: TablePair, change: RowC
 }
 
 /**
- * An earlier cherry-pick records some cells only as hashes. Replaces each such hash in a change with the target's
- * current value, if that value has the same hash.
+ * Recovers the old cell values of a change to a row that was cherry-picked earlier. The cherry-pick recorded some cells
+ * only as hashes. If the target's current value has the recorded hash, it replaces the hash in the change. Otherwise
+ * the cell is marked as unknown.
  */
 export function withKnownCells<T extends RowChange>(change: T, ours: Cells | undefined): T {
   if (change.kind === 'insert') return change;
@@ -58,8 +59,9 @@ export class EarlierCherryPicks {
   readonly #rows = new Map<string, PickedRow>();
 
   /**
-   * `isKeyTranslated` is true for a migration tool's bookkeeping table, whose cherry-picked rows may be recorded under
-   * the other branch's keys (tool-tables.ts).
+   * `isKeyTranslated` says that a row of this table can have different keys in the two branches, as in a migration
+   * tool's bookkeeping table (tool-tables.ts). An earlier cherry-pick may then have recorded the row under the other
+   * branch's key.
    */
   constructor(
     pair: TablePair,
@@ -113,9 +115,9 @@ export class EarlierCherryPicks {
   }
 
   /**
-   * Converts the source's row changes since the merge base into its changes since the earlier cherry-picks. The result
-   * can have additional rows: a cherry-picked row that the source has since reverted to its value in the base counts as
-   * changed.
+   * Avoids merging again what an earlier cherry-pick has copied. `changes` are the source's row changes since the merge
+   * base. For a cherry-picked row, this yields the change since that cherry-pick instead. That includes a row which is
+   * not in `changes` because the source has reverted it to its state in the merge base.
    */
   async *since(changes: AsyncIterable<readonly RowChange[]>, theirs: Client): AsyncGenerator<readonly RowChange[]> {
     const left = new Set(this.#rows.keys());
@@ -142,8 +144,8 @@ export class EarlierCherryPicks {
   }
 
   /**
-   * Returns the source's change to one row since it was cherry-picked. `base` supplies the cells that no cherry-pick
-   * recorded, such as those of a column that was added later.
+   * Returns how the source has changed one row since that row was cherry-picked. `base` is the row in the merge base.
+   * It supplies the old values of cells that no cherry-pick recorded, such as those of a column that was added later.
    */
   #changeOf(row: string, base: Cells | undefined, after: Cells | undefined): RowChange[] {
     const picked = this.#rows.get(row)!;

@@ -165,9 +165,9 @@ export class ChangeMerge {
     );
     const tables = { base: before, theirs: after, ours: [...this.#targets.values()] };
     this.#earlier = await asOfNow(merge.earlier ?? [], tables, sides.base);
-    // Future merges ignore what was recorded before their merge base, which this merge sets. An earlier merge into the
-    // target may have merged a newer state of the source than this one does (`isOfLater`). Copy the IDs that it
-    // renumbered into this merge's record, so that future merges still know them.
+    // Preserve the renumbered IDs of an earlier merge that took a newer state of the source than this merge does
+    // (`isOfLater`). This merge sets the next merge base, and future merges ignore records from before their base. So
+    // copy those IDs into this merge's record.
     for (const { side, isOfLater, oid, renumbered } of this.#earlier) {
       const target = tables.ours.find((table) => table.oid === oid);
       if (side === 'ours' && isOfLater === true)
@@ -227,9 +227,11 @@ export class ChangeMerge {
   }
 
   /**
-   * Removes the key from a table comparison if the target has no unique index on it. Rows are then matched by all their
-   * cells, and an update becomes a delete and an insert. That would lose the values of columns that only the target
-   * has. A table with such columns retains its key here, and is reported as a conflict later.
+   * Chooses how to match rows if the target has no unique index on the table's key. Normally the key is removed from
+   * the comparison, so rows are matched by all their cells, and an update becomes a delete and an insert.
+   *
+   * That would lose the values of any column that only the target has. For a table with such a column, the key is not
+   * removed, and a later step reports a conflict.
    */
   #withCommonKey(pair: TablePair): TablePair {
     const target = this.#targetOf(pair.afterTable);
@@ -287,8 +289,8 @@ export class ChangeMerge {
       await role?.actAsOwnerOf(merging.written.table);
       const files = await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
       const isFetched = ({ part }: ReadPart) => files.some((file) => file.endsWith(`/${part.relfilenode}`));
-      // Skip prefetching the target's rows by key: unless the target has written them since, they are on the same pages
-      // as in the merge base, which are already fetched.
+      // Skip the prefetch by key if the pages that held these rows in the merge base are already fetched. The target's
+      // rows are still on those pages, unless the target has written them since.
       if (merge.isTargetOfBase && pair.before.parts.every((each) => each.changed && isFetched(each))) continue;
       for (const piece of pieces) await merging.fetchPages(piece);
     }
@@ -405,8 +407,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Reads the source's inserted rows in all tables whose key this or an earlier merge renumbers. All tables are read
-   * before the first `nextval`, so that a merge which is rejected as too large advances no sequence.
+   * Reads the rows that the source inserted and that may need new IDs. It covers each table whose IDs this merge or an
+   * earlier one renumbers. All those tables are read before any ID is allocated with `nextval`, so that no sequence
+   * advances if the merge is rejected as too large.
    */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
     const { sides, merge, role } = this.#context;
@@ -426,8 +429,9 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // Count these changes towards the limit on the rows that one merge may change. For a cherry-pick, count only
-        // inserts, but all of them: the rows to cherry-pick are not known yet, and may reference any inserted row.
+        // Count these changes towards the limit on the rows that one merge may change. A cherry-pick counts all of the
+        // source's inserts, and nothing else. Its rows have not been selected yet, and they may reference any inserted
+        // row.
         changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
         if (changeCount <= this.#changesMax) continue;
         const message =
@@ -443,9 +447,10 @@ export class ChangeMerge {
   }
 
   /**
-   * Returns true if the merge may combine two rows that the source and the target inserted with equal values but
-   * different keys. The combined row has the target's key, and a later merge in the opposite direction changes the key
-   * in the source too. The user must therefore consent, with `--ours`, `--theirs` or the `renumber` rule.
+   * Returns true if two rows may be merged into one when the source and the target inserted them with equal values but
+   * different keys. This needs the user's consent, given with `--ours`, `--theirs` or the `renumber` rule. The reason
+   * is that the merged row keeps the target's key, so a later merge in the opposite direction changes the row's key in
+   * the source.
    */
   #mayPairRows({ after }: TablePair, ruled: Column | undefined): boolean {
     const { prefer, pick, isUndo } = this.#context.merge;
@@ -455,8 +460,9 @@ export class ChangeMerge {
   }
 
   /**
-   * Finds the rows that both sides inserted with equal values, and maps their source IDs to their target IDs. `keys`
-   * has the renumbered IDs of the tables processed so far, which are applied to this table's foreign keys first.
+   * Finds rows that both sides inserted with equal values, and maps each row's ID in the source to its ID in the
+   * target. `keys` has the IDs that were renumbered in the tables processed so far. The source's foreign key values are
+   * translated to those IDs before rows are compared.
    */
   async #sameRows({ pair, target, ids }: NewRows, keys: readonly RenumberedTable[]): Promise<Ids> {
     const { sides, role } = this.#context;
@@ -489,8 +495,8 @@ export class ChangeMerge {
       const name = `${target.schema}.${target.name}`;
       if (isRuled && isUnsure) conflicts.notes.push(`${name}: ${NOT_RENUMBERED}`);
       const same = rows.pairsRows ? await this.#sameRows(rows, keys) : new Map<string, string>();
-      // A row that the source inserted needs a new ID in two cases. One is that the target already uses its ID, which
-      // applies only with the `renumber` rule. The other is that a merge has assigned its ID to another source row.
+      // Collect the IDs that the source's inserted rows cannot keep. With the `renumber` rule, these include the IDs
+      // that the target already uses. They always include the IDs that a merge has assigned to other source rows.
       const taken = !isRuled || isUnsure ? new Set<string>() : await key.taken(inserted);
       for (const id of [...ids.values(), ...same.values()]) taken.add(id);
       const moved = inserted.filter((id) => !ids.has(id) && !same.has(id) && taken.has(id));
@@ -518,10 +524,11 @@ export class ChangeMerge {
   }
 
   /**
-   * An earlier merge in the opposite direction may have copied rows of this merge's target and given them new IDs. This
-   * merge then changes those rows to the new IDs in the target too, and other rows take the old IDs (renumber.ts). That
-   * is unsafe if the target has since written rows under the old IDs, in which case this method reports a conflict and
-   * returns true.
+   * Reports a conflict and returns true if the target has written rows under IDs that this merge will reassign.
+   *
+   * IDs are reassigned if an earlier merge in the opposite direction copied rows from this merge's target and
+   * renumbered the copies. This merge then gives the originals the new IDs too, and other rows take the old IDs
+   * (renumber.ts). A write that the target made under an old ID would end up on the wrong row.
    */
   async #hasOldNumbers(pairs: readonly TablePair[]): Promise<boolean> {
     const { sides, merge, conflicts, role } = this.#context;
@@ -568,9 +575,9 @@ export class ChangeMerge {
 }
 
 /**
- * Returns SQL that computes, from a row of the merge base (`before`), the values that the row has in the target if the
- * target never wrote it. It covers the columns that the target had before the merge (`own`) and still has. The keys are
- * quoted column names.
+ * Computes what a row of the merge base looks like in the target if the target never wrote it. Returns a SQL expression
+ * over the base's row for each column, keyed by quoted column name. `before` is the table in the base, and `own` is the
+ * table in the target before the merge. Only the columns of `own` that `target` still has are included.
  */
 function ownAndOldCells(before: Table | undefined, own: Table | undefined, target: Table): ReadonlyMap<string, string> {
   const isIn = (table: Table | undefined, { name }: Column) => table?.columns.some((each) => each.name === name);

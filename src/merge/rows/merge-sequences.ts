@@ -31,7 +31,7 @@ export interface SequenceMerge {
  */
 export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, NumberedColumn>> {
   readonly baseTables: readonly Table[];
-  /** The current values of those sequences in the target that the merge's schema statements may drop. */
+  /** The current value of each target sequence that the merge's schema statements may drop. */
   readonly states: ReadonlyMap<string, SequenceState>;
   readonly hasStatements: boolean;
 }
@@ -52,9 +52,9 @@ const LOGGED_IN_ADVANCE = 32;
 const NUMBERS: ReadonlySet<string> = new Set(['smallint', 'integer', 'bigint', 'numeric']);
 
 /**
- * Reads the columns that have sequences in the merge's base, source and target. `statements` are the schema statements
- * that will run in the target. They may drop the sequences of the tables that they name, so the current values of those
- * sequences are read too.
+ * Reads which columns have sequences in the merge's base, source and target. `statements` are the schema statements
+ * that will run in the target. They might drop a sequence of any table that they name, so the current values of those
+ * tables' sequences are saved too.
  */
 export async function readNumbered(
   sides: MergedSides,
@@ -72,8 +72,9 @@ export async function readNumbered(
 }
 
 /**
- * Adds RESTART to statements whose new bounds the sequence has not reached yet, because Postgres rejects bounds that
- * exclude the current value. A sequence that is past the bounds is not restarted, because it would repeat values.
+ * Postgres rejects new sequence bounds that exclude the sequence's current value. This function therefore adds RESTART
+ * to such a statement if the sequence has not reached the new range yet. A sequence that is already past the range is
+ * not restarted, because it would repeat values.
  */
 export async function withRestarts(
   { theirs, ours }: MergedSides,
@@ -178,8 +179,9 @@ async function byColumns(
   for (const [key, column] of numbered.hasStatements ? await readNumberedColumns(sides.ours) : numbered.ours) {
     if (!hasAnother(numbered, key, column)) continue;
     const [sequence, { isRising, isCyclic, min, max }] = [nameOf(column.sequence), column.sequence];
-    // Ignore the source's or the target's sequence if it counts in the opposite direction to the column's merged
-    // sequence, because the two share no values.
+    // Find the sequences that the column had in the source and the target, so that its merged sequence can be advanced
+    // past their values. Ignore one that counts in the opposite direction to the merged sequence, because the two share
+    // no values.
     const [their, our] = [numbered.theirs, numbered.ours].map((side) =>
       side.get(key)?.sequence.isRising === isRising ? side.get(key)!.sequence : undefined,
     );
@@ -205,9 +207,9 @@ async function byColumns(
 }
 
 /**
- * Returns true if the column's sequence after the merge is not the one that it had in the base, the source or the
- * target. The target's sequence is compared by OID. The other two are compared by name and kind, because their OIDs
- * belong to other databases.
+ * Returns true if the merge leaves the column with a different sequence than it had in any of the base, the source and
+ * the target. For the target, sequences are compared by OID. For the base and the source, whose OIDs belong to other
+ * databases, they are compared by name and by whether they are identity sequences.
  */
 function hasAnother({ base, theirs, ours, baseTables }: Numbered, key: string, column: NumberedColumn): boolean {
   const isOther = (other: NumberedColumn | undefined): boolean =>
@@ -230,9 +232,9 @@ function whereUnused(sequence: string, { lastValue, isCalled }: SequenceState): 
 }
 
 /**
- * Returns SQL that advances a sequence to the given state, but never moves it back. With disjoint sequences, each
- * branch has its own range of values. `steps` is then the number of such ranges to add to the given value, which is
- * done only if the sequence's bounds allow it.
+ * Returns SQL that advances a sequence to the given state, but never moves it back. `steps` applies to disjoint
+ * sequences, where each branch has its own range of values. The given value is first shifted forward by that many
+ * ranges, if the sequence's bounds allow it.
  */
 export function toFurther(sequence: string, { lastValue, isCalled }: SequenceState, steps = 0): string {
   const further = `${lastValue} + ${Math.max(steps, 0)} * ${STEP}`;

@@ -93,8 +93,8 @@ export interface TableMergeOptions {
   /** The merge rule of each compared column. */
   readonly rules: readonly (MergeRule | undefined)[];
   /**
-   * True if both branches may contain the same changes from after the merge base, because an earlier merge copied them
-   * (`RowMerge.isBaseUnsure`).
+   * True if an earlier merge may have copied changes between the branches without advancing the merge base. A change
+   * that is newer than the base can then be present on both sides (`RowMerge.isBaseUnsure`).
    */
   readonly isBaseUnsure: boolean;
   /** The columns that the schema merge adds, as `columnKey()` values. */
@@ -316,7 +316,8 @@ export class TableMerge {
       if (found === undefined && this.#isOnlyFilled(change)) continue;
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
-      // A column that the target did not have before the merge counts as unchanged in the target.
+      // Build the target's row for comparison. For a column that the target did not have before the merge, use the
+      // value from the change itself, so that the target does not appear to have changed it.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
       const { action, conflicts } = this.#decide(change, ours);
       for (const conflict of conflicts) {
@@ -343,8 +344,9 @@ export class TableMerge {
   }
 
   /**
-   * Returns true if the update only gives initial values to columns that the merge adds. These are columns that an undo
-   * restores, and new columns whose default computed a separate value for each row.
+   * Returns true if the update only reflects the initial values of columns that the merge adds, rather than a user's
+   * write. That applies to a column that an undo restores, and to a new column whose default computed a separate value
+   * for each row.
    */
   #isOnlyFilled(change: RowChange): boolean {
     const { table, beforeTable, afterTable } = this.#pair;
@@ -420,11 +422,12 @@ export class TableMerge {
   }
 
   /**
-   * Writes the inserts, and the updates that change a value in a unique index. Returns those that succeeded.
+   * Writes the row changes that can collide in a unique index: inserts, and updates of an indexed value. Returns those
+   * that succeeded.
    *
-   * If these rows collide with each other, the updated rows are first deleted and then reinserted. If an update still
-   * fails and is resolved in favour of the target, that row retains its old unique value, so the remaining rows are
-   * rolled back and written again.
+   * If they collide with each other, the updated rows are deleted first and then reinserted. An update can still fail.
+   * If that conflict is resolved in favour of the target, the row keeps its old unique value, which another row may
+   * have taken. All other changes are then rolled back and written again.
    */
   async #place(): Promise<readonly Statement[]> {
     let rows: readonly Statement[] = this.#placed;
@@ -643,8 +646,9 @@ export class TableMerge {
     ours: Cells | undefined,
     cause?: ConflictMessage,
   ): number | undefined {
-    // In a table without a key, an update is a delete and an insert. If rows were deleted, `--ours` must not skip a
-    // rejected insert, because the updated row would be lost.
+    // In a table without a key, an update appears as a delete and an insert. If the merge has deleted rows, a rejected
+    // insert may be the second half of an update. Skipping it would lose the row, so `--ours` cannot resolve this
+    // conflict.
     const isLoss = this.#keyAt.length === 0 && change.kind === 'insert' && this.counts.deleted > 0;
     const why = isLoss
       ? { message: `${cause?.message}; ${NO_KEY.message}`, idText: `${cause?.idText}; ${NO_KEY.idText}` }
@@ -697,7 +701,7 @@ interface Statement {
 }
 
 /**
- * Returns the positions of the columns that an update changes, as a string such as `,1,3`. Returns an empty string for
+ * Identifies the set of columns that an update changes. The result lists their positions, as in `,1,3`. It is empty for
  * an insert, a delete or a cherry-picked row.
  */
 function changedPlaces(change: MergedChange): string {

@@ -35,13 +35,14 @@ export interface RetypedColumns {
   /** Columns whose base values cannot be cast to the new type. They are compared in each side's own type. */
   readonly withoutCast: ReadonlySet<string>;
   /**
-   * Columns whose values both sides converted to a new type, so the `sum` rule cannot compute a side's increment from
-   * the merge base.
+   * The columns whose values both sides converted to a new type. The `sum` rule does not apply to them, because a
+   * side's increment cannot be computed by subtracting the merge base's value.
    */
   readonly converted: ReadonlySet<string>;
   /**
-   * The columns whose type only the source changed, and whose values the target has not written. The value is `table`
-   * if the column identifies rows, in which case the target has written no row of the table. Otherwise it is `column`.
+   * The columns in which the source's values can replace the target's: only the source changed the column's type, and
+   * the target has not written its values. Each maps to the extent of what the target left unwritten. That is `table`
+   * (every row) if the column identifies rows, and otherwise `column`.
    */
   readonly unwritten: ReadonlyMap<string, 'column' | 'table'>;
 }
@@ -194,9 +195,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * If one side changed a column's type and rewrote the table, adds a note that the other side's new values are
-   * converted with a plain cast. The type change may have had a `USING` clause that went undetected, because the
-   * existing values were too few or too simple to differ from a plain cast.
+   * Warns that the values which one side wrote are converted with a plain cast, because the other side changed the
+   * column's type and rewrote the table. The type change might have had a `USING` clause. The merge cannot detect one
+   * if the existing values were too few or too simple to give a different result.
    */
   async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
@@ -231,9 +232,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * After a column's type change, some values differ from a plain cast of the merge base's. They come either from
-   * ordinary updates or from a `USING` clause. Returns a note if they can be treated as ordinary updates, and undefined
-   * otherwise. That requires most of the column's values to equal the plain cast.
+   * Decides why some values differ from a plain cast of the merge base's values after a column's type change. The cause
+   * is either ordinary updates or a `USING` clause. Returns a note if the merge can assume ordinary updates, and
+   * undefined otherwise. It assumes them only if most of the column's values equal the plain cast.
    */
   async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
     const { columns, remadeIn } = retyped;
@@ -253,9 +254,11 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * After a column's type change, returns true if the values that differ from a plain cast look like ordinary updates
-   * rather than the result of a `USING` clause. Each such value must be in a row in which a column of unchanged type
-   * also differs, which `USING` cannot cause. The unchanged rows must also outnumber the changed ones.
+   * Decides why some values differ from a plain cast after a column's type change. Returns true if ordinary updates are
+   * the likely cause, and false if a `USING` clause may be.
+   *
+   * Two conditions indicate ordinary updates. Each affected row also differs in a column whose type is unchanged, which
+   * `USING` cannot cause. And unchanged rows outnumber changed rows.
    */
   async #areInWrittenRows(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
     const { tables, columns, name } = retyped;
@@ -282,9 +285,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Detects a column replacement that both sides of the merge began and only one finished, and reports it as a
-   * conflict. The finished side has replaced the old column with a new one of the same name. The other side still has
-   * what looks like that new column, under a different name.
+   * Reports a conflict if both sides of the merge began to replace a column and only one finished. Such a migration
+   * adds a new column, drops the old one, and gives the new one the old name. The unfinished side is recognized by a
+   * column that resembles the replacement but still has a different name.
    */
   #lookForSuccessor({ tables, columns, name, remadeIn }: Retyped): void {
     const [side, both] = remadeIn;
@@ -307,9 +310,9 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Returns a sample of the values of a column on one side of the merge that differ from a plain cast of their value in
-   * the merge base. Such values suggest that the side changed the column's type with USING. Returns undefined if the
-   * base's values cannot be cast.
+   * Looks for signs that one side of the merge changed the column's type with USING. Returns a sample of that side's
+   * values that are not the plain cast of the merge base's value. Returns undefined if the base's values cannot be
+   * cast.
    */
   async #conversions(side: MergeSide, retyped: Retyped): Promise<ReadonlySet<string> | undefined> {
     const { tables, columns, name } = retyped;

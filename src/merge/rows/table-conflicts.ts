@@ -101,8 +101,8 @@ export class TableConflicts {
   }
 
   /**
-   * Validates the custom values of resolutions before they are written, because Postgres' error would not name the
-   * conflict.
+   * Checks that each value which the user supplied to resolve a conflict is valid for its column's type. Checking
+   * before the write lets the error name the conflict, which Postgres' own error would not do.
    */
   async checkResolvedValues(): Promise<void> {
     for (const { id, column, value } of this.#settled.splice(0)) {
@@ -117,9 +117,9 @@ export class TableConflicts {
   }
 
   /**
-   * Adds the names of the differing columns to a row conflict's message, and the target's values for any IDs that the
-   * merge renumbered. The conflict shows the source's row with its original IDs, so the two sides could otherwise look
-   * equal.
+   * Makes a row conflict's message show how the two sides differ. It adds the names of the differing columns. For each
+   * ID that the merge renumbered, it also adds the new value. The conflict shows the source's row with its original
+   * IDs, so without this the two rows could look equal.
    */
   explainRow(index: number, change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     const { columns, key } = this.#pair.table;

@@ -50,8 +50,8 @@ export class ToolTables {
   readonly #matched = new Map<Table, MatchedTable>();
   readonly #keys: RenumberedTable[] = [];
   /**
-   * Each migration tool's table has two mappings to the target's row IDs: one from the source's IDs and one from the
-   * merge base's. This map returns the second, given the first.
+   * Finds the mapping from the merge base's row IDs to the target's, for a migration tool's table. The key is that
+   * table's mapping from the source's row IDs to the target's.
    */
   readonly #baseIds = new Map<Ids, Ids>();
   #numbering = new Numbering();
@@ -61,8 +61,9 @@ export class ToolTables {
   }
 
   /**
-   * Reads each migration tool's table that changed or that a changed table references, and assigns its rows their IDs
-   * in the merge's target. Returns `pairs`, adjusted so that the row comparison sees those IDs.
+   * Prepares the merge of migration tools' bookkeeping tables, by assigning each of their rows the ID that it will have
+   * in the target. It covers such a table if it changed, or if a changed table references it. Returns `pairs`, adjusted
+   * so that the row comparison sees the assigned IDs.
    */
   async translate(pairs: readonly TablePair[], targetOf: (table: Table) => Table | undefined): Promise<TablePair[]> {
     const { sides, merge, role } = this.#context;
@@ -249,9 +250,8 @@ interface IdOptions {
    */
   readonly isCounted: boolean;
   /**
-   * For each side of the merge, true if renames in a migration tool's table can be detected, which requires that side
-   * to descend from the merge base. A row that has the same ID as in the base but a different name then counts as
-   * renamed.
+   * For each side of the merge, whether a row of a migration tool's table counts as renamed if it has the same ID as in
+   * the merge base but a different name. This is true only for a side that descends from the merge base.
    */
   readonly followsRenames: Readonly<Record<'theirs' | 'ours', boolean>>;
   readonly isReferenced: boolean;
@@ -322,9 +322,9 @@ function match(
 }
 
 /**
- * Returns `rows` with their `incidental` cells, such as timestamps, taken from the version of each row that `otherOf`
- * returns. Two runs of one migration then compare as equal. A cell is not replaced if it is null in either version,
- * because null marks an unfinished migration.
+ * Makes the rows from two runs of one migration compare as equal, although `incidental` cells such as timestamps
+ * differ. Returns `rows` with those cells copied from each row's other version, which `otherOf` looks up. A cell is not
+ * copied if it is null in either version, because null marks an unfinished migration.
  */
 function withIncidental(tool: ToolTable, rows: RowsById, otherOf: (id: string) => NamedCells | undefined): RowsById {
   return new Map(

@@ -95,8 +95,8 @@ export class RowVerifier {
   }
 
   /**
-   * Reads rows back from the table, and returns those of the expected `rows` that do not match. All `rows` must cover
-   * the same columns (`places`).
+   * Verifies merged rows: reads them back from the table, and returns the entries of `rows` whose expected values were
+   * not found. All entries must list the same columns in `places`.
    */
   async #differing(rows: readonly ExpectedRow[], isWanted: string): Promise<readonly ExpectedRow[]> {
     const { table, key } = this.#keyed;

@@ -1,9 +1,13 @@
 /**
- * Gives a table that one side attached or detached the same status in all three databases: a partition or a standalone
- * table. Its rows are then compared with the same table's rows, and stay in it. If Postgres rejects the change, the
- * table is left as it is, which causes a conflict if both sides changed it.
+ * Handles a table that one side of a merge attached as a partition or detached. It makes the table a partition in all
+ * of the base, the source and the target, or in none of them. The table's rows are then compared as rows of the same
+ * table, rather than seeming to move between tables.
  *
- * All sessions must be in read-write transactions, with aligned names (align-names.ts).
+ * If Postgres rejects the ATTACH or DETACH, the table is left as it is. That causes a conflict if both sides changed
+ * the table.
+ *
+ * All sessions must be in read-write transactions, and objects must already have the same names in them
+ * (align-names.ts).
  */
 import type { Client, DatabaseError } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -105,9 +109,10 @@ export async function alignPartitions(
 }
 
 /**
- * Handles tables whose partition key the source changed, which Postgres allows only by creating a new table. If the
- * target has not changed its old table, that table is renamed. The merge then drops it, and creates the new one with
- * the source's rows. Returns the statements that ran in the target.
+ * Prepares the merge of tables whose partition key the source changed. Postgres cannot alter a partition key, so such a
+ * table must be recreated. If the target has not changed the table, this renames it to free its name. The merge later
+ * drops the renamed table, and creates the new one with the source's rows. Returns the statements that ran in the
+ * target.
  */
 async function setRepartitionedAside(
   sides: Parameters<typeof hasChangedTable>[0],

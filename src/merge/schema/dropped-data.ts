@@ -116,7 +116,8 @@ async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: s
   const narrow = pairOf(before && withoutOthers(before, column), withoutOthers(now, column)!);
   const { isAnyNew, isAnyInserted } = await valuesIn(narrow);
   if (isAnyNew || !isAnyInserted || narrow.table.key.length === 0) return isAnyNew;
-  // Inserted rows have values in the column, but they may be existing rows whose key changed. To find out, compare all
-  // columns with those of the deleted rows. This is done last because the other columns can be large.
+  // Some inserted rows have values in the dropped column. Those values are not new if the rows are old ones whose key
+  // changed, which appear as a delete and an insert. To find out, compare the inserted and deleted rows in all columns.
+  // This check comes last, because the other columns can be large.
   return (await valuesIn(pairOf(before, now))).isAnyNew;
 }

@@ -35,8 +35,8 @@ export function schemaDuringRowMerge(core: Core, ours: FactBase, merged: FactBas
     const columnId = { ...id, kind: 'column' } as const;
     const early = ours.has(columnId) ? undefined : earlyDefault(sides, columnId);
     if (id.kind === 'default') return early === undefined ? [fact] : [];
-    // If a column both becomes an identity and changes its type, postpone the identity until after the rows are merged.
-    // pg-delta would add the identity before the type change, although the sequence's bounds need the new type.
+    // If a column changes its type and also becomes an identity column, add the identity only after the rows are
+    // merged. pg-delta would add it before the type change, when the old type may not fit the sequence's bounds.
     const isRetypedFirst = was?.payload['identity'] === null && was.payload['type'] !== payload['type'];
     const identity = typeof early === 'string' || isRetypedFirst ? null : payload['identity']!;
     const mayWait = payload['identity'] === null && was?.payload['notNull'] !== true;
@@ -116,8 +116,8 @@ function isNested(merged: FactBase, domain: StableId): boolean {
 }
 
 /**
- * Retains an enum's removed labels while rows are merged, because the target's rows use them until the source's rows
- * replace them.
+ * Returns the enum with the labels that the merge removes added back. They must exist while rows are merged, because
+ * the target's rows use them until the source's changes are applied.
  */
 function withLostLabels(type: Fact, was: Fact): Fact {
   const [labels, before] = [type, was].map(({ payload }) => payload['values'] as string[] | undefined);
@@ -158,8 +158,9 @@ export function withDependents({ encodeId }: Core, all: FactBase, facts: readonl
 }
 
 /**
- * Returns true if the constraint or index enforces the key that its table already had in the merge base. It may have a
- * new name, as when a migration copies the table. The merge needs that index to look up rows.
+ * Returns true for the constraint or index that enforces a table's key, if the key has the same columns as in the merge
+ * base. The merge needs this index to look up rows. The index's name may have changed, as when a migration copies the
+ * table.
  */
 function isOldKey({ baseTables, tables }: SchemaSides, { id, parent }: Fact): boolean {
   if (parent?.kind !== 'table' || !('name' in id)) return false;
@@ -201,8 +202,8 @@ export function withColumnOrder(core: Core, ours: FactBase, early: FactBase): Fa
 }
 
 /**
- * Returns SQL for the default with which a new column is added to the target, so that existing rows get the same value
- * as they got in the source. Returns null to add the column without a default, and undefined to add it with its final
+ * Chooses the default with which the merge adds a new column to the target, so that existing rows get the same value as
+ * they got in the source. The result is the default as SQL, null for no default, or undefined for the column's final
  * default.
  */
 function earlyDefault(

@@ -39,8 +39,8 @@ export async function inheritingStatements(theirs: Client, planned: readonly str
       const start = `ALTER TABLE ${table} ADD COLUMN ${name} `;
       const adding = planned.find((each) => each.startsWith(start));
       if (adding === undefined) continue;
-      // Set the inherited column's default here only if pg-delta's original statement did. Otherwise a later statement
-      // sets it, after creating the objects that it needs.
+      // The column is already inherited, so replace pg-delta's ADD COLUMN with ALTER COLUMN. Set the default only if
+      // the ADD COLUMN had one. Otherwise a later statement sets it, once the objects that the default uses exist.
       const hasDefault = column.default !== null && adding.includes(' DEFAULT ', start.length);
       const changes = [hasDefault ? `SET DEFAULT ${column.default}` : 'DROP DEFAULT'];
       if (column.isNotNull) changes.push('SET NOT NULL');

@@ -124,9 +124,9 @@ class FactMerge {
   }
 
   /**
-   * Returns true if the target's change to a grant, comment or default can be discarded without a conflict. That is so
-   * if the source dropped the object that it belongs to, or if a default differs only because the target changed its
-   * column's type.
+   * Returns true if the target's change to a grant, comment or default can be discarded without a conflict. There are
+   * two such cases. The source dropped the object that has the grant, comment or default. Or the target changed a
+   * column's type, which explains the change to that column's default.
    */
   #mayDiscardChange({ id, parent }: Fact): boolean {
     if (!SATELLITES.has(id.kind)) return false;

@@ -3,8 +3,9 @@
 export const LABELS_REMAIN = 'new enum labels are committed first, so they remain if the merge fails or is undone';
 
 /**
- * Returns the target's labels, minus those that the source dropped, plus the source's new ones. Each new label is
- * inserted before its successor in the source, and so after the target's new labels at that position.
+ * Merges an enum's labels: takes the target's labels, removes those that the source dropped, and adds the source's new
+ * ones. A new source label goes directly before the label that follows it in the source. If both sides added labels at
+ * the same position, the target's therefore come first.
  */
 export function mergeLabels(base: readonly string[], theirs: readonly string[], ours: readonly string[]): string[] {
   const labels = ours.filter((label) => theirs.includes(label) || !base.includes(label));

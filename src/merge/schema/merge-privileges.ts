@@ -2,9 +2,9 @@
 import type { Fact } from '@supabase/pg-delta/core';
 
 /**
- * Merges one role's privileges on an object. `base` is absent if the role had none. Returns undefined if the result
- * depends on the order of the statements: one side revoked all privileges, or revoked one to which the other side added
- * the grant option.
+ * Three-way merges one role's privileges on an object. `base` is absent if the role had no privileges in the merge
+ * base. Returns undefined if the result would depend on which side's statements ran first. That is so if one side
+ * revoked all privileges, or if one side revoked a privilege to which the other added the grant option.
  */
 export function mergePrivileges(base: Fact | undefined, theirs: Fact, ours: Fact): Fact | undefined {
   if ([theirs, ours].some((fact) => listOf(fact, 'privileges').length === 0)) return undefined;

@@ -59,9 +59,9 @@ export async function mergeProperties(
   const differing = new Set<number>();
   const grantees = new Set<string>();
   for (const [key, { id, isInherited }] of new Map([...ours, ...theirs])) {
-    // If the source lacks the object, use the merge base's properties for the source, so that they count as unchanged.
-    // The loop also covers objects that only the target has, because the merge may recreate one and must then restore
-    // its properties.
+    // This loop includes objects that only the target has, because the merge may recreate one and must then restore its
+    // properties. If the source lacks the object, substitute the merge base's properties, so that the source appears
+    // not to have changed them.
     const all = [base.get(key), theirs.get(key) ?? base.get(key), ours.get(key)];
     const properties = new Map<string, Property & Pick<Holder, 'sqlName'>>();
     wanted.set(key, { isInherited, properties });
@@ -122,9 +122,9 @@ export async function propertyStatements(
 }
 
 function statementsFor({ properties, sqlName, isInherited }: Holder, wanted: Wanted): string[] {
-  // The merge may have planned the table's properties as for a standalone table, and attached it as a partition
-  // afterwards (align-partitions.ts). `wanted` then lacks the table's grants and the column properties in
-  // `OF_OWN_COLUMNS`. Do not reset those just because they are missing from `wanted`.
+  // A table that the merge attaches as a partition (align-partitions.ts) may have been standalone when its properties
+  // were planned. In that case, `wanted` omits the table's grants and the column properties in `OF_OWN_COLUMNS`. They
+  // must be left as they are, not reset.
   const isAttached = isInherited && !wanted.isInherited;
   const unwanted = Object.entries(properties).filter(([name, property]) => {
     const other = wanted.properties.get(name);

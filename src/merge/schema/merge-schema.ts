@@ -90,8 +90,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     try {
       return between(plain.ours, withColumnOrder(core, plain.ours, early));
     } catch {
-      // Plan the schema changes again without enforcing the source's column order. That order is impossible if a column
-      // depends on a later one through a function.
+      // The new columns could not be created in the source's order, so plan the schema changes again with any order
+      // allowed. This happens if a column depends on a later column through a function.
       return between(plain.ours, early);
     }
   };

@@ -19,9 +19,9 @@ interface Membership {
 }
 
 /**
- * Selects the members of the role `$1` in the merge's source. `$2` lists the roles that exist in the target. The
- * creator of a role has ADMIN on it. If the target lacks the creator of `$1`, the query gives ADMIN to the role that
- * created this creator instead.
+ * Selects the members of the role `$1` in the merge's source, so that they can be copied to the target. `$2` lists the
+ * roles that exist in the target. The role that created `$1` has ADMIN on it. If the target lacks that role, ADMIN goes
+ * to that role's own creator instead.
  */
 const MEMBERSHIPS = `WITH RECURSIVE memberships AS (
     SELECT pg_get_userbyid(roleid) AS role, pg_get_userbyid(member) AS member, admin_option AS admin, inherit, set,
@@ -66,9 +66,11 @@ export async function creationOf(theirs: Client, role: string, present: readonly
 }
 
 /**
- * Orders a new role's memberships so that each can be granted by its original grantor: it comes after the membership
- * that gives that grantor ADMIN. The grantor matters because REVOKE removes only the memberships that one grantor
- * granted. If the target lacks the grantor, the new role's creator is used instead.
+ * Orders a new role's memberships so that each can be granted by its original grantor. A grantor needs ADMIN first, so
+ * the membership that gives it ADMIN comes earlier. If the target lacks the grantor, the new role's creator takes its
+ * place.
+ *
+ * Preserving the grantor matters because a role's REVOKE removes only the memberships that this role granted.
  */
 function inGrantOrder(memberships: readonly Membership[]): Membership[] {
   const ordered = new Set(memberships.filter(({ grantor }) => grantor === null));

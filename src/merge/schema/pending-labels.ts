@@ -46,8 +46,8 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
 }
 
 /**
- * Runs `work`, which renames and adds enum labels. Afterwards, gives a temporary name to each added label that reuses
- * the old name of a renamed label. The renames can then be reverted without a name collision.
+ * Runs `work`, which renames and adds enum labels, and ensures that its renames can be reverted. An added label that
+ * has taken the old name of a renamed label would prevent that, so it gets a temporary name afterwards.
  */
 export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));

@@ -103,9 +103,10 @@ function replicaIdentityBy(merged: FactBase, id: StableId): string[] {
 }
 
 /**
- * If `sql` is an ALTER SEQUENCE … OWNED BY and just one of the sequence and the table is new, returns a statement that
- * first gives the new object the table's final owner. Postgres requires both to have the same owner, and a new object
- * initially belongs to the merge's temporary role.
+ * Prepares for an ALTER SEQUENCE … OWNED BY statement, for which Postgres requires the sequence and the table to have
+ * the same owner. A new object initially belongs to the merge's temporary role. So if exactly one of the two is new,
+ * this returns a statement that gives the new one the table's final owner. For any other `sql`, it returns no
+ * statement.
  */
 function sameOwners(merged: FactBase, made: readonly StableId[], sql: string): string[] {
   const names = OWNED_BY.exec(sql)

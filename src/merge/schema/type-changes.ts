@@ -24,8 +24,9 @@ const IN_THE_WAY: ReadonlySet<string> = new Set(['default', 'trigger']);
 const REDEFINED: ReadonlySet<string> = new Set(['constraint', 'index', 'policy', 'rule', 'view']);
 
 /**
- * Returns the series of schemas, starting with `from` and ending with `to`, between which pg-delta plans statements.
- * pg-delta does not order a column's dependents after its type change, so an intermediate schema omits them.
+ * Splits a schema change into steps if column types change. pg-delta does not order the statements for a column's
+ * dependent objects after the column's type change, so an intermediate schema omits those objects. Returns the schemas
+ * in order, starting with `from` and ending with `to`. pg-delta plans the statements from each schema to the next.
  */
 export function statesOfTypeChanges(core: Core, from: FactBase, to: FactBase): FactBase[] {
   const isRetyped = ({ id, payload }: Fact): boolean =>

@@ -39,9 +39,10 @@ export async function findMergeScope(
 ): Promise<MergeScope | undefined> {
   const { comparison, counterparts, earlier = [], pick = [] } = merge;
   const inOurs = merge.isTargetOfBase ? 'past' : counterparts?.ours;
-  // Read the whole schema in two cases. If the mapping from the base's objects to the target's is unknown, this merge
-  // must compute a complete one. And after a cherry-pick or a renumbering, the merge needs tables that have not changed
-  // since the base.
+  // The merge must read the whole schema in two cases:
+  //
+  // - It is unknown which target objects correspond to the merge base's, so this merge must match all objects.
+  // - An earlier merge cherry-picked or renumbered rows, so this merge also needs tables unchanged since the base.
   if (inOurs === undefined || earlier.length > 0) return undefined;
   const scope = await findScope({
     base,

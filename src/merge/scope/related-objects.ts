@@ -60,9 +60,10 @@ const isForeignKey = (catalog: string, oid: string, condition = 'true'): string 
   `(${catalog} = 'pg_constraint'::regclass
     AND (SELECT contype = 'f' AND ${condition} FROM pg_constraint WHERE oid = ${oid}))`;
 /**
- * Matches the foreign keys through which a renumbered ID can affect further tables. One kind has a column in a unique
- * index, which another foreign key may reference in turn. The other references Django's content types, which are part
- * of a permission's identity.
+ * Matches the foreign keys that can pass a renumbered ID on to further tables. There are two kinds:
+ *
+ * - A foreign key with a column in a unique index, because another foreign key may reference that index.
+ * - A foreign key to Django's content types, because a permission is identified partly by its content type.
  */
 const PASSES_ON_IDS = `(
   EXISTS (SELECT FROM pg_index WHERE indrelid = conrelid AND indisunique AND indkey::int2[] && conkey)

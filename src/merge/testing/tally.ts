@@ -43,8 +43,9 @@ export class Tally {
   }
 
   /**
-   * Records the outcome of a round that did not simply succeed. Each round counts once, with its first outcome, except
-   * that `wrong` replaces `rejected`, and any outcome replaces `required` (a justified conflict).
+   * Records a round of a random merge test that did not simply succeed. If a round is recorded twice, its first outcome
+   * is kept, with two exceptions. The outcome `wrong` replaces `rejected`, and any outcome replaces `required` (a
+   * justified conflict).
    */
   add(round: FailedRound): void {
     const earlier = this.#failed.get(round.name)?.verdict;

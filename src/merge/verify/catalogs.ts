@@ -40,9 +40,8 @@ export interface Reported {
    */
   readonly aspect?: string;
   /**
-   * A merge normally does not apply changes to these catalog columns, and reports them in a note. This flag marks an
-   * exception: the merge does apply a reset to the default, after which the catalog row no longer matches the condition
-   * `where`.
+   * Set if the merge applies one kind of change to these catalog columns: a reset to their default, after which the
+   * catalog row no longer matches `where`. Any other change to them is only reported in a note.
    */
   readonly isResetMerged?: true;
   /**
@@ -350,8 +349,8 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
   },
   pg_seclabel: {
     object: 'classoid, objoid, objsubid',
-    // Classify all security labels as reported in a note rather than merged. pg-delta does merge the labels of some
-    // kinds of objects. That causes no false note, because a change that reached the target is never reported.
+    // Treat every security label as unmerged, so that a change to one gets a note. pg-delta does merge the labels of
+    // some kinds of objects. Those get no false note, because notes are omitted for changes that reached the target.
     reported: [aspect('security label', 'objoid classoid objsubid provider label', 'true')],
   },
   pg_sequence: {

@@ -33,8 +33,9 @@ const RELATIONS: ReadonlySet<string> = new Set(['table', 'foreignTable', 'view',
 const INTERRUPTED = /^(?:40|5)/;
 
 /**
- * Compares two definitions by parsing their expressions in the merge's target. `definitions` are two texts of one
- * attribute of the schema object `fact`, which is among the target's `facts`.
+ * Decides whether two versions of a definition mean the same, by having Postgres parse their expressions in the merge's
+ * target. Both `definitions` describe the schema object `fact`. `facts` is the target's schema, which contains that
+ * object.
  */
 export async function compareParsed(
   target: VerifiedTarget,

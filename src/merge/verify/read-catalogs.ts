@@ -34,8 +34,8 @@ const columnsOf = (
   WHERE attrelid = ANY ('{${catalogs.join()}}'::regclass[]) AND attnum > 0 GROUP BY attrelid, attname, atttypid`;
 
 /**
- * By catalog column name, the SQL that reads the column in a form that is comparable between databases. It lists only
- * the columns for which that SQL cannot be derived from the column's type.
+ * SQL expressions that make catalog columns comparable between databases, keyed by column name. Only special cases are
+ * listed. For other columns, the expression follows from the column's type.
  */
 const EXPRESSIONS: Readonly<Record<string, string>> = {
   adbin: 'pg_get_expr(adbin, adrelid)',

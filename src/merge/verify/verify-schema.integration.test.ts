@@ -62,8 +62,8 @@ test('an unexpected merged schema is rolled back unless each difference is accep
      ALTER EVENT TRIGGER interfere ENABLE ALWAYS`,
   );
   const state = `SELECT to_regclass('i'), to_regclass('u'), count(*)::int FROM t`;
-  // Pass `verifiedStatements` that differ from the statements of this merge, so that it cannot skip schema
-  // verification.
+  // A merge skips schema verification if its statements equal `verifiedStatements`. Pass different statements, so that
+  // verification runs.
   const { conflicts } = await merge('base', 'theirs', 'ours', { prefer: 'ours', verifiedStatements: ['SELECT 1'] });
   assert.deepEqual(
     conflicts.map(({ message }) => /^schema verification failed: (.*?): .*merge again/.exec(message!)![1]!).sort(),

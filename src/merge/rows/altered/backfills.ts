@@ -16,7 +16,10 @@ import type { ComparedColumns } from '../ambiguous-changes.ts';
  */
 const SAMPLED_ROWS = 1000;
 
-/** A column that the merge's source added, with the number of existing rows in which the source then set a value. */
+/**
+ * Tracks the backfill of a column that the merge's source added. `filledCount` is the number of existing rows in which
+ * the source set a value.
+ */
 interface SourceColumn {
   readonly at: number;
   initial?: Cells[number];

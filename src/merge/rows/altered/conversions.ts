@@ -98,9 +98,9 @@ export class Conversions {
   }
 
   /**
-   * Adjusts a table comparison for the columns whose cast to a new type failed and was replaced with a fallback
-   * conversion. The merge base's rows are read with the same conversion, so that they match the target's. This relies
-   * on the source having rewritten every row.
+   * If a column's cast to its new type failed, the merge converted the target's values with a fallback. This makes the
+   * table comparison `pair` apply the same fallback to the merge base's rows, so that they still equal the target's. It
+   * relies on the source having rewritten every row.
    */
   applyTo(pair: TablePair): TablePair {
     const { schema, name: table, columns } = pair.afterTable;

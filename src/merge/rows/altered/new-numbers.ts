@@ -1,7 +1,7 @@
 /**
- * Handles a serial or identity column that a merge adds to an existing table. Adding the column assigns a value to each
- * of the target's rows. Rows that also exist in the source are then updated to their value in the source. A row that
- * only the target has gets a new value if its own collides with one from the source.
+ * Keeps the values unique in a serial or identity column that a merge adds to an existing table. When the column is
+ * added, Postgres numbers all of the target's rows. The merge then gives each row that also exists in the source its
+ * number from the source. If a row that only the target has now collides with one of those, it gets a new number.
  */
 import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
 import { type NumberedColumn, readNumberedColumns } from '../../core/key-sequence.ts';
@@ -16,8 +16,8 @@ export interface NewNumbers {
   readonly key: string;
   readonly column: NumberedColumn;
   /**
-   * The ID of the subtransaction that added the column and thereby rewrote the table. Rows that still have this xmin
-   * were not written by the merge afterwards.
+   * Identifies the rows that the merge has not written since it added the column: they have this xmin. It is the ID of
+   * the subtransaction that added the column, which rewrote every row.
    */
   readonly xmin: string;
 }
@@ -44,8 +44,8 @@ export async function readNewNumbers(
 }
 
 /**
- * Renumbers the target's rows whose value in a new serial or identity column collides with a source row's. Call it
- * after all rows are merged.
+ * Removes duplicates from the serial or identity columns that the merge added. If a row that only the target has got
+ * the same number as a row from the source, the target's row gets a new number. Call it after all rows are merged.
  */
 export async function separateNewNumbers(
   { theirs, ours }: MergedSides,

@@ -29,8 +29,9 @@ export class SharedKeys {
   }
 
   /**
-   * Looks for a key that is unique in the table's base, source and target versions, and returns those three definitions
-   * with that key. Returns undefined if there is none, or if the target already has the key that `pair` uses.
+   * Finds a key by which rows can be matched when the target lacks the key that `pair` uses. The key must be unique in
+   * the base, the source and the target. Returns the table's definition in each of the three, with that key. Returns
+   * undefined if no such key exists or none is needed.
    */
   async find(pair: TablePair, target: Table): Promise<Record<keyof MergedSides, Table> | undefined> {
     const { beforeTable, afterTable } = pair;
