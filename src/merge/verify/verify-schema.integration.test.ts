@@ -83,7 +83,7 @@ test('an unexpected merged schema is rolled back unless each difference is accep
   assert.deepEqual(await run('ours', state), [null, 'u', 1]);
 });
 
-test('a merge rejects a definition that ends up with other casts only if its meaning changed', async () => {
+test("schema verification accepts differing casts unless they change a definition's meaning", async () => {
   const objects = (half: (value: string) => string): string =>
     `ALTER TABLE public.t ADD CONSTRAINT c CHECK (${half('n')} > 1), ALTER d SET DEFAULT ${half('3')};
      CREATE INDEX i ON public.t (id, (${half('n')}) DESC) WHERE n > 0; CREATE VIEW public.v AS SELECT id FROM public.t
