@@ -117,8 +117,8 @@ interface BranchesTable {
   readonly creation_source: string;
   readonly init_source: 'parent-data' | 'schema-only';
   /**
-   * For an internal branch, the purpose that it serves, such as a shard or a pinned merge base. Most internal branches
-   * have `deleted_at` set from their creation, and are removed once this column becomes null.
+   * Why an internal branch is retained, for example as a shard or a pinned merge base. Most internal branches are
+   * created with `deleted_at` already set. Such a branch is removed once `kept_for` becomes null.
    */
   readonly kept_for: string | null;
   /**
@@ -184,8 +184,8 @@ interface MergesTable {
 interface IdsMovesTable {
   readonly timeline_id: string;
   /**
-   * The LSN up to which the timeline's disjoint sequences had the offset `ids_ahead`. The offset counts fixed-size
-   * ranges of values, relative to the project's first branch.
+   * The timeline's sequences had the offset `ids_ahead` up to this LSN. With disjoint sequences, that offset is the
+   * number of fixed-size ranges of values by which they are ahead of the project's first branch.
    */
   readonly lsn: number;
   readonly ids_ahead: number;
@@ -297,7 +297,10 @@ interface PasswordsTable {
   /** The role for which the password was generated. */
   readonly role_name: string;
   readonly sealed: Uint8Array;
-  /** The authenticated data, identifying the password's owner, with which the password was encrypted (secrets.ts). */
+  /**
+   * A string that identifies the password's owner. It is the additional authenticated data of the encryption in
+   * `sealed`, so decryption needs the same string (secrets.ts).
+   */
   readonly sealed_for: string;
   /** The time at which the password was generated. Passwords from earlier releases have a small ordinal instead. */
   readonly created_at: number;

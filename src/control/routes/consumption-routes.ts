@@ -95,8 +95,8 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
 }
 
 /**
- * Replaces the zero usage fields of shapes.ts with this month's values, in every response that has a project or a
- * branch.
+ * Adds a hook that fills in this month's usage in every API response that contains a project or a branch. shapes.ts
+ * builds those responses with the usage fields set to zero.
  */
 function showUsage(api: FastifyInstance, consumption: Consumption, now: () => number): void {
   const fill = (entity: Record<string, unknown>, used: Record<string, unknown>): void => {

@@ -256,7 +256,10 @@ function fixed(advice: string): UnsupportedField {
   return unserved((value, current) => value === current, advice);
 }
 
-/** Returns true for null, zero, and an object or array that contains only such values. */
+/**
+ * Returns true if a request field's value is effectively unset: null, zero, or an object or array that contains only
+ * such values.
+ */
 function isNothing(value: unknown): boolean {
   return typeof value === 'object' && value !== null
     ? Object.values(value).every(isNothing)

@@ -162,8 +162,8 @@ export class ReplicaScaler {
   }
 
   /**
-   * Returns the compute's CPU wait time, or undefined below its maximum size: autoscaler.ts grows a compute before
-   * replicas are added.
+   * Returns the time that the compute has waited for CPU, as input to the decision to add a replica. Returns undefined
+   * if the compute is below its maximum size, because autoscaler.ts should enlarge it first.
    */
   async #waitSeconds({
     id,

@@ -28,8 +28,9 @@ const ROOM = 1.5;
 const BYTES_PER_SESSION = 10 * 2 ** 20;
 
 /**
- * Returns the compute's next size, or undefined for no change. `loads` are the samples since the last resize, oldest
- * first. The compute does not shrink to `tooSmallCu` or below.
+ * Returns the size to which autoscaling should change a compute, or undefined for no change. `loads` are the samples
+ * since the last resize, oldest first. `tooSmallCu` is a size that has proved too small, so the compute only shrinks to
+ * sizes above it.
  */
 export function decideSize(
   loads: readonly ComputeLoad[],

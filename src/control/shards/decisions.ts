@@ -2,8 +2,9 @@
 import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
 
 /**
- * Deletes the home shard's records of two-phase commits that all shards have finished. Call it through
- * `shardLocks.step()`. It does nothing unless all shards are running, as they are after a commit.
+ * The home shard records the outcome of each two-phase commit. This deletes the records of the transactions that all
+ * shards have finished. It does nothing unless all shards are running, which is the case right after a commit. Call it
+ * through `shardLocks.step()`.
  */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
   const { computes, computeShards } = parts.context;

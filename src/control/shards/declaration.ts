@@ -47,8 +47,8 @@ export async function initShards(
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
     return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
   });
-  // Install the declaration of which tables are sharded a second time, now that the computes have restarted as shards.
-  // Clients may have changed the schema between the first installation and the moment when the computes stopped.
+  // The computes have restarted as shards, so install the declaration of the sharded tables again. Clients may have
+  // changed the schema after the first installation, before the computes stopped.
   await endpoints.lifecycle
     .withAwakeCompute(home, ({ id }) => computeShards.install(id, database, declaration))
     .catch((error: unknown) => {

@@ -22,7 +22,10 @@ export interface Switched {
   readonly pauseMs: number;
 }
 
-/** The result of an attempt to switch the shard layout that timed out, with the transactions that blocked it. */
+/**
+ * The result when a switch of the shard layout times out. `blockers` describes the open transactions that prevented the
+ * switch.
+ */
 export interface Blocked {
   readonly blockers: readonly string[];
 }

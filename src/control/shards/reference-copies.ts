@@ -10,7 +10,10 @@ import type { ShardParts } from './shard-parts.ts';
 
 type Parts = Pick<ShardParts, 'context' | 'endpoints'>;
 
-/** A write during the comparison of reference tables causes a retry, up to this many attempts. */
+/**
+ * The maximum number of attempts to compare the shards' copies of the reference tables. The comparison is retried if a
+ * write happens during it.
+ */
 const ATTEMPTS = 3;
 
 export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {

@@ -44,8 +44,9 @@ export class ShardMonitor {
   /** The shard monitor's running tasks, by kind and branch. An unresponsive compute delays only its own tasks. */
   readonly #running = new Set<string>();
   /**
-   * Maps a shard's endpoint ID to its compute's start count at the monitor's last `endMove` call. That call tells the
-   * shard to stop recording row changes for a move of rows between shards.
+   * Lets the monitor call `endMove` just once per compute start. That call tells a shard to stop recording row changes
+   * for a move of rows between shards. The key is the shard's endpoint ID, and the value is its compute's start count
+   * at the last call.
    */
   readonly #endedMoves = new Map<string, number>();
 

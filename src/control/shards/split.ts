@@ -1,8 +1,9 @@
 /**
  * Splits a shard: a new branch of the shard takes the upper half of its buckets (docs/internals/sharding.md).
  *
- * Only the transaction that stores the layout has a lasting effect. A crash before it leaves a shard that is in no
- * layout, which `sweepShards` removes, and closed buckets, which the shard monitor reopens.
+ * The split takes effect in the metadata transaction that stores the new layout. An earlier crash leaves two things to
+ * clean up. `sweepShards` removes the new shard, which is in no layout. The shard monitor unblocks writes to the
+ * buckets that were to move.
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { timeLimitSignal } from '../../base/time-limit.ts';
@@ -69,8 +70,8 @@ export async function splitShard(
     const attempt = async (): Promise<Switched | Blocked> => {
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
-      // The attempt was blocked, so the source shard accepts writes again. If the new shard has already been branched
-      // from it, discard the new shard, because it would miss those writes.
+      // Open transactions blocked this attempt to split, so the source shard will accept writes again. A new shard that
+      // was already branched from the source shard would miss those writes, so discard it.
       if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {
         added = undefined;
         discard(parts, row);

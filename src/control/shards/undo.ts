@@ -71,9 +71,9 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
-  // The source shard holds the snapshot that `beginMove` took for copying the rows. Sending it a layout (`assign`)
-  // would release that snapshot. Once the rows are copied, a concurrent `assign` is harmless, because the source shard
-  // keeps recording row changes.
+  // Copy the rows, using the snapshot that `beginMove` took on the source shard. No layout must be sent to that shard
+  // (`assign`) during the copy, because that would release the snapshot. Afterwards `assign` is harmless, because the
+  // shard continues to record row changes.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
@@ -103,8 +103,8 @@ async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): P
 }
 
 /**
- * Copies the row changes that the source shard has recorded to the target shard. Even an empty batch is sent, so that
- * the target checks that `token` still identifies its current move of rows.
+ * Brings the target shard up to date with the row changes that the source shard has recorded. An empty batch is sent
+ * too, because each batch makes the target verify that the transfer identified by `token` is still in progress.
  */
 async function catchUp(parts: ShardParts, move: Move, token: string): Promise<void> {
   const { computeShards } = parts.context;
@@ -135,12 +135,13 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const readers = await drain(false);
   if (readers.length > 0) return { blockers: readers };
   await catchUp(parts, move, token);
-  // Date the new layout after the target shard's last commit, because a point-in-time restore with that layout needs
-  // that commit. The target's clock may be ahead of the control plane's.
+  // The new layout's start time must be later than the target shard's last commit, because a point-in-time restore that
+  // uses the layout must include that commit. The current time is not sufficient, because the target shard's clock may
+  // be ahead of the control plane's.
   const { timeline_id: timelineId } = target.branch;
   const sinceUs = (await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId))) ?? 0;
-  // Suspend the target shard's read replicas, because a replica must have the moved rows before it owns their buckets.
-  // A replica that starts later has them.
+  // Suspend the target shard's read replicas. A running replica may not have replayed the moved rows yet, and must not
+  // serve their buckets without them. When it starts again, it has those rows.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
   await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
   metadata.transaction(() => {

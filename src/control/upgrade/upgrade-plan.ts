@@ -111,9 +111,9 @@ export async function rejectObstacles(
 }
 
 /**
- * Finds the settings of roles and databases that the new Postgres version rejects. Some valid values can be checked
- * only inside a session, so this check rejects them under the old version too. Those are not reported, and are left to
- * the trial upgrade.
+ * Finds the settings of roles and databases that the new Postgres version rejects. A setting is reported only if the
+ * old version accepts it. If both versions reject a value, it may still be valid, because some values can be checked
+ * only inside a session. The trial upgrade tests those.
  */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,

@@ -49,8 +49,8 @@ export class UpgradedCopies implements Disposable {
   }
 
   /**
-   * Throws if the branch's data at `point` cannot be upgraded. Creates an internal branch at that point, which retains
-   * that history until this object is disposed.
+   * Throws if the branch's data at `point` cannot be upgraded. To check, it creates an internal branch at `point`. That
+   * branch also keeps the history at `point` readable until this object is disposed.
    */
   async inspect(point: BranchPoint): Promise<void> {
     await this.#withSource(point, () => Promise.resolve());
@@ -90,8 +90,8 @@ export class UpgradedCopies implements Disposable {
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
-    // Record the upgrade at the LSN of its last commit, not at the head. A timestamp is converted to the LSN of the
-    // last commit before it. With the head's LSN, a time just after the upgrade would map to a point before the
+    // Record the upgrade at the LSN of its last commit, not at the head. A lookup by time returns the LSN of the last
+    // commit before that time. If the head's LSN were recorded, a time just after the upgrade would seem to precede the
     // upgrade.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
     metadata.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });

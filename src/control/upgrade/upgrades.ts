@@ -145,8 +145,8 @@ export class Upgrades {
   }
 
   /**
-   * Checks the branch for obstacles, and resolves to the warnings. Uses the branch's own compute, because only that has
-   * its slots and enabled subscriptions.
+   * Throws if the branch cannot be upgraded, and otherwise resolves to the upgrade's warnings. It inspects the branch's
+   * own compute, because a copy would lack the branch's replication slots and enabled subscriptions.
    */
   async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
     const { context, endpoints } = this.#parts;

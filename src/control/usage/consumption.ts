@@ -168,8 +168,9 @@ export class Consumption {
   /** The time of the last storage measurement, by branch ID. */
   readonly #seenAtMs = new Map<string, number>();
   /**
-   * For each active endpoint, the period of active time that is being metered. The value is undefined for an endpoint
-   * that the metadata still showed as active at startup, because its compute died with the platform.
+   * The current interval of active time of each running endpoint, by endpoint ID. The value is undefined if the
+   * metadata showed the endpoint as active when the platform started. Such an endpoint is not metered, because its
+   * compute died when the platform stopped.
    */
   readonly #running = new Map<string, AwakeTime | undefined>();
   /** Finished intervals of compute activity that have not been written to the usage file yet. */
