@@ -167,7 +167,7 @@ test('a crash at any step of a shard split or its undo leaves exactly the old or
   }
 });
 
-test('undoing a split copies the last changes and suspends replicas before it switches layout', async () => {
+test('undoing a shard split copies pending rows and suspends replicas before the layout changes', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle } = world.control.endpoints;
