@@ -18,9 +18,9 @@ export function apiOrigin(text: string): string {
 
 export function sharedHost(origin: string, projectId: string): BrokerHost {
   const api = new URL(origin);
-  // Assume that the platform is on this machine only on Linux and with plain HTTP. Otherwise, use the API's host
-  // instead of an endpoint's loopback address, which is unreachable from another machine or through a container's
-  // published port.
+  // An endpoint's loopback address is unreachable from another machine or through a container's published port, so
+  // clients there must connect to the API's host instead. The platform is assumed to be on this machine only if this is
+  // Linux and the API uses plain HTTP.
   const isSameHost = api.protocol === 'http:' && process.platform === 'linux';
   return {
     clientHost: (url) => (isSameHost || !isLocal(new URL(url)) ? undefined : hostOf(api)),

@@ -24,8 +24,8 @@ const FAILURE_LIFETIME_MS = 60_000;
 const ABANDONED_AFTER_MS = 60_000;
 const POLL_MS = 100;
 /**
- * The maximum number of retries after the platform refuses to create the branch for a template build. A refusal does
- * not count if another process is already building the template.
+ * How many times to retry if the platform refuses to create the branch in which a template is built. Refusals are not
+ * counted while another process is building the same template.
  */
 const REJECTIONS_MAX = 100;
 const NOTE_LENGTH_MAX = 1000;
@@ -70,8 +70,8 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
 }
 
 /**
- * Renames a fully set-up branch to make it the template. Returns the template's ID, which belongs to another process's
- * branch if that one finished first.
+ * Turns a branch whose setup has finished into the template, by renaming it. Returns the template's branch ID. If
+ * another process finished the same template first, this returns the ID of that process's branch instead.
  */
 export async function finishTemplate(branches: TestBranches, build: Database): Promise<string> {
   const name = build.name.replace(BUILD_PREFIX, TEMPLATE_PREFIX);
