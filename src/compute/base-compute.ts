@@ -119,8 +119,8 @@ export abstract class BaseCompute {
   }
 
   /**
-   * True if the compute has a prewarm task and its base was newly created for it. No compute on this host has then
-   * fetched its pages before.
+   * True if the compute prewarms its cache and its base was newly created for it. In that case, no earlier compute on
+   * this host has fetched its pages.
    */
   get isCold(): boolean {
     return this.#warming !== undefined && this.#base?.isNew === true;

@@ -59,7 +59,7 @@ export interface ComputeEnvironment {
   readonly backpressure?: BackpressureLimits;
   /** True on a platform for tests, where computes are short-lived and commits need not survive a machine crash. */
   readonly isForTests?: boolean;
-  /** If present, commits wait only for Postgres' own WAL flush. If undefined, they wait for the safekeepers. */
+  /** Set if commits wait only for Postgres to flush its WAL locally. If undefined, commits wait for the safekeepers. */
   readonly ownWal?: OwnWal | undefined;
 }
 

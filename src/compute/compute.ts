@@ -71,8 +71,8 @@ const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
 /**
- * At a suspend, the page cache is deleted instead of kept if it exceeds its size limit by more than this factor. The
- * shim never evicts unlogged tables, so this is the only way to free their space.
+ * At a suspend, the page cache is deleted instead of kept if it is larger than its size limit times this factor. That
+ * is the only way to free the space of unlogged tables, which the shim never evicts.
  */
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
@@ -97,7 +97,10 @@ export class Compute extends BaseCompute {
    * requested.
    */
   readonly disabledSubscriptions: readonly string[] | undefined;
-  /** Set once the compute has begun to send its last WAL to the safekeepers. Resolves to whether that succeeded. */
+  /**
+   * Resolves to whether the compute's final WAL reached the safekeepers at shutdown. Undefined until sending that WAL
+   * has begun.
+   */
   #lastWal: Promise<boolean> | undefined;
   /**
    * `#pgSettings` holds the endpoint's Postgres settings. `#naptime` is a temporary override of `autovacuum_naptime`,
@@ -156,7 +159,7 @@ export class Compute extends BaseCompute {
       throw error;
     });
     let instance = await early;
-    // On abort, kill Postgres, which also ends any of the waits for it below.
+    // If the start is aborted, kill Postgres. That also interrupts the steps below that wait for Postgres.
     const onAbort = (): void => instance?.postgres.kill();
     signal.addEventListener('abort', onAbort);
     try {
@@ -174,9 +177,9 @@ export class Compute extends BaseCompute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      // Wait for WAL streaming to start only if the proposer's replication slot does not exist yet. An existing slot
-      // retains all WAL that has not been streamed, so clients can safely connect earlier. Their commits wait for the
-      // stream if necessary.
+      // Before accepting clients, wait for WAL streaming to start, unless the proposer's replication slot already
+      // exists. The slot retains all WAL that has not been streamed, so no WAL is lost if clients connect early. Their
+      // commits wait for the stream if necessary.
       const { instanceDir, isKept } = instance;
       const hasSlot = existsSync(join(instanceDir, 'data', 'pg_replslot', PROPOSER_SLOT));
       const streaming = walPush.start(hasSlot && environment.ownWal !== undefined ? FIRST_CLIENT_MS : 0);
@@ -185,8 +188,8 @@ export class Compute extends BaseCompute {
       streaming.catch(() => {});
       if (!hasSlot) await times.lap('walPush', streaming);
       const compute = new Compute(options, { ...instance, proposer, walPush, streaming });
-      // A compute without clients serves a diff or merge, which needs the admin session as soon as its other computes
-      // are up. Open that session now to save time.
+      // A compute without clients is started for a diff or merge. Open its admin session now to save time, because the
+      // diff or merge needs that session as soon as all its computes are up.
       if (spec.hasNoClients) compute.sessions.shared().catch(() => {});
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
@@ -227,7 +230,10 @@ export class Compute extends BaseCompute {
     return this.#adoption;
   }
 
-  /** The cluster's roles and databases, after the changes to them that were requested for this start of the compute. */
+  /**
+   * The Postgres roles and databases at the end of this compute's start. The list reflects any role or database changes
+   * that were requested as part of the start.
+   */
   get startCatalog(): ClusterCatalog | undefined {
     return this.#startCatalog;
   }
@@ -337,9 +343,9 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Waits until the disabling of subscriptions is durable. It commits a WAL message, and that commit returns only when
-   * a quorum of safekeepers has all earlier WAL. Call it before reporting to the control plane, which will not ask
-   * again to disable them.
+   * Waits until the change that disabled the subscriptions is durable. To do so, it commits a WAL message, which
+   * returns only when a quorum of safekeepers has all earlier WAL. Call it before telling the control plane that the
+   * subscriptions are disabled, because the control plane does not repeat its request.
    */
   async #persistDisabledSubscriptions(subscriptions: readonly string[]): Promise<void> {
     const client = await this.sessions.open();
@@ -375,7 +381,8 @@ export class Compute extends BaseCompute {
     const stall = this.#killWhenStalled(stallMs);
     const isClean = await this.postgres.stop('fast', timeoutMs);
     clearInterval(stall);
-    // The WAL stream may have broken when Postgres exited, so close it and send any remaining WAL from pg_wal.
+    // The WAL stream may have broken when Postgres exited. Close it, and send the safekeepers any remaining WAL
+    // directly from pg_wal.
     await this.#walPush.close();
     const isBrought = await this.#sendFinalWal();
     const { endLsn } = this.#proposer;
@@ -398,8 +405,8 @@ export class Compute extends BaseCompute {
       log.warn({ isClean, endLsn: formatLsn(endLsn), commitLsn: formatLsn(this.commitLsn) }, 'suspended uncleanly');
     }
     await this.close();
-    // Make the pageserver ingest the final WAL now, instead of up to 50 ms later. Otherwise, an immediate wake without
-    // a kept cache would start Postgres at an outdated LSN, and would have to start it again.
+    // Make the pageserver ingest the final WAL now, instead of up to 50 ms later. A wake without a kept cache starts
+    // Postgres at the pageserver's latest LSN, and must restart Postgres if that LSN turns out to be outdated.
     environment.pageserver.waitLsn(this.timelineId, this.commitLsn, stallMs).catch(() => {});
     if (isTooLarge) await rm(this.instanceDir, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
   }
@@ -457,8 +464,8 @@ export class Compute extends BaseCompute {
   }
 
   /**
-   * Sends the safekeepers any WAL that only this compute has. Resolves to false on failure, and the next start of the
-   * branch then sends it. Until that WAL is sent, nothing else may be appended to the timeline's WAL.
+   * Sends the safekeepers any WAL that only this compute has. Resolves to false on failure, in which case the branch's
+   * next start sends that WAL. Nothing else must be appended to the timeline's WAL until it has been sent.
    */
   #sendFinalWal(): Promise<boolean> {
     this.#lastWal ??= (async () => {
@@ -513,9 +520,9 @@ interface Instance extends RunningPostgres {
 }
 
 /**
- * Starts Postgres at `lsn`. If `lsn` is undefined, uses the end of the kept cache, or else the pageserver's latest LSN.
- * Resolves once the election confirms that the branch ends there, and throws if it ends elsewhere. Leaves nothing
- * running when it throws.
+ * Starts Postgres at `lsn`. If `lsn` is undefined, it starts at the end LSN of the kept cache or, without one, at the
+ * pageserver's latest LSN. Resolves once the proposer's election confirms that the branch ends at the chosen LSN.
+ * Otherwise it throws, and leaves nothing running.
  */
 async function startInstance(
   { options, timeline, election }: BranchToStart,
@@ -526,7 +533,8 @@ async function startInstance(
   const { installation, user, shim, sharedMemoryDir, safekeepers, access } = options.environment;
   const shimFile = await shim.file();
   const directory = await times.lap('directory', prepareDirectory({ options, election }, lsn, signal));
-  directory.lease.catch(() => {}); // Avoid an unhandled rejection until the lease is awaited.
+  // The LSN lease is awaited later. Until then, keep its failure from being an unhandled rejection.
+  directory.lease.catch(() => {});
   const startedAtMs = Date.now();
   const walSocket = options.spec.hasLogicalReplication ? join(options.socketDir, 'wal') : undefined;
   const process = {
@@ -619,8 +627,9 @@ async function startConfirmed(
 }
 
 /**
- * Kills a Postgres that was started before the election confirmed its LSN, and releases its resources. Its directory is
- * not deleted here. `takeCache` has removed the marker that makes it reusable, so the next start deletes it.
+ * Kills a Postgres that was started speculatively, before the proposer's election confirmed its LSN, and releases its
+ * resources. Its data directory is left for the next start to delete. The directory cannot be reused, because
+ * `takeCache` has removed its marker file.
  */
 async function discard(instance: Instance | undefined): Promise<void> {
   instance?.lease.release();
@@ -682,9 +691,9 @@ async function prepareDirectory(
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // If there is a kept cache that cannot be reused, wait for the election to determine the branch's end LSN. If the
-  // cache ends at that LSN, its unlogged relations can be moved to the new data directory, and this is the only chance
-  // to do so.
+  // A kept cache that cannot be reused may still hold the only copy of the unlogged relations. They can be moved to the
+  // new data directory now, but only if the cache ends at the branch's end LSN. Wait for the proposer's election, which
+  // determines that LSN.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const basebackup = await pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);

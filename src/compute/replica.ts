@@ -38,8 +38,8 @@ import { Stopwatch } from './start-metrics.ts';
 
 const STOP_TIMEOUT_MS = 10_000;
 /**
- * How long a start waits for the replica to replay the WAL that existed when it began. After that, clients may see
- * stale data.
+ * How long a starting replica waits to replay the WAL that existed when it was started. After this timeout it accepts
+ * clients anyway, and they may see stale data.
  */
 const CATCH_UP_TIMEOUT_MS = 20_000;
 const CATCH_UP_POLL_MS = 10;

@@ -19,7 +19,9 @@ export async function writeSharedInstance(
   const relations = basebackup.relations.map(toRelationFork);
   const attaching = basesOf(options)?.attach(userOf(options), basebackup.lsn, relations, signal);
   try {
-    await ownTurn(); // Yield to the event loop, so that the request to choose a base is sent to the pageserver.
+    // Yield to the event loop first. That lets the pageserver receive the request to choose a base before this
+    // synchronous step begins.
+    await ownTurn();
     writeDirectory();
     const shared = (await attaching) ?? { base: undefined, relations };
     await ownTurn();
@@ -41,7 +43,10 @@ function userOf({ spec: { projectId, timelineId }, environment }: ComputeOptions
   return { projectId, timelineId, pageserver: environment.pageserver };
 }
 
-/** A compute with a configured cache limit uses no base, because shared pages would let it exceed that limit. */
+/**
+ * Returns the host's bases, or undefined if the compute has a configured cache limit. Such a compute uses no base,
+ * because a base's pages would not count towards that limit.
+ */
 function basesOf({ environment }: ComputeOptions): Bases | undefined {
   return environment.cacheBytes === undefined ? environment.bases : undefined;
 }

@@ -19,7 +19,7 @@ import { type PostgresStatistics, readStatistics } from './statistics.ts';
  * verifiers.
  */
 const OWN_SETTINGS = [
-  'search_path=pg_catalog,pg_temp', // User-defined functions must not shadow built-in ones.
+  'search_path=pg_catalog,pg_temp', // keeps user-defined functions from shadowing built-in ones
   'default_transaction_read_only=off',
   'role=none',
   'idle_session_timeout=0',
@@ -57,7 +57,10 @@ export async function withAdminSession<T>(
 export class AdminSessions {
   readonly address: AdminAddress;
   #monitor: Promise<Monitor> | undefined;
-  /** Prevents activity samples from overlapping with the short admin sessions that `visit` opens. */
+  /**
+   * Keeps the sampling of client activity from running while `visit` has one of the platform's short admin sessions
+   * open.
+   */
   readonly #mutex = new Semaphore(1);
 
   constructor(address: AdminAddress) {

@@ -63,7 +63,7 @@ export async function connectAdmin(
       ? { options: `${options} -c statement_timeout=0`, lock_timeout: STATEMENT_TIMEOUT_MS }
       : { options, statement_timeout: STATEMENT_TIMEOUT_MS, query_timeout: STATEMENT_TIMEOUT_MS + ANSWER_MARGIN_MS }),
   });
-  client.on('error', () => {}); // the next query reports the lost connection
+  client.on('error', () => {}); // ignore connection errors here, because the next query reports them
   try {
     await client.connect();
   } catch (error) {
@@ -90,9 +90,9 @@ export const SERVER_ROLES = ['pg_read_server_files', 'pg_write_server_files', 'p
 /** Creates the group role of project owners. Runs once per template, and for each imported cluster. Idempotent. */
 export async function createOwnerGroup(client: Client, pgVersion: PgVersion): Promise<void> {
   if (pgVersion < 16) {
-    // Before Postgres 16, a role with CREATEROLE may grant any role that is not a superuser (AddRoleMems in
-    // src/backend/commands/user.c). Marking these roles as superusers makes them ungrantable. It gives no privileges,
-    // because superuser status is not inherited.
+    // Keep project owners from granting the roles that access the server's files and programs. Before Postgres 16, a
+    // role with CREATEROLE can grant any role that is not a superuser (AddRoleMems in src/backend/commands/user.c), so
+    // mark those roles as superusers. Their members gain nothing from this, because superuser status is not inherited.
     await client.query('UPDATE pg_authid SET rolsuper = true WHERE rolname = ANY ($1)', [SERVER_ROLES]);
   }
   const existing = await client.query('SELECT FROM pg_roles WHERE rolname = $1', [OWNER_GROUP]);
@@ -145,7 +145,8 @@ export async function applyCatalog(client: Client, { first, passwords, logins }:
       ...(role.name === TEMPLATE_ROLE ? [] : [`ALTER ROLE ${TEMPLATE_ROLE} RENAME TO ${escapeIdentifier(role.name)}`]),
       passwordStatement(role),
     ];
-    // A multi-statement string is one transaction, so the renames and the password take effect atomically.
+    // Send the statements as one string, which Postgres runs as one transaction. The template's database and role are
+    // then renamed, and the role's password is set, atomically.
     await client.query(statements.join('; '));
   }
   for (const role of passwords) await setPassword(client, role);

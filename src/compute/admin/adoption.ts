@@ -124,8 +124,8 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
   const notes: string[] = [];
   const client = await connect(ADMIN_DATABASE);
   try {
-    // Do not adopt a Postgres cluster twice, because that would undo changes made with SQL since the first adoption.
-    // This check also covers point-in-time branches.
+    // Skip a Postgres cluster that has already been adopted. A second adoption would undo changes made with SQL since
+    // the first. The marker is stored in the cluster itself, so the check also works on point-in-time branches.
     const adopted = await client.query('SELECT FROM pg_roles WHERE rolname = $1 AND shobj_description(oid, $2) = $3', [
       ...[OWNER_GROUP, 'pg_authid', ADOPTED],
     ]);
@@ -205,9 +205,9 @@ async function demoteSuperusers(client: Client, heir: string | undefined): Promi
 }
 
 /**
- * Revokes memberships in former superusers that have INHERIT or ADMIN but not SET. Before the import, they conferred no
- * superuser powers, because superuser status is not inherited. Former superusers now have a project owner's privileges,
- * which such members would gain.
+ * Prevents members of former superuser roles from gaining privileges through the import. It revokes the memberships
+ * that have INHERIT or ADMIN but not SET. These gave no superuser powers before the import, because superuser status is
+ * not inherited. They would now give a project owner's privileges, which former superusers receive.
  */
 async function revokeLimitedMemberships(client: Client, superusers: readonly string[]): Promise<string[]> {
   const { rows } = await client.query<{ role: string; member: string; grantor: string }>(
@@ -238,9 +238,10 @@ async function grantOwnerRoles(client: Client, owners: readonly string[]): Promi
     'SELECT rolname FROM pg_authid WHERE NOT rolsuper AND oid >= $1 AND rolname <> $2',
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
-  // Make the project owners members of all other Postgres roles. Postgres rejects circular memberships, so the order
-  // matters. First, each owner becomes a member of those before it in `owners`. The last one, which is the project's
-  // own owner role, is thus a member of all. Then the roles that are not owners are granted.
+  // Make the project owners members of all other Postgres roles. The order matters, because Postgres rejects circular
+  // memberships. First, each role in `owners` becomes a member of the roles before it in that list. The project's own
+  // owner role is last, so it becomes a member of all other owners. Then every owner becomes a member of the roles that
+  // are not owners.
   for (const [i, owner] of owners.entries()) {
     for (const earlier of owners.slice(0, i)) await grantUnlessCircular(client, earlier, owner);
   }
@@ -352,8 +353,8 @@ async function adoptDatabase({ connect }: AdoptOptions, database: string, heir: 
 }
 
 /**
- * Reruns CREATE EXTENSION IF NOT EXISTS for each installed extension. That statement makes the shim grant project
- * owners the privileges that some extensions reserve for superusers (privileges/owner.c).
+ * Grants project owners the privileges that some installed extensions reserve for superusers. It runs CREATE EXTENSION
+ * IF NOT EXISTS for each extension, and the shim makes the grants when it sees that statement (privileges/owner.c).
  */
 async function openExtensions(client: Client): Promise<void> {
   const { rows } = await client.query<{ name: string }>('SELECT extname AS name FROM pg_extension');

@@ -71,8 +71,8 @@ const RENEW_FUNCTIONS = FUNCTIONS.map(
 ).join(';\n');
 
 /**
- * Privileges on the functions are granted before the functions become extension members, so that Postgres records them
- * as initial privileges, which dumps omit.
+ * SQL that creates the functions that compare branches. It grants their privileges before it makes them members of an
+ * extension. Postgres then records the grants as initial privileges, which dumps omit.
  */
 const CREATE_FUNCTIONS = [
   RENEW_FUNCTIONS,

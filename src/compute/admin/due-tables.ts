@@ -50,8 +50,8 @@ function parameter(name: string): string {
 }
 
 /**
- * Returns the SQL expression `threshold + scale_factor * tuples` for one kind of autovacuum work. It has no
- * parentheses, so that a caller can append a factor that multiplies only the second term.
+ * Returns SQL for the row count at which one kind of autovacuum work is due: `threshold + scale_factor * tuples`. The
+ * expression has no parentheses, so that a caller can append a factor that multiplies only the second term.
  */
 function threshold(kind: string): string {
   return `${parameter(`${kind}_threshold`)} + ${parameter(`${kind}_scale_factor`)} * tuples`;

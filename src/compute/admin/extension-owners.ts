@@ -49,8 +49,8 @@ export async function readExtensionOwners(client: Client): Promise<ExtensionOwne
 }
 
 /**
- * Restores the owners of the extensions in the client's database. A trusted extension that was created after `owners`
- * was read goes to the database's owner.
+ * Gives each extension in the client's database the owner that `owners` records for it. A trusted extension that was
+ * created later, and is therefore not listed, gets the owner of the database.
  */
 export async function restoreOwners(client: Client, owners: ExtensionOwners): Promise<void> {
   await client.query(RESTORE_EXTENSION_OWNERS, [JSON.stringify(owners)]);

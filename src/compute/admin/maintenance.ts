@@ -5,8 +5,9 @@
  * would never be vacuumed. If work is due, this module lowers the naptime until the work is done or a client arrives.
  * Postgres' own workers do the work, so they respect all settings and yield locks to clients.
  *
- * `<instance>/maintenance.json` maps each database OID to the database's version at its last check. A database is
- * checked again only when its version changes. The file is a cache: without it, all databases are checked once.
+ * To skip unchanged databases, `<instance>/maintenance.json` stores a fingerprint of each database from its last check.
+ * A database is checked again only when its fingerprint changes. The file is a cache: without it, all databases are
+ * checked once.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -42,8 +43,9 @@ const CHECKED_FILE = 'maintenance.json';
 const SHORTEST_NAPTIME = '1s';
 const POLL_MS = 400;
 /**
- * Before a suspend, `autovacuum_naptime` is lowered in rounds so that pending vacuums start. This is the length of one
- * round. Time is added for each database, because the launcher starts at most one worker every 110 ms.
+ * The length of one round of autovacuum before a suspend. During a round, `autovacuum_naptime` is lowered so that
+ * pending vacuums start. A round is extended for each database, because the autovacuum launcher starts at most one
+ * worker every 110 ms.
  */
 const ROUND_MS = 5_000;
 const ROUND_MS_PER_DATABASE = 200;
@@ -76,8 +78,8 @@ const DATABASES_QUERY = `
 export class Maintenance {
   readonly #options: MaintenanceOptions;
   /**
-   * When the compute became idle, as passed to the last `start` call that checked for autovacuum work. It prevents a
-   * second check in the same idle period.
+   * The start of the last idle period in which this object checked for autovacuum work. It prevents a second check in
+   * the same idle period.
    */
   #idleSinceMs: number | undefined;
   #isRunning = false;
@@ -155,8 +157,8 @@ export class Maintenance {
         if (left.size === 0) return left;
       }
     } finally {
-      // Restore the naptime only if the compute is still running. Otherwise, its data directory may already belong to
-      // the next compute, which writes its own settings.
+      // Restore `autovacuum_naptime` only if the compute is still running. If it has stopped, its data directory may
+      // already belong to the next compute, which writes its own settings.
       if (!signal.aborted) setNaptime(undefined);
     }
     for (;;) {
@@ -168,8 +170,8 @@ export class Maintenance {
 }
 
 /**
- * Finds the pending autovacuum work in all databases, except work that autovacuum has attempted since this search was
- * created.
+ * Finds the tables and databases that are due for autovacuum. Work that autovacuum has attempted since this object was
+ * created is not reported again.
  */
 class DueWorkSearch {
   readonly #options: MaintenanceOptions;

@@ -117,8 +117,8 @@ export async function grantOwnerPrivileges(client: Client, connect: Connect, pgV
 }
 
 /**
- * Grants project owners all their privileges, without checking the privilege revision number stored in Postgres. A
- * major upgrade preserves that number but loses some of the privileges.
+ * Grants project owners all their privileges, even if Postgres has a record that the current set was already granted.
+ * This is needed after a major upgrade, which preserves that record but loses some of the privileges.
  */
 export async function renewOwnerPrivileges(client: Client, connect: Connect, pgVersion: PgVersion): Promise<void> {
   await createOwnerGroup(client, pgVersion);

@@ -99,8 +99,8 @@ function ownedObjects({ catalog, column }: CatalogColumn): string {
 }
 
 /**
- * Makes the role `heir` the owner of `objects`. That role is a superuser for the duration of the transaction, because
- * Postgres lets only a superuser own a foreign-data wrapper or an event trigger.
+ * Transfers ownership of `objects` to the role named by `heir`. That role is made a superuser for the duration of the
+ * transaction, because Postgres lets only a superuser own a foreign-data wrapper or an event trigger.
  */
 async function reassign(client: Client, objects: readonly OwnedObject[], heir: string) {
   const [holder, name] = [`strata_import_${randomBytes(8).toString('hex')}`, escapeIdentifier(heir)];

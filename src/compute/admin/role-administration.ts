@@ -21,8 +21,8 @@ const GROUP = `'${OWNER_GROUP}'::regrole`;
 const MEMBERSHIP_CYCLE = '0LP01';
 
 /**
- * Lists the Postgres roles that are project owners. Those that are members of more other owners come first, because
- * they can manage more roles.
+ * SQL that lists the Postgres roles that are project owners. They are sorted by how many other owner roles each is a
+ * member of, highest first, because such an owner can manage more roles.
  */
 const RANKED_OWNERS = `WITH owners AS (${OWNERS}) SELECT rolname AS name FROM owners AS owner
   ORDER BY (SELECT count(*) FROM owners WHERE pg_has_role(owner.oid, owners.oid, 'MEMBER')) DESC, oid`;
@@ -96,8 +96,8 @@ export async function letOwnersManageRoles(client: Client): Promise<void> {
  */
 export async function repairGrantors(client: Client): Promise<void> {
   for (const membership of await readPlatformGrants(client)) {
-    // Skip a membership with neither INHERIT nor SET. Postgres itself creates such a grant, from the superuser, for the
-    // creator of a role, so it needs no repair.
+    // Skip a role membership that has neither INHERIT nor SET, because its grantor need not be repaired. Postgres
+    // itself grants such a membership to the creator of a role, with the superuser as the grantor.
     if (!membership.inherit && !membership.set) continue;
     const { rows } = await client.query<{ name: string }>(ADMINS, [escapeIdentifier(membership.role)]);
     if (rows.length === 0) continue;
@@ -159,9 +159,11 @@ export async function grantUnlessCircular(
 }
 
 /**
- * Replaces a role membership that the platform granted with one whose grantor is `admins[0]`. `admins` lists the roles
- * that have the ADMIN option on the granted role. If the member is one of them, it keeps the ADMIN option from the
- * platform, and is itself recorded as the grantor of its INHERIT and SET options.
+ * Changes the grantor of a role membership from the platform's superuser to `admins[0]`, so that project owners can
+ * revoke it. `admins` lists the roles that have the ADMIN option on the granted role.
+ *
+ * A member that is itself in `admins` is a special case. The superuser remains the grantor of its ADMIN option, and the
+ * member becomes the grantor of its own INHERIT and SET options.
  */
 async function grantAgain(client: Client, membership: Membership, admins: readonly string[]): Promise<void> {
   const isAdmin = admins.includes(membership.member);

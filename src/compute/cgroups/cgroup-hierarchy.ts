@@ -17,9 +17,9 @@ export interface CgroupHierarchy {
   /** The path of the cgroup's memory.stat. Undefined if Strata does not limit the cgroup's memory. */
   memoryStatistics(group: string): string | undefined;
   /**
-   * Sets a cgroup's CPU and memory limits for a size in compute units. An undefined size means no limit. `greatestCu`
-   * is the compute's maximum size: the kernel throttles memory use above `sizeCu` only while the compute can still be
-   * enlarged.
+   * Sets a cgroup's CPU and memory limits to `sizeCu` compute units, or removes them if `sizeCu` is undefined.
+   * `greatestCu` is the compute's maximum size. The kernel throttles memory use above `sizeCu` only if the compute is
+   * below that maximum.
    */
   limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
   /**
@@ -28,7 +28,10 @@ export interface CgroupHierarchy {
    */
   capMemory(group: string, limitBytes: number | undefined): Promise<boolean>;
   usage(group: string): Promise<GroupUsage>;
-  /** Removes the platform's cgroups and restores the original hierarchy. */
+  /**
+   * Removes the cgroups that the platform created, and restores the cgroup hierarchy to its state before the platform
+   * started.
+   */
   leave(): Promise<void>;
 }
 

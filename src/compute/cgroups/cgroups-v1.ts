@@ -3,9 +3,10 @@
  * may each have a separate hierarchy. A compute's cgroups are direct children of the platform's. The platform's cgroups
  * are not modified, and their limits apply to the computes too.
  *
- * No kernel memory limit is set, and only the shim limits memory. At a kernel limit, processes would be killed, or
- * would block uncancellably while their writes fail. If a usage sample finds a compute above its memory size, the whole
- * time since the previous sample is reported as time spent waiting for memory.
+ * Only the shim limits memory. No kernel limit is set, because at such a limit processes would be killed, or would
+ * block uncancellably while their writes fail. Memory pressure is estimated from usage samples instead. If a sample
+ * finds a compute above its memory size, the whole time since the previous sample is reported as time spent waiting for
+ * memory.
  */
 import { access, constants, readFile, writeFile } from 'node:fs/promises';
 import { join, relative } from 'node:path';

@@ -1,10 +1,12 @@
 /**
- * Enforces compute sizes. Each Postgres that has a size runs in its own cgroup, whose limits can change while it runs.
- * No cgroup is created before the first size is needed. cgroups-v1.ts and cgroups-v2.ts say where.
+ * Enforces the CPU and memory sizes of computes. Each Postgres that has a size runs in its own cgroup, whose limits can
+ * change while it runs. No cgroup is created until a compute has a size. cgroups-v1.ts and cgroups-v2.ts choose where
+ * the cgroups are created.
  *
- * A compute that exceeds its CPU quota waits for the next period. The quota applies only once Postgres has started, so
- * that a small compute wakes as fast as a large one. A query that would exceed the memory of the greatest size fails
- * in the shim (shim/memory-limit.c). Shared buffers cannot change while Postgres runs, and fit the smallest size.
+ * A compute that exceeds its CPU quota waits for the next scheduling period. The quota applies only once Postgres has
+ * started, so that a small compute wakes as fast as a large one. The shim fails a query that would need more memory
+ * than the compute's maximum size (shim/memory-limit.c). Shared buffers cannot be resized while Postgres runs, so they
+ * are sized for the smallest compute.
  */
 import { chmodSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
@@ -140,9 +142,9 @@ export class Cgroups {
   }
 
   /**
-   * Applies a compute's memory limit, first in the shim and then as the cgroup's hard limit. The order matters: the
-   * hard limit is never set below the memory in use, and the shim's limit stops that usage from growing after it has
-   * been measured.
+   * Applies a compute's memory limit, first in the shim and then as the cgroup's hard limit. The hard limit must not be
+   * below the memory in use, so that usage is measured before it is set. The shim's limit comes first because it keeps
+   * the usage from growing after the measurement.
    */
   async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
     const statistics = held.place.memoryStatistics(group);

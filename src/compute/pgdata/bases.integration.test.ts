@@ -19,7 +19,10 @@ const USER = userWith();
 const { signal } = new AbortController();
 const fork = (rel: number, blocks: number): RelationFork => ({ spc: 1663, db: 5, rel, fork: 0, blocks });
 
-/** Returns a BaseUser whose mock pageserver chooses the first candidate base, or else the compute's start LSN. */
+/**
+ * Returns a test `BaseUser` with a mock pageserver. The mock chooses the first existing base that it is offered. If
+ * there is none, it chooses a new base at the compute's start LSN.
+ */
 function userWith(changed: readonly number[] = [], pageserver: Partial<BaseUser['pageserver']> = {}): BaseUser {
   return {
     projectId: 'one',
@@ -83,8 +86,9 @@ test('a page map reads unchanged blocks from the base, in every segment of a rel
     { rel: 5, basePage: 0, baseBlocks: 0, unshared: [] },
   ]);
 
-  // Simulate a shutdown while a page is being fetched or evicted (state 1). When the page map is reused, the page must
-  // be marked as not to be read from the base (state 4). It may have been modified, so the base's copy may be outdated.
+  // Simulate a shutdown in the middle of a page's fetch or eviction, by setting the page's state to 1 (claimed).
+  // Reusing the page map must change the state to 4, which forbids reading the page from the base. The compute may have
+  // modified the page, which would make the base's copy outdated.
   const claimed = entries[3]!.statesOffset;
   writeFileSync(path, bytes.fill(1, claimed, claimed + 1));
   assert.equal(reusePageMap(path, user).kind, 'ready');

@@ -76,11 +76,14 @@ interface Base extends BaseDescription {
   readonly directory: string;
   usedAtMs: number;
   userCount: number;
-  /** If true, no further compute gets this base, and it is removed after its last use. */
+  /** If true, the base is given to no new compute, and is deleted once no compute uses it. */
   isObsolete: boolean;
 }
 
-/** The smallest size limit of a base. Below it, processes would evict each other's pages before they can read them. */
+/**
+ * The lowest size limit that a base can have, in pages. With a lower limit, processes would evict each other's fetched
+ * pages before those pages are read.
+ */
 const LIMIT_PAGES_MIN = 1024;
 /**
  * Timeout for choosing a base. Listing the pages changed since the base may need layers from the object store. A base
@@ -173,16 +176,16 @@ export class Bases {
   }
 
   /**
-   * Retires the bases that match `isUnwanted`: no new compute may use them, and each is deleted as soon as no compute
-   * uses it.
+   * Retires the bases for which `isUnwanted` returns true. A retired base is given to no new compute, and is deleted as
+   * soon as no compute uses it.
    */
   retireWhere(isUnwanted: (base: { readonly projectId: string; readonly point: BasePoint }) => boolean): void {
     for (const base of this.#bases.values()) if (!base.isObsolete && isUnwanted(base)) this.#retire(base);
   }
 
   /**
-   * Sets the base's size limit, which applies until no compute uses the base. The computes that fill the base evict
-   * pages beyond the limit.
+   * Sets a base's size limit. The limit stays in effect as long as any compute uses the base. Computes that add pages
+   * to the base evict others to stay within it.
    */
   setLimit(id: string, bytes: number | undefined): void {
     const base = this.#bases.get(id);
@@ -200,8 +203,9 @@ export class Bases {
   }
 
   /**
-   * Uses or creates the base that the pageserver chose. Returns undefined if this host's bases have changed since they
-   * were offered to the pageserver. The caller must then ask it to choose again.
+   * Returns the base that the pageserver chose, and creates it if necessary. Returns undefined if this host's bases
+   * have changed since the pageserver was given the list to choose from. The caller must then ask the pageserver to
+   * choose again.
    */
   #accept(
     user: BaseUser,
@@ -254,7 +258,8 @@ export class Bases {
 
   /**
    * Registers a compute as a user of the base, and leases the base's LSN so that the compute can fetch pages at that
-   * LSN. The compute's start does not wait for the lease: without it, a fetch can fail but never returns a wrong page.
+   * LSN. The compute starts without waiting for the lease. That is safe: a fetch without a lease can fail, but never
+   * returns a wrong page.
    */
   #use(base: Base, { timelineId, pageserver }: BaseUser, isNew = false): BaseUse {
     const { log } = this.#options;
@@ -300,8 +305,8 @@ export class Bases {
   }
 
   /**
-   * Runs `change` and only logs a failure, because a compute must start and stop even if its base's files cannot be
-   * changed.
+   * Runs `change`, which modifies a base's files. A failure is logged instead of thrown, because it must not keep a
+   * compute from starting or stopping.
    */
   #tolerate(change: () => void): void {
     try {

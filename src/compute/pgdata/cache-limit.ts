@@ -42,7 +42,10 @@ export class CacheLimit {
     return this.#bytes;
   }
 
-  /** Sets the compute's share of the disk budget. `usedBytes` is the current size of its directory. */
+  /**
+   * Sets the compute's share of the host's disk budget, which limits the size of its page cache. `usedBytes` is the
+   * current size of the compute's directory.
+   */
   set(budgetedBytes: number, usedBytes: number): void {
     const bytes = Math.min(budgetedBytes, this.#options.configuredBytes ?? Infinity);
     const previous = this.#bytes;

@@ -38,8 +38,8 @@ const DATA_PREFIX = 'data/';
 const LEFT_OUT = /^data\/(pg_wal|[^/]+\.conf)$/;
 const STICKY_BIT = 0o1000;
 /**
- * Checksumming a kept cache yields to the event loop at this interval, so that it does not delay the client connections
- * that wait for this process.
+ * The longest time for which checksumming a kept cache runs before it yields to the event loop. Longer stretches would
+ * delay the client connections that wait for this process.
  */
 const TURN_MS = 5;
 const buffer = Buffer.allocUnsafeSlow(256 * 1024);

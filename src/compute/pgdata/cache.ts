@@ -126,8 +126,8 @@ export async function removeKeptCache(cacheDir: string): Promise<boolean> {
 }
 
 /**
- * Renames a compute's directory before its removal, so that a compute that starts meanwhile cannot take it over.
- * Returns the new path.
+ * Renames a compute's directory in preparation for deleting it, and returns the new path. The rename keeps a starting
+ * compute from reusing the directory while it is being deleted.
  */
 export function putAside(instanceDir: string): string {
   if (instanceDir.endsWith(ASIDE_SUFFIX)) return instanceDir;

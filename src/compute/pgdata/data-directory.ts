@@ -109,8 +109,9 @@ export function writeDataDirectory(target: InstanceTarget, basebackup: Basebacku
 }
 
 /**
- * Creates the next WAL segment if `endLsn` is in the last quarter of its segment. Postgres would otherwise do so at
- * startup (PreallocXlogFiles), and filling and flushing the file takes as long as the rest of a wake.
+ * Speeds up a wake by creating the next WAL segment in advance, if `endLsn` is in the last quarter of its segment.
+ * Postgres would otherwise create it at startup (PreallocXlogFiles). Filling and flushing the file there would double
+ * the duration of the wake.
  */
 function placeNextSegment({ instanceDir, user }: InstanceTarget, endLsn: Lsn): void {
   if (segmentOffset(endLsn - 1) < 0.75 * WAL_SEGMENT_SIZE) return;
@@ -129,15 +130,15 @@ export interface WalOrigin {
 }
 
 /**
- * Like `writeDataDirectory`, for a standby that replays the branch's WAL from a checkpoint. `basebackup` is the state
- * at which replay starts.
+ * Writes the data directory of a hot standby, which replays the branch's WAL from a checkpoint. `basebackup` is the
+ * state at which replay starts.
  */
 export function writeStandbyDirectory(target: InstanceTarget, basebackup: Basebackup, origin: WalOrigin): void {
   const { instanceDir } = target;
   const owned = new OwnedFiles(target.user);
   const warmPages = basebackup.decodingFiles.filter(({ path }) => path === WARM_PAGES_PATH);
-  // Of the basebackup's extra files, write only the list of pages to prewarm. The others include the primary's
-  // replication slots, which a standby must not get.
+  // The basebackup also carries files that Strata saved in the branch's WAL. Write only the list of pages to prewarm.
+  // The other files include the primary's replication slots, which a standby must not get.
   writeState(target, basebackup, warmPages);
   const controlFile = encodeControlFile({
     ...decodeControlFile(basebackup.controlFile),
@@ -161,7 +162,7 @@ export function writeStandbyDirectory(target: InstanceTarget, basebackup: Baseba
   });
   owned.file(controlFileOf(instanceDir), controlFile);
   owned.file(join(instanceDir, 'data', 'standby.signal'), '');
-  // The storage token is passed in a file, because users could read it in a Postgres setting.
+  // Pass the standby's token for the safekeepers in a file. If it were part of a Postgres setting, users could read it.
   owned.file(walPasswordFileOf(instanceDir), walPasswordOf(target.token));
   writeStandbySettings(target, target.settings.pgVersion, origin.safekeepers, basebackup.parameters);
 }
@@ -246,8 +247,8 @@ export function writePageMap(target: InstanceTarget, startLsn: Lsn, { base, rela
     relations,
     baseId: base?.id,
     filesOnFirstUse: true,
-    // Always let the page map grow, because eviction needs that, and the host's disk budget can impose a limit on any
-    // compute's cache.
+    // Let the page map grow even if no cache limit is configured. The host's disk budget can impose a limit later, and
+    // newly written pages can be evicted only once they are in the page map.
     grows: true,
     isCompact: !target.hasCacheLimit,
     owner: target.user,
@@ -334,7 +335,7 @@ function tryLink(existingPath: string, path: string): boolean {
     linkSync(existingPath, path);
     return true;
   } catch {
-    return false; // The link can fail because some file systems do not support hard links.
+    return false; // Some file systems do not support hard links.
   }
 }
 

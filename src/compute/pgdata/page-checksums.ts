@@ -55,7 +55,10 @@ export async function writeChecksums(pageMap: string, file: RelationFile, path: 
   if (owner !== undefined) chownSync(target, owner.uid, owner.gid);
 }
 
-/** Returns a function that verifies the pages of a stopped compute's file. */
+/**
+ * Returns a function that checks a page against its recorded checksum. The page must be from the relation file `file`
+ * of a stopped compute.
+ */
 export function pageVerifier(pageMap: string, file: RelationFile): (block: number, page: Buffer) => boolean {
   const path = checksumFileOf(pageMap, file);
   const slots = existsSync(path) ? readFileSync(path) : Buffer.alloc(0);
@@ -75,8 +78,8 @@ export function pageChecksum(page: Buffer): number {
       const b = (words.getUint32(stripe + at * 4 + 4, true) + KEY[at + 1]!) >>> 0;
       const productLow = Math.imul(a, b) >>> 0;
       low += productLow;
-      // Compute the high 32 bits of the product. `a * b` is inexact as a double, but its error is far below 2^31, so
-      // rounding gives the exact result.
+      // Compute the high 32 bits of the 64-bit product `a * b`. A double cannot hold the product exactly, but its error
+      // is far below 2^31, so rounding still gives the exact high bits.
       high += Math.round((a * b - productLow) / 2 ** 32);
     }
     high = (high + Math.floor(low / 2 ** 32)) >>> 0;

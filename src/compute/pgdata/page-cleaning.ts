@@ -37,7 +37,9 @@ export interface PageCleaningOptions {
    */
   readonly changesEnd: (session: Client, signal: AbortSignal) => Promise<Lsn>;
   readonly postgresExited: Promise<unknown>;
-  /** Called if the pageserver no longer has the pages that the compute may request. */
+  /**
+   * Called if the LSN lease is lost, which means that the pageserver can no longer serve the compute's absent pages.
+   */
   readonly lost: (reason: string) => void;
   readonly log: Logger;
 }
@@ -49,9 +51,9 @@ const LOOK_MS = 500;
  */
 const LOOK_MS_MAX = 10_000;
 /**
- * The minimum number of pages that justifies work to make modified pages evictable, as a fraction of the cache's size
- * limit. If a pass makes fewer pages evictable, the next pass is delayed. Likewise, new blocks are added to the page
- * map only after more than this many have been written.
+ * The threshold below which making modified pages evictable is not worth the work, as a fraction of the cache's size
+ * limit. If a pass frees fewer pages for eviction, the next pass is delayed. The page map also grows only after more
+ * new blocks than this have been written.
  */
 const WORTHWHILE_SHARE = 0.01;
 const POLL_MS = 50;

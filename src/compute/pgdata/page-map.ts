@@ -129,8 +129,8 @@ const SCAN_CHUNK_BYTES = 1 << 20;
 export interface RelationFork extends RelationForkKey {
   readonly blocks: number;
   /**
-   * The fork to fetch pages from, if it is not this one. The main fork of an unlogged table starts as a copy of its
-   * init fork.
+   * Set if this fork's pages are fetched from a different relation fork. That is the case for the main fork of an
+   * unlogged table, which starts as a copy of the table's init fork.
    */
   readonly source?: { readonly rel: number; readonly fork: number };
   readonly shared?: SharedBlocks;
@@ -171,8 +171,8 @@ export interface PageMapOptions {
    */
   readonly grows?: boolean;
   /**
-   * If true, a page map that can grow reserves less space: room for fewer new relation files, and none for new blocks
-   * of system catalogs. The smaller map keeps compute starts fast.
+   * If true, the page map reserves less space for growth, which keeps compute starts fast. It then has room for fewer
+   * new relation files, and no room for new blocks of system catalogs.
    */
   readonly isCompact?: boolean;
   readonly owner?: FileOwner | undefined;
@@ -209,10 +209,7 @@ export type PageMapReuse =
   | { readonly kind: 'ready'; readonly map: PageMap }
   | { readonly kind: 'unusable'; readonly reason: string };
 
-/**
- * Writes the page map for a compute that has no cached pages yet, and therefore no page checksums. Replaces any
- * existing files.
- */
+/** Creates the page map of a compute whose cache is empty. Any existing page map and page checksums are replaced. */
 export function createPageMap(path: string, options: PageMapOptions): void {
   const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
   const table = encodeTable(options, segments);
@@ -365,7 +362,10 @@ function fileKey({ spc, db, rel, fork, segment }: RelationFile): string {
   return `${spc}/${db}/${rel}/${fork}/${segment}`;
 }
 
-/** Counts the present blocks and all blocks of the files in the page map, excluding dropped files. */
+/**
+ * Returns how many blocks of the page map's files are present locally, and how many blocks those files have in total.
+ * Dropped files are not counted.
+ */
 export function countPresentPages(path: string): { readonly present: number; readonly total: number } {
   const file = openSync(path, 'r');
   try {
@@ -429,8 +429,8 @@ export function relationBytes(dataDir: string): number {
 }
 
 /**
- * Creates the forks' directories and sparse files, with their lengths at the start LSN. Use only for an empty cache,
- * because existing files are truncated.
+ * Creates a sparse file for each segment of the relation forks, and the directories for those files. Each file gets the
+ * length that it has at the compute's start LSN. Use only for an empty cache, because existing files are truncated.
  */
 export function createSparseRelationFiles(
   dataDir: string,
@@ -605,7 +605,8 @@ function encodeTable(
 }
 
 /**
- * Resets the page map's cache counters. Preserves the LSNs and the count of written pages that the map does not cover.
+ * Resets the cache counters in the page map file. Preserves the LSNs stored next to them, and the count of written
+ * pages that have not been added to the page map yet.
  */
 function writeUse(file: number, offset: number, pages: number, keptLsn: Lsn | undefined): void {
   const bytes = Buffer.alloc(USE_BYTES);
@@ -711,8 +712,8 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
 }
 
 /**
- * Finds relation files that the page map marks as "being created", and marks them as not yet created. A shutdown
- * interrupted their creation, and the shim will retry it on first use.
+ * Cleans up after a shutdown that interrupted the creation of relation files. Each file that the page map marks as
+ * "being created" is marked as not yet created, so that the shim creates it again on first use.
  */
 function resetNames(file: number, map: PageMap): void {
   const names = readAt(file, map.namesOffset, map.entries.length * 4);
@@ -737,8 +738,8 @@ function resetClaims(file: number, map: PageMap): number {
     let changed = false;
     for (const claimed of CLAIMED_STATES) {
       for (let at = states.indexOf(claimed); at >= 0; at = states.indexOf(claimed, at)) {
-        // If there is a base, mark the page as not to be read from it. The compute may have written and then evicted
-        // the page, in which case the base's copy is outdated.
+        // If the compute has a base, forbid reading this page from the base. The compute may have modified the page
+        // before evicting it, which would make the base's copy outdated.
         states[at] = map.baseId === undefined ? ABSENT : UNSHARED;
         changed = true;
       }

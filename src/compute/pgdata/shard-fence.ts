@@ -1,13 +1,14 @@
 /**
- * The file through which the agent opens and closes the buckets of a shard, and sees which buckets the transactions use
- * (compute/shim/sessions/shard.c). All routed backends map it. Little-endian:
+ * The file through which the compute agent allows or blocks access to each shard key bucket of a shard
+ * (compute/shim/sessions/shard.c). It also shows the agent which buckets the running transactions use. Every backend
+ * that serves the router maps it into memory. Integers are little-endian.
  *
  *   offset  size   field
- *        0  4096   the state of each bucket: 0 closed, 1 open for single reads, 2 open
+ *        0  4096   the state of each bucket: 0 closed, 1 open for single read-only statements, 2 open
  *     4096  4      the number of slots that have been used
- *     4100  4      the end of the buckets that the shard owns
+ *     4100  4      the end of the range of buckets that the shard owns
  *     4104  8 × n  one slot for each backend: u16 first bucket, u16 end bucket, u32 process ID; 0 if idle.
- *                  The top bit of the process ID marks a single read.
+ *                  The top bit of the process ID marks a single read-only statement.
  */
 import { closeSync, fchownSync, ftruncateSync, openSync, readSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
@@ -69,8 +70,8 @@ export class ShardFence {
   }
 
   /**
-   * Returns the process IDs of the backends whose transactions use shard key bucket `from` or a higher one. With
-   * `allowsReads`, omits backends that are only running a single read-only statement.
+   * Returns the process IDs of the backends whose transactions use a shard key bucket numbered `from` or higher. If
+   * `allowsReads` is true, omits backends that are running only a single read-only statement.
    */
   users(from: number, allowsReads: boolean): number[] {
     if (this.#fd === undefined) return [];

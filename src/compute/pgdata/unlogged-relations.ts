@@ -29,7 +29,7 @@ export interface UnusableCache {
 
 /**
  * Moves the kept cache's unlogged relations into `target`, a new compute directory at the same LSN. `forks` lists the
- * relation forks at that LSN. Resolves to false if the relations could not be moved, and are lost.
+ * relation forks at that LSN. Resolves to false if the move failed, in which case the relations' data is lost.
  */
 export async function moveUnloggedRelations(
   { instanceDir, condition }: UnusableCache,
@@ -74,8 +74,8 @@ export async function moveUnloggedRelations(
  * splits, so it must never decrease.
  */
 function copyUnloggedLsn(fromDir: string, toDir: string): void {
-  // Fall back to the control file inside the data directory, where Strata's earliest releases stored it in a kept
-  // cache.
+  // Strata's earliest releases stored a kept cache's control file inside the data directory. Look there if the file is
+  // not in its current location.
   const from = existsSync(controlFileOf(fromDir)) ? controlFileOf(fromDir) : join(fromDir, 'data', CONTROL_FILE_PATH);
   const { unloggedLsn } = decodeControlFile(readFileSync(from));
   const to = controlFileOf(toDir);

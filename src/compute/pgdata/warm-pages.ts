@@ -20,8 +20,8 @@ import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 /** Prewarming is delayed, so that the first clients' own page reads go first. */
 const DELAY_MS = 500;
 /**
- * Signals that the prewarm process blocks while it has claimed a page for fetching (`block_signals` in
- * shim/pages/pages.c), so they cannot leave a page claimed.
+ * The signals that can end the prewarm process safely. The process blocks them while it has claimed a page for fetching
+ * (`block_signals` in shim/pages/pages.c), so it never dies of one and leaves the page claimed.
  */
 const HARMLESS = new Set<NodeJS.Signals>(['SIGHUP', 'SIGINT', 'SIGTERM']);
 
@@ -38,8 +38,8 @@ export class Warming {
   #newerList: Uint8Array | undefined;
 
   /**
-   * Prewarms the Postgres that runs with these options. `onKilled` is called if the process dies and may have leaked a
-   * page claim, which would block every reader of that page.
+   * Starts prewarming the cache of the Postgres that `options` describes. `onKilled` is called if the prewarm process
+   * is killed. That process may have left a page claimed for fetching, which would block every reader of the page.
    */
   constructor(options: PostgresProcessOptions, onKilled: () => void) {
     this.#timer = setTimeout(() => {
@@ -54,8 +54,8 @@ export class Warming {
   }
 
   /**
-   * Prewarms the pages in `list`, a compressed page list. If prewarming has not begun, `list` replaces the list saved
-   * at the last suspend. Otherwise, its pages are fetched afterwards.
+   * Prewarms the pages in `list`, a compressed page list. If prewarming has not begun, `list` is used instead of the
+   * list saved at the last suspend. If it has begun, the pages in `list` are fetched after the current list.
    */
   prefer(list: Uint8Array): void {
     if (this.#isStopped) return;

@@ -187,8 +187,8 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
     );
   }
   const program = readFileSync(join(binDir, 'postgres'));
-  // If the build bundles OpenSSL 1.1, as a copy of an npm build does, only local clients may use its TLS. That OpenSSL
-  // version no longer gets security fixes.
+  // OpenSSL 1.1 no longer gets security fixes. If the Postgres build bundles it, as a copy of an npm build does, allow
+  // only local clients to use that build's TLS.
   const bringsOldTls = existsSync(join(dirname(binDir), 'lib/libssl.so.1.1'));
   const tlsClients = program.includes('libssl') ? (bringsOldTls ? 'local' : 'all') : 'none';
   return { binDir, pgVersion: major, fullVersion, tlsClients };
@@ -306,8 +306,8 @@ export function reachableInstallation(
 ): PostgresInstallation {
   if (user === undefined || isReachableBy(user, join(installation.binDir, 'postgres'))) return installation;
   const origin = createHash('sha256').update(installation.binDir).digest('hex').slice(0, 8);
-  // Put the boot ID in the copy's name, so that the binaries are copied again after a reboot. The copy is not fsynced,
-  // so it may be incomplete then.
+  // The copy of the Postgres binaries is not fsynced, so it may be incomplete after a reboot. Put the boot ID in its
+  // name, so that each boot makes a new copy.
   const boot = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').slice(0, 8);
   const staged = join(stagingDir, `postgres-${installation.fullVersion}-${boot}-${origin}`);
   if (!existsSync(staged)) {

@@ -53,7 +53,8 @@ export function computeSettings(options: {
     // because every machine has it.
     lc_messages: 'C',
     default_text_search_config: 'pg_catalog.english',
-    // Allow this many page requests in flight to the pageserver. Up to Postgres 17, the default is only 1.
+    // `effective_io_concurrency` sets how many page requests can be in flight to the pageserver. Raise it, because its
+    // default is only 1 up to Postgres 17.
     effective_io_concurrency: '64',
     // Let a role use SET ROLE to become the roles that it creates, as a superuser could. From Postgres 16 on,
     // CREATEROLE alone does not allow that.
@@ -130,7 +131,10 @@ export function standbySettings(options: {
   readonly timelineId: string;
   readonly safekeepers: readonly { readonly host: string; readonly port: number }[];
   readonly passwordFile: string;
-  /** The primary's settings such as max_connections. A hot standby does not start with lower values. */
+  /**
+   * The primary's values of settings such as max_connections. A hot standby refuses to start if its own values are
+   * lower.
+   */
   readonly parameters: ControlFileParameters;
 }): Settings {
   const { timelineId, safekeepers, passwordFile, parameters } = options;

@@ -46,7 +46,10 @@ export function removeSharedMemoryDir(path: string): Promise<void> {
 }
 
 export interface SharedMemory {
-  /** Environment variables for one Postgres, which must have the shim in LD_PRELOAD. */
+  /**
+   * The environment variables that make one Postgres use its shared memory directory. They take effect only if that
+   * Postgres loads the shim.
+   */
   readonly env: Readonly<Record<string, string>>;
   /** Frees one Postgres server's shared memory. Call after Postgres has exited. Never rejects. */
   readonly release: () => Promise<void>;
@@ -63,8 +66,8 @@ export function allocateSharedMemory(directory: string | undefined, user: UnixUs
   if (user !== undefined) chownSync(path, user.uid, user.gid);
   return {
     env: { STRATA_SHARED_MEMORY: path },
-    // Removal is asynchronous, because it may free gigabytes. It is retried, because backends that briefly outlive
-    // their postmaster may still create files.
+    // Remove the directory asynchronously, because that may free gigabytes of shared memory. Retry the removal, because
+    // backends that briefly outlive their postmaster can still create files in it.
     release: () => rm(path, { recursive: true, force: true, maxRetries: 20 }).catch(() => {}),
   };
 }

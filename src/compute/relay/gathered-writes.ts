@@ -23,8 +23,8 @@ export function forwardTo(target: Socket): OnReadOpts {
     if (owner !== target) flushGathered();
     owner = target;
     gatheredBytes += received.copy(gathered, gatheredBytes, 0, bytes);
-    // Flush immediately after a TLS record of less than the maximum size, because it ends a message for which the
-    // target is waiting.
+    // A TLS record below the maximum size marks the end of a message. Flush at once in that case, because the receiver
+    // is waiting for the message.
     if (bytes < RECORD_BYTES || gatheredBytes + RECORD_BYTES > GATHERED_BYTES_MAX) {
       flushGathered();
     } else if (!isScheduled) {

@@ -14,8 +14,8 @@ import type { TokenHolder } from '../../base/trust/credentials.ts';
 import type { RelayEvent, RelayPlan, RelayTargets, RelayUpdate } from './relay-thread.ts';
 
 /**
- * The number of relay ports for safekeepers. It equals the size of the largest safekeeper group, although a standby
- * needs to reach only one member.
+ * The number of ports that the storage relay opens for connections to safekeepers. There is one for each member of the
+ * largest possible safekeeper group, although a standby needs to reach only one member.
  */
 const SAFEKEEPER_PORTS = 7;
 const RESTART_DELAY_MS = 500;
