@@ -94,7 +94,7 @@ suite('a size-limited cache evicts modified pages only after storage has their W
     assert.match(await failureAtStartLsn(0), /WAL is known .* before/);
   });
 
-  test('a cache that is evicting tries to make modified pages evictable, however few they are', async () => {
+  test('once a cache is evicting, even a few modified pages start a pass to make them evictable', async () => {
     let isOver = false;
     const failure = failureAtStartLsn(Number.MAX_SAFE_INTEGER).finally(() => (isOver = true));
     const reader = await connectTo(cold);

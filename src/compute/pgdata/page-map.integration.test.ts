@@ -75,7 +75,7 @@ test('a page map has two entries for a relation fork over 1 GiB, and none for an
   assert.deepEqual(countPresentPages(path), { present: 0, total: 131_077 });
 });
 
-test('a page map records that files are created on first use, and then lists empty forks too', () => {
+test('a page map for files that are created on first use has entries for empty forks too', () => {
   createPageMap(path, { startLsn: 1, timelineId: TIMELINE, relations: [table, empty], filesOnFirstUse: true });
   const map = readPageMap(path);
   assert.equal(map.filesOnFirstUse, true);
