@@ -63,9 +63,9 @@ async function loadOrInitialize(
       data: readKeys(dataDir),
     });
   };
-  // Store this pod's keys in the Secret if the Secret has none. Also store them if this pod's keys belong to an
-  // initialized cluster and the Secret's do not. That happens when the Secret was emptied and a new pod stored new
-  // keys, which the metadata database would reject.
+  // Store this pod's keys in the Kubernetes Secret if the Secret has none. Also overwrite the Secret's keys if only
+  // this pod's keys belong to an initialized cluster. That happens if the Secret was emptied and a new pod filled it
+  // with new keys, which the metadata database would reject.
   if (secret.data?.[NODE_FILE_NAME] === undefined || (isInitialized(dataDir) && !hasCluster(secret))) {
     await createClusterKeys(dataDir);
     await store();
@@ -82,8 +82,8 @@ function isInitialized(dataDir: string): boolean {
 }
 
 /**
- * Throws if `given` is not the object store that the cluster has recorded. Compares only the locations, because the
- * recorded URL also lists the S3 server's capabilities.
+ * Prevents a cluster's object store from changing: throws if the URL `given` names another store than the URL
+ * `recorded`. It compares only the location in each URL, because `recorded` also lists the S3 server's capabilities.
  */
 function assertSameStore(recorded: string, given: string): void {
   const [before, now] = [new URL(recorded), URL.parse(given)];

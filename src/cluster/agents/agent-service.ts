@@ -114,8 +114,9 @@ export class AgentService {
     const { agent, directory } = this.#options;
     const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
     const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is missing from `owners` started after the directories were listed, so treat it as existing. Its
-    // timeline ID is unknown and left empty, which at worst causes its kept cache to be deleted.
+    // An endpoint that is missing from `owners` started after the agent's directories were listed, so treat it as live
+    // and keep its files. Its timeline ID is unknown, so pass an empty one. At worst, that causes its kept cache to be
+    // deleted.
     return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
   }
 

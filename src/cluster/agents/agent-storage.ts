@@ -1,4 +1,7 @@
-/** Routes an agent's calls, and its computes' connections, to the storage nodes of each project. */
+/**
+ * Connects a compute agent to storage. It routes the agent's RPC calls and the connections of its computes to the
+ * storage nodes that serve each project.
+ */
 import { once } from 'node:events';
 import type { ComputeStorage } from '../../agent/computes.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
@@ -55,7 +58,8 @@ export class AgentStorage {
       throw new StrataError('unavailable', `control has sent no route for timeline ${timelineId}`);
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
-      // Send a heartbeat now, because its reply lists the safekeeper groups, including the missing one.
+      // This agent does not know the project's safekeeper group yet. Send a heartbeat now, because the reply lists all
+      // groups.
       this.#link.sendHeartbeat();
       const limit = {
         step: `waiting for the addresses of safekeeper group ${route.safekeeperGroup}`,

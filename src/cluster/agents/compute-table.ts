@@ -41,8 +41,9 @@ export interface ComputeTableOptions {
 /** A pool of short-lived agents that each serve one project: the compute pods on Kubernetes. */
 export interface AgentPool {
   /**
-   * Chooses an agent of the project and calls `start` with it, in the same event loop turn. For a replica, `primary` is
-   * the agent that runs its primary.
+   * Chooses the agent that will run a compute, and calls `start` with that agent in the same event loop turn as the
+   * choice. The agent serves only the compute's project. If the compute is a read replica, `primary` is the agent that
+   * runs the branch's primary.
    */
   place<T>(spec: ComputeSpec, primary: ClusterNode | undefined, start: (node: ClusterNode) => Promise<T>): Promise<T>;
   /** Returns a spare agent: one that has not yet been assigned to any project. */
@@ -91,8 +92,8 @@ export class ComputeTable {
   #givenByAgent: Map<ClusterNode, AssignedCompute[]> | undefined;
   readonly #locks = new KeyedMutex();
   /**
-   * Each agent's latest response to a compute start or stop. A heartbeat report with a sequence number up to that
-   * response's `sequence` is older than the response, and is ignored.
+   * Each agent's latest response to a compute start or stop, kept to detect stale heartbeat reports. A report is
+   * ignored unless its sequence number is higher than that of the response.
    */
   readonly #lastChanges = new WeakMap<NodeSession, Changed<unknown>>();
   readonly #exitListeners: ComputeExitListener[] = [];
@@ -349,8 +350,9 @@ export class ComputeTable {
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
     const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
     if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
-    // A compute without clients serves a diff or merge. Prefer an agent that already runs the project's computes for
-    // it. A diff or merge needs all its computes on one agent, and would otherwise have to move them.
+    // This compute has no clients, so it is being started for a diff or merge. All computes of a diff or merge must run
+    // on one agent. To avoid moving them later, prefer an agent that already runs such a compute for the project, or
+    // else one of the project's other primaries.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
     return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
   }

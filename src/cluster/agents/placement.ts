@@ -5,7 +5,7 @@ export interface Candidate {
   readonly name: string;
   readonly host: string;
   readonly memory: HostMemory;
-  /** Number of computes that are starting on the agent, which `memory` does not include yet. */
+  /** Number of computes that are starting on the agent. Their memory is not yet counted in the `memory` field. */
   readonly startCount: number;
   readonly isDiskFull: boolean;
 }
@@ -45,7 +45,10 @@ export function narrow<T>(candidates: readonly T[], isBetter: (candidate: T) => 
   return candidates.some(isBetter) ? candidates.filter(isBetter) : candidates;
 }
 
-/** The candidates whose host occurs least often in `shardHosts`. */
+/**
+ * Returns the placement candidates on the hosts that run the fewest of a branch's shards. `shardHosts` has the host of
+ * each shard.
+ */
 export function withFewestShards<T extends { readonly host: string | undefined }>(
   candidates: readonly T[],
   shardHosts: readonly string[],

@@ -51,7 +51,8 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
       ...combinedMemory(link.nodes('agent').flatMap((node) => table.memoryOf(node) ?? [])),
       isElastic: table.pool !== undefined,
     }),
-    // A cluster cannot find a compute by process ID, because process IDs are not unique across hosts.
+    // Looking up a compute by process ID is not supported in a Strata cluster, because process IDs are not unique
+    // across hosts.
     computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
@@ -132,7 +133,10 @@ function remoteShards({ table }: RemoteAgentOptions): ComputeShards {
 function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
   const filesOf = (node: ClusterNode) => node.invocations.service<ComputeFiles>('computeFiles');
   const up = (): ClusterNode[] => link.nodes('agent').filter(({ state }) => state === 'up');
-  /** Exclude pods: their files are deleted with them, and a pod must not learn the IDs of other projects. */
+  /**
+   * Returns the agents that are up and are not Kubernetes pods. A pod's files are deleted with the pod, and a pod must
+   * not learn the IDs of other projects.
+   */
   const shared = (): ClusterNode[] => up().filter(({ row }) => row.pod_uid === null);
   return {
     cacheBytes: async (endpointId) => {

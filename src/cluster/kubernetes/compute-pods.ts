@@ -54,8 +54,8 @@ interface Memo {
   usedAtMs: number;
   isRetired?: boolean;
   /**
-   * Until this time, the pod is assumed to be busy connecting the client that woke it, so the reconciler delays its
-   * changes to the pod. Infinity while the compute is starting.
+   * The reconciler delays its changes to the pod until this time, so that they do not slow down the connection of the
+   * client that caused the wake. Infinity while the compute is starting.
    */
   busyUntilMs?: number;
   /** The API server's rejection of the last resize, for example because of a quota. */
@@ -241,9 +241,10 @@ export class ComputePods implements AgentPool {
       if (pod === undefined || pod.metadata.deletionTimestamp !== undefined) return [];
       if (memo.isRetired === true) return api.delete(`pods/${pod.metadata.name}`, pod.metadata.uid);
       if (projectId === null) return [];
-      // While the pod is serving a wake, delay removing it from the Deployment. The Deployment would start a
-      // replacement spare, which would compete with the wake for CPU. Do not delay if spares are running low, or if the
-      // pod is outdated: a rollout deletes the outdated pods that the Deployment still owns.
+      // While the pod is serving a wake, leave it in the Deployment of spare pods. Removing it would start a
+      // replacement pod, which would compete with the wake for CPU. Remove it at once, however, if few spares are left.
+      // Also remove an outdated pod at once, because a rollout deletes the outdated pods that the Deployment still
+      // owns.
       if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
       const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(deployment.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);

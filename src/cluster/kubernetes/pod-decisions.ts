@@ -44,7 +44,10 @@ export interface DeletionFacts {
   readonly lingerMs: number;
   /** True if wakes are waiting for a spare pod, which may need the resources that unused pods hold. */
   readonly isStarved: boolean;
-  /** Time since the last deletion of a pod that was still in use. */
+  /**
+   * Time since the control plane last deleted a compute pod that was still in use. It is used to space out such
+   * deletions during an upgrade.
+   */
   readonly sinceRestartMs: number;
 }
 

@@ -33,9 +33,9 @@ export class SpareQueue {
   }
 
   /**
-   * Registers the caller as waiting for a spare pod until `until()` settles. `until` must reject at the wait's
-   * deadline, which makes this method throw `unavailable`. `projectId` is undefined if the pod will not be assigned to
-   * a project.
+   * Queues the caller for a spare compute pod until the promise from `until()` settles. That promise must reject when
+   * the wait times out, and this method then throws `unavailable`. `projectId` is undefined if the pod will not be
+   * assigned to a project.
    */
   async wait(projectId: string | undefined, purpose: string, until: () => Promise<void>): Promise<void> {
     const waiter = { projectId };

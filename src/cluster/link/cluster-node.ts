@@ -58,8 +58,8 @@ export class ClusterNode {
   }
 
   /**
-   * Timer ticks since the node's last heartbeat. Unlike the count of missed heartbeats, this also grows while the
-   * control plane hears from no node.
+   * The number of heartbeat intervals since the node's last heartbeat. It includes intervals in which the control plane
+   * heard from no node at all, which the count of missed heartbeats leaves out.
    */
   get silentTicks(): number {
     return this.#silentTicks;

@@ -7,7 +7,10 @@ import { LINK_VERSIONS } from './protocol.ts';
 /** Maps each cluster version to its metadata schema version. Never change a released entry. */
 const SCHEMAS: Readonly<Record<number, number>> = { 1: 31, 2: 32, 3: 33, 4: 33, 5: 34, 6: 35, 7: 35 };
 
-/** Returns the columns that prevent the release with the `older` schema from using the `newer` schema. */
+/**
+ * Checks that an older release can run on a newer metadata schema. Returns the incompatible columns: those that `newer`
+ * has removed or changed, and the required ones that it has added to existing tables.
+ */
 function obstacles(older: readonly string[], newer: readonly string[]): string[] {
   const [before, after] = [older, newer].map((migrations) => {
     using database = emptyDatabase(migrations);

@@ -47,7 +47,7 @@ export interface ControlLinkOptions extends Pick<
 
 /** The RPC services and the status report that a node offers to the control plane once it has started. */
 export interface NodeServices {
-  /** RPC services that the control plane calls through invocations.ts. */
+  /** The node's RPC services, by name. The control plane calls them through invocations.ts. */
   readonly services?: Readonly<Record<string, object>>;
   readonly methods?: Readonly<Record<string, RpcMethod>>;
   /** Returns the node's current status, which is sent to the control plane with each heartbeat. */
@@ -138,8 +138,9 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     Object.assign(this.#services, offer.services);
     Object.assign(this.#methods, offer.methods);
     this.#offer = offer;
-    // Forget the last error, so that it is printed if it recurs. A safekeeper can start before it has joined the
-    // cluster, and a rejection during its startup has not been printed yet.
+    // Repeated failures to join the cluster are printed only once, and a rejection during this node's startup is not
+    // printed at all. Forget the last failure, so that the next one is printed. This matters for a safekeeper, which
+    // can finish starting before it has joined.
     this.#lastFailure = undefined;
     this.sendHeartbeat();
   }
@@ -233,8 +234,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       const others = all.filter((each) => formatAddress(each) !== formatAddress(address));
       const successor = await this.#dial(this.identity, others).catch(() => undefined);
       successor?.connection.close();
-      // Disconnect from the current leader only if its heartbeat replies are still missing. The probe may have reached
-      // that same control plane at another address, after it recovered.
+      // Disconnect from the leading control plane only if it still does not answer heartbeats. The apparent successor
+      // could be the same control plane, which has recovered and was reached at another of its addresses.
       if (successor !== undefined && isSilent()) connection.close();
     }
   }
@@ -273,8 +274,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   async #beat(connection: RpcConnection): Promise<void> {
     const offer = this.#offer;
     const report = await offer?.report?.();
-    // Drop this heartbeat if the node's services changed while the report was being built. That change has already sent
-    // a newer heartbeat.
+    // Drop this heartbeat if the node started or stopped offering its services while the status report was being built.
+    // A newer heartbeat was sent when that happened.
     if (offer !== this.#offer) return;
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled };

@@ -13,8 +13,8 @@ export interface Leader {
 }
 
 /**
- * Short connect timeout, because TCP backs off exponentially. After a partition, a node must reconnect before it is
- * declared down.
+ * Timeout for connecting to a control plane. It is short because TCP retries at exponentially growing intervals. A long
+ * attempt could therefore keep a node disconnected after a network partition ends, until the node is declared down.
  */
 const CONNECT_TIMEOUT_MS = (MISSED_HEARTBEATS_MAX * HEARTBEAT_MS) / 2;
 /** DNS timeout. One slow host name must not delay the others. */

@@ -135,8 +135,8 @@ export class LinkServer extends EventEmitter<LinkEvents> {
   }
 
   /**
-   * Returns the calling node. Other roles can see a node's token, so the connection must also have presented the node's
-   * secret.
+   * Returns the node that made an RPC call. The node's token is not enough proof, because other Strata processes can
+   * see it. The call must arrive on the connection on which the node joined with its secret.
    */
   nodeOf({ claims, connection }: RpcContext): ClusterNode {
     const node = 'node' in claims ? this.#nodes.get(claims.node ?? '') : undefined;

@@ -44,9 +44,9 @@ export function checkCompatible(
 }
 
 /**
- * Returns the `nodes` row for an enrolling node. A node's name is tied to its disk. A node with a new disk may reuse
- * the name of the previous node at its address, because its disk is only a cache. The exception is a safekeeper, which
- * gets a new name because it has lost its record of election votes.
+ * Returns the `nodes` row for an enrolling node. A node is recognized by its disk. A node with a new disk is allowed to
+ * take the name of the previous node at its address, because the old disk was only a cache. A safekeeper with a new
+ * disk gets a new name instead, because it has lost its record of election votes.
  */
 export function decideEnrollment(
   rows: readonly NodeRow[],

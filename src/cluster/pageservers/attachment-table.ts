@@ -74,8 +74,8 @@ export class AttachmentTable {
   }
 
   /**
-   * Assigns the project to a pageserver and fences its previous attachment. Returns a generation higher than `above`
-   * and than every earlier generation.
+   * Assigns the project to a pageserver, and returns the project's new generation number, which fences the previous
+   * attachment. The number is higher than every earlier generation, and than the argument `above`.
    */
   assign(tenantId: string, nodeId: string, above: number): number {
     const { node_id: previous, is_pinned: isPinned } = this.#rows.get(tenantId)!;

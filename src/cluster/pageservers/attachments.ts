@@ -64,8 +64,9 @@ interface Failure {
   readonly count: number;
   readonly retryAtTick: number;
   /**
-   * True if the project was still assigned to a usable pageserver when attaching it to another one failed, as in a
-   * planned move. If the project then loses its pageserver, the failover does not wait for this failure's retry delay.
+   * True if the project still had a usable pageserver when this attempt to attach it to another one failed, as in a
+   * planned move. If the project later loses its pageserver, it fails over at once instead of waiting for the attempt's
+   * retry delay.
    */
   readonly wasServed: boolean;
 }
@@ -295,7 +296,9 @@ export class Attachments {
       const row = this.#options.table.rows.get(tenantId);
       if (row?.node_id === node.name || this.#transfers.has(tenantId)) continue;
       if (row !== undefined && this.#ownerOf(row, nodes.get(row.node_id)) === undefined) continue;
-      held.delete(tenantId); // If the detach call fails, the next periodic sweep finds the attachment again.
+      // A failure to detach the project is harmless: the periodic cleanup finds that it is still attached, and tries
+      // again.
+      held.delete(tenantId);
       this.#inBackground(node.service.detach({ tenantId, generation }));
     }
   }

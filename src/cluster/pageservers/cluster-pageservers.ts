@@ -177,10 +177,12 @@ export class ClusterPageservers {
   }
 
   /**
-   * Adds the timelines of one pageserver to `listed`, and returns the IDs of the tenants whose timelines were listed.
-   * All `routes` must lead to that pageserver. One request serves all of them, and is sent for the project with the
-   * lowest generation, which was attached first. A success shows that the pageserver has not restarted since then, so
-   * it still has the projects that were attached later.
+   * Lists the timelines on one pageserver, and adds them to `listed`. Returns the IDs of the tenants that the listing
+   * covers. All `routes` must lead to that pageserver.
+   *
+   * One request covers all the projects. It is sent on behalf of the project that was attached first, which has the
+   * lowest generation. If it succeeds, the pageserver has not restarted since that attachment, so it also has the
+   * projects that were attached later.
    */
   async #listOn(routes: readonly StorageRoute[], listed: Map<string, ListedTimeline>): Promise<Set<string>> {
     const oldest = routes.reduce((a, b) => (a.generation < b.generation ? a : b));

@@ -8,8 +8,8 @@ export interface PlacedProject {
   /** The project's pageserver, or the target of a move in progress. */
   readonly node: string | undefined;
   /**
-   * In the state `waiting`, the project must not be moved to another pageserver yet. In the state `detached`, no
-   * pageserver has attached the project with its current generation.
+   * The state of the project's attachment to a pageserver. `waiting` means that the project must not be moved to
+   * another pageserver yet. `detached` means that no pageserver has attached the project with its current generation.
    */
   readonly state: 'attached' | 'detached' | 'moving' | 'waiting';
   readonly isAwake: boolean;
@@ -20,7 +20,10 @@ export interface PlacedProject {
 
 export interface KnownPageserver {
   readonly name: string;
-  /** In the state `unknown`, the pageserver may still be serving its projects, but cannot take new ones. */
+  /**
+   * The pageserver's availability. If it is `unknown`, the pageserver might still be serving its projects, but it is
+   * given no new ones.
+   */
   readonly state: 'up' | 'draining' | 'unknown' | 'down';
   /** True if the pageserver has been up for a while without a recent attachment failure. */
   readonly isStable: boolean;
@@ -37,8 +40,8 @@ const ATTACHING_MAX = 8;
 const REBALANCING_MAX = 2;
 
 /**
- * Returns the moves of projects to pageservers that should start now. Projects without a pageserver come first,
- * starting with those that have a running compute.
+ * Decides which projects should now start moving to which pageservers. Projects that have no pageserver come first.
+ * Among those, projects with a running compute take priority.
  */
 export function planMoves(pageservers: readonly KnownPageserver[], projects: readonly PlacedProject[]): Move[] {
   const up = pageservers.filter(({ state }) => state === 'up');

@@ -12,8 +12,8 @@ import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { ClusterPageservers } from './cluster-pageservers.ts';
 
 /**
- * The RPC service that creates templates. It runs initdb on a pageserver's host, because the pageserver imports from a
- * local directory.
+ * The RPC service that creates project templates. It runs initdb on a pageserver's host, because the pageserver can
+ * import the resulting data directory only from its own disk.
  */
 export interface TemplateService {
   create(pgVersion: number, adminPassword: string, importTimeline: PageserverClient['importTimeline']): Promise<void>;

@@ -79,7 +79,8 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     report: () => service.report(),
     metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),
   });
-  cleanup.add(() => link.withdraw()); // Prevents new starts on this agent while its computes are being suspended.
+  // At shutdown, this stops the control plane from starting new computes here while the running ones are suspended.
+  cleanup.add(() => link.withdraw());
   return {};
 }
 
@@ -116,7 +117,8 @@ async function startLocalAgent(
   const environment = {
     ...{ user, shim, sharedMemoryDir, storageDir: directory.path, adminPassword },
     ...{ pageserver: storage.pageserver, pageAddress: relay.pageAddress, relay },
-    // The first safekeeper group is only a placeholder here. Each compute uses the group of its project.
+    // This field requires a value, so pass the first safekeeper group as a placeholder. Each compute actually uses the
+    // safekeeper group of its project.
     safekeepers: safekeeperGroups[0]!,
     allowedExtensions: options.allowedExtensions,
     backpressure: backpressureLimits(options.walLimitBytes),

@@ -83,8 +83,8 @@ export function decideLeadership(facts: {
   readonly hasStandby: boolean;
 }): { readonly reachedCount: number; readonly hadMajority: boolean; readonly resigns: boolean } {
   const { silentTicks, hadMajority, hasStandby } = facts;
-  // Count a safekeeper as unreachable one heartbeat before it would be declared down. A partitioned leader then resigns
-  // before it declares the agents on the other side of the partition down.
+  // Count a safekeeper as unreachable one heartbeat before it would be declared down. A leading control plane that is
+  // cut off by a network partition then resigns in time, before it declares the agents that it cannot reach to be down.
   const reachedCount = silentTicks.filter((ticks) => ticks < MISSED_HEARTBEATS_MAX - 1).length;
   const hasMajority = reachedCount > silentTicks.length / 2;
   return { reachedCount, hadMajority: hadMajority || hasMajority, resigns: !hasMajority && hadMajority && hasStandby };

@@ -42,7 +42,10 @@ export class ControlPods {
     link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
   }
 
-  /** Gives the compute table a pool of Kubernetes pods, in which it then starts its computes. */
+  /**
+   * Creates the pool of Kubernetes compute pods and passes it to `table`, which from then on starts computes in those
+   * pods.
+   */
   serve(table: ComputeTable): void {
     table.pool = this.#pool = new ComputePods({ ...this.#options, monitor: this.#monitor, table });
   }

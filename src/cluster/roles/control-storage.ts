@@ -96,7 +96,8 @@ export function connectStorage(
   const groups: SafekeeperGroups = {
     all: () => safekeepers.groups,
     of: (timelineId) => {
-      // A project template's timeline has no tenant and no WAL, so it is simply assigned to safekeeper group 1.
+      // A project template's timeline belongs to no project and has no WAL. Its safekeeper group does not matter, so
+      // use group 1.
       const tenantId = attachments.findTenant(timelineId);
       return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
     },

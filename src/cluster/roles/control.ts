@@ -139,7 +139,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
     ...link.nodes('agent').flatMap(({ name, state: its }) => (its === 'unreachable' ? [name] : [])),
     ...(link.nodes('pageserver').some(({ state: its }) => its === 'up') ? [] : ['a pageserver']),
   ];
-  // A new cluster must wait for an agent, because recovery creates the first project and starts its endpoint.
+  // If the cluster has no project yet, also wait for an agent. The recovery step below then creates the first project
+  // and starts its endpoint, which needs an agent.
   const isNew = !metadata.has(db.selectFrom('projects').select('id').limit(lit(1)));
   const lacksAgent = (): boolean => isNew && !link.nodes('agent').some(({ state: its }) => its === 'up');
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);

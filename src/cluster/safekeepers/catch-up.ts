@@ -14,7 +14,10 @@ import type { ClusterSafekeepers } from './cluster-safekeepers.ts';
 export interface CatchUpOptions {
   readonly safekeepers: Pick<ClusterSafekeepers, 'groupWith'>;
   readonly token: Token;
-  /** Filters out the timelines of deleted branches, whose WAL is never copied. */
+  /**
+   * Returns false for the timeline of a deleted branch. Its WAL is never copied, so a safekeeper need not catch up on
+   * it.
+   */
   readonly isInUse: (timelineId: string) => boolean;
 }
 

@@ -13,7 +13,10 @@ export interface ProjectScrub extends Omit<ScrubRequest, 'onProgress'>, Attachme
   readonly known: ReadonlySet<string>;
   /** Returns the safekeeper addresses of a timeline, and a token that can read only that timeline. */
   readonly walAccess: (timelineId: string) => Promise<{ addresses: SafekeeperAddress[]; token: string }>;
-  /** Relays a scrubbing pageserver's calls through the control plane, which alone may request flushes and repairs. */
+  /**
+   * Sends a call from the pageserver that runs the scrub through the control plane. Only the control plane is allowed
+   * to request flushes and repairs.
+   */
   readonly call: RelayedCall;
   readonly confirmDeletion: () => Promise<void>;
   readonly onProgress: (text: string) => Promise<void>;
