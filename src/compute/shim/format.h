@@ -133,10 +133,11 @@ struct map_use {
 	/* 1 while a process is evicting pages; only that process changes `next_entry` and `next_block` */
 	_Atomic uint32_t evicting;
 	uint32_t next_entry, next_block;
-	_Atomic uint32_t holds;          /* while nonzero, no written page is marked as evictable */
-	/* pages written to blocks that the page map does not cover, since the map was last extended */
+	/* number of active `evict_hold` calls; while it is nonzero, no modified page becomes evictable */
+	_Atomic uint32_t holds;
+	/* number of page writes to blocks that are not in the page map yet, counted since the map last grew */
 	_Atomic uint64_t written_beyond;
-	/* number of processes that block page map growth; the top bit is set during growth */
+	/* number of processes that are keeping the page map from growing; the top bit is set while the map grows */
 	_Atomic uint32_t cutting;
 	uint8_t zeroes[4];
 };

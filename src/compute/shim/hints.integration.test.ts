@@ -144,9 +144,9 @@ test('flipping any bit of a heap page other than a hint bit counts as a data cha
     ...bits(8, 0, 16), // the page header's pd_checksum field
     ...bits(10, 1, 1), // the PD_PAGE_FULL flag in the page header
     ...bits(20, 0, 32), // the page header's pd_prune_xid field
-    // Setting either xmin hint bit of the test table's row 3 is only a hint, because neither is set yet.
+    // The two xmin hint bits of row 3. Neither is set yet, so setting one must count as a hint-only change.
     ...bits(rows[2]!.lp_off + 20, 8, 2),
-    // Setting either xmax hint bit of the test table's row 2 is only a hint, because neither is set yet.
+    // The two xmax hint bits of row 2. Neither is set yet, so setting one must count as a hint-only change.
     ...bits(rows[1]!.lp_off + 20, 10, 2),
   ];
   assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));

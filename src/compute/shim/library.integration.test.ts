@@ -11,7 +11,8 @@ const root = mkdtempSync(join(tmpdir(), 'strata-library-'));
 chmodSync(root, 0o755);
 after(() => rmSync(root, { recursive: true, force: true }));
 const postgres = installationForTests(root);
-// The first directory is unusable because LD_PRELOAD cannot contain a path with spaces.
+// Two candidate directories for the shim library. The first is unusable, because a path in LD_PRELOAD cannot contain
+// spaces.
 const [unusable, usable] = [join(root, 'of two words'), join(root, 'usable')];
 
 before(async () => {

@@ -90,8 +90,8 @@ async function loadErrorOf(path: string, { installation, user }: ShimUser): Prom
     (said) => ({ ...said, signal: undefined, code: 0 }),
     (error: unknown) => error as { stdout: string; stderr: string; signal?: string | null; code?: unknown },
   );
-  // If `code` is a string such as ENOENT, the program could not be executed at all. Report no problem here, because
-  // starting Postgres will give a clearer error.
+  // A string `code`, such as ENOENT, means that the Postgres binary could not be executed at all. Do not report that as
+  // a failure to load the shim. The attempt to start Postgres will give a clearer error.
   if (typeof code === 'string' || stdout.includes(`\t${path} (`)) return undefined;
   let reason = /cannot be preloaded \((.*)\)/.exec(stderr)?.[1] ?? stderr.trim();
   let next =

@@ -1,13 +1,14 @@
 /*
  * Fails a query that would take its compute over the memory limit. The kernel can only stall or kill processes, and a
- * killed backend ends the whole server. Here malloc() fails before that, which Postgres reports as SQLSTATE 53200.
+ * killed backend ends the whole server. This module makes malloc() fail first, which Postgres reports as SQLSTATE
+ * 53200.
  *
- * STRATA_MEMORY_LIMIT names a file that exists while the compute has a limit (compute/cgroups/cgroups.ts). It
- * contains the limit in bytes, a space, and the path of the memory.stat of the compute's cgroup.
+ * STRATA_MEMORY_LIMIT names a file that exists while the compute has a limit (compute/cgroups/cgroups.ts). It contains
+ * the limit in bytes, a space, and the path of the memory.stat of the compute's cgroup.
  *
- * A process checks once for each megabyte that it allocates, and only where Postgres can recover from an error. The
- * kernel counts a page when it is first written, so a checked allocation is written at once. Until then, the other
- * processes count it in `pending_bytes`.
+ * A process checks the limit once for each megabyte that it allocates, and only where Postgres can recover from an
+ * error. The kernel counts memory only when it is first written, so the process writes to each checked allocation at
+ * once. Until it has done so, other processes see the allocation in the shared counter `pending_bytes`.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -33,9 +34,9 @@
 #define SMALL_PROCESS_BYTES (8 * MEGABYTE)
 #define TRIM_STEP_BYTES (32 * MEGABYTE)
 /*
- * The divisor for two memory reserves. 1/16 of a compute's memory limit is reserved for the kernel and its page cache.
- * In addition, a process may grow only if 1/16 of its own size stays free, so that smaller processes can still
- * allocate.
+ * Two memory reserves are each 1/RESERVE_PARTS of a size. The first is that fraction of the compute's memory limit, and
+ * is left for the kernel and its page cache. The second is that fraction of an allocating process's own size. It must
+ * stay free too, so that smaller processes can still allocate.
  */
 #define RESERVE_PARTS 16
 
@@ -46,7 +47,10 @@ static char limit_path[PATH_MAX];
  */
 static _Atomic size_t *pending_bytes;
 static size_t unchecked_bytes;
-/* This process's private memory at its last limit check, and its growth since the last call of malloc_trim. */
+/*
+ * For this process: the size of its private memory at its last check against the memory limit, and how much that memory
+ * has grown since it last called malloc_trim.
+ */
 static size_t last_own_bytes, untrimmed_bytes;
 /* The compute's memory limit, if this process's last allocation was refused because of it. */
 static size_t exceeded_bytes;
@@ -108,8 +112,9 @@ static size_t held_bytes(const char *stat_path)
 static bool has_room(size_t limit, const char *stat_path, size_t own)
 {
 	/*
-	 * Read `pending_bytes` before the cgroup's usage. An allocation moves from the first to the second when it
-	 * completes, so the opposite order could miss it.
+	 * Read `pending_bytes` before the cgroup's memory usage. When another process completes an allocation, its size
+	 * leaves `pending_bytes` and appears in the cgroup's usage. Reading them in the opposite order could miss that
+	 * allocation in both.
 	 */
 	size_t pending = *pending_bytes;
 	return pending + held_bytes(stat_path) + own / RESERVE_PARTS <= limit - limit / RESERVE_PARTS;

@@ -214,9 +214,9 @@ STRUCT(CreateExtensionStmt,
 	FIELD(int, type)
 	FIELD(const char *, extname))
 /*
- * owner.c casts the parse node of every ALTER EXTENSION statement to CreateExtensionStmt to read `extname`, so that
- * field must have the same offset in all of them. The node for ALTER EXTENSION … SET SCHEMA has `relation` at that
- * offset instead, which is NULL.
+ * To read the extension's name, owner.c casts the parse node of every ALTER EXTENSION statement to CreateExtensionStmt.
+ * `extname` must therefore have the same offset in these node types. The node for ALTER EXTENSION … SET SCHEMA has no
+ * `extname`. It has `relation` at that offset, which is NULL for an extension.
  */
 ASSUME(offsetof(AlterExtensionStmt, extname) == offsetof(CreateExtensionStmt, extname))
 ASSUME(offsetof(AlterExtensionContentsStmt, extname) == offsetof(CreateExtensionStmt, extname))
@@ -574,8 +574,8 @@ CONSTANT(RM_XACT_ID, 1)
 CONSTANT(RM_LOGICALMSG_ID, 21)
 CONSTANT(XLOG_LOGICAL_MESSAGE, 0)
 /*
- * decoding.c sets this flag on its WAL record, so that the record alone triggers no checkpoint and no
- * running-transactions snapshot.
+ * Marks a WAL record as unimportant: the record alone then triggers neither a checkpoint nor a snapshot of the running
+ * transactions. decoding.c sets this flag on the record that it writes.
  */
 CONSTANT(XLOG_MARK_UNIMPORTANT, 2)
 WHOLE_STRUCT(RmgrData,

@@ -59,7 +59,10 @@ static bool probe_planned_statement(void)
 	const char *query = ";LOAD 'l';";
 	List *statements = pg_parse_query(query);
 	RawStmt *raw = list_nth(statements, 0);
-	/* Analyzing and planning are safe in this startup check, because for a utility statement they read no catalog. */
+	/*
+	 * The system catalogs are not available during this startup check. Analyzing and planning a utility statement is
+	 * safe anyway, because neither step reads a catalog.
+	 */
 	statements->elements[0].ptr_value = transformTopLevelStmt(make_parsestate(NULL), raw);
 	struct planned_utility utility = utility_of(list_nth(pg_plan_queries(statements, query, 0, NULL), 0));
 	return utility.statement == raw->stmt && utility.location == 1 && utility.length == 8;

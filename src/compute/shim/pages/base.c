@@ -229,7 +229,10 @@ static bool await_lock(uint32_t first, uint32_t count)
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages)
 {
 	uint32_t first = entry->base_first + block;
-	/* Reject blocks past `base_blocks`, because they would overwrite the next relation file's pages in the base. */
+	/*
+	 * Reject blocks beyond the space that the base has for this relation file. They would overwrite the pages of the
+	 * next file in the base.
+	 */
 	if (base == NULL || block + count > entry->base_blocks || !await_lock(first, count))
 		return false;
 	bool stored = true;
@@ -266,8 +269,9 @@ bool base_has_spare_room(uint32_t count)
 }
 
 /*
- * Evicts `count` pages from the base by punching a hole, and returns the number evicted. The page states need no second
- * check under the lock, because only the one evicting process empties pages.
+ * Evicts `count` pages from the base by punching a hole in its file, and returns the number evicted. The caller has
+ * checked that the pages are filled. That check need not be repeated under the lock, because only one process evicts at
+ * a time.
  */
 static uint32_t punch(uint32_t first, uint32_t count)
 {
@@ -295,7 +299,10 @@ void base_evict(uint32_t most)
 	if (limit == 0 || atomic_load_explicit(&base->pages, memory_order_relaxed) <= limit)
 		return;
 	int saved = errno;
-	/* Only one process may evict at a time. It holds a file lock on the offset after the base's last page. */
+	/*
+	 * Only one process is allowed to evict from the base at a time. To enforce that, it takes a file lock on the
+	 * position just past the base's last page.
+	 */
 	if (set_lock(F_WRLCK, fixed.blocks, 1)) {
 		uint32_t target = limit - (limit / 4 < ROOM_PAGES ? limit / 4 : ROOM_PAGES), page = base->next_page;
 		for (uint32_t seen = 0, freed = 0, step;
@@ -328,8 +335,8 @@ bool base_covers(int fd, off_t offset)
 }
 
 /*
- * Finds whether the byte at `offset` is in the base or in the compute's file. Returns how many of the `length` bytes
- * are in the same place.
+ * Splits a read into parts that each come from one place. Sets `*place` to where the byte at `offset` is stored, such
+ * as the base or the compute's own file. Returns how many consecutive bytes, up to `length`, are stored there.
  */
 static size_t find_run(const struct map_entry *entry, off_t offset, size_t length, enum page_place *place)
 {
@@ -360,7 +367,10 @@ static bool are_intact(uint32_t page, const struct iovec *parts, int count)
 	return true;
 }
 
-/* Reads `length` bytes that are either all in the base or all in the compute's file. */
+/*
+ * Reads one part of a relation file: `length` bytes that are all stored in the same place, either the base or the
+ * compute's own file.
+ */
 static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts, int count, off_t offset,
                         size_t length)
 {

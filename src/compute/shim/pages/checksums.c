@@ -265,8 +265,8 @@ int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages
 }
 
 /*
- * Returns whether a write at `offset` may leave a gap of zeros after the end of the file. There is no gap if the
- * previous block has a checksum.
+ * Returns true if a write at `offset` might start past the end of the file, which would leave a gap of zeros. If the
+ * previous block has a checksum, that block exists, so there is no gap.
  */
 static bool may_leave_gap(const struct open_file *file, off_t offset)
 {
@@ -416,8 +416,9 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 		return fail_read(key, block, ", and storage has no copy of an unlogged relation: truncate or reindex it");
 	uint64_t lsn = clean_lsn() > map_use->kept_lsn ? clean_lsn() : map_use->kept_lsn;
 	/*
-	 * Do not refetch a page that has changed since the compute started, because storage may have an older version.
-	 * Check the page's own LSN as well as the checksum slot, because the slot may be what is corrupt.
+	 * Do not refetch a page that has changed since the compute started, because storage may have an older version. Both
+	 * the page's checksum entry and its LSN can show such a change. Check both, because the checksum entry may be what
+	 * is corrupt.
 	 */
 	if (run_of(slot) == current_run() || (found_lsn > lsn && found_lsn <= atomic_load(&map_use->written_lsn)))
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");

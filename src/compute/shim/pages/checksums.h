@@ -8,8 +8,8 @@
 #include "map.h"
 
 /*
- * Like preadv, for whole pages. Call `pages_ensure` first. Returns READ_AGAIN if a page changed during the read or was
- * repaired.
+ * Reads whole pages as preadv does, and verifies their checksums. Call `pages_ensure` first, to fetch absent pages.
+ * Returns READ_AGAIN if the caller must retry, because a page changed during the read or was repaired.
  */
 ssize_t checksums_read(int fd, const struct iovec *parts, int count, off_t offset);
 /* Like pwritev, but also updates the pages' checksums. */

@@ -48,7 +48,10 @@ static FILE *answer_with(int64_t pages)
 	return pages < 0 ? NULL : fmemopen(answer, (size_t)snprintf(answer, sizeof answer, "%lld", (long long)pages), "r");
 }
 
-/* Moves the pages of logged relations from state `from` to state `to`, and returns how many it moved. */
+/*
+ * Changes the state of every page of a logged relation that is in state `from` to state `to`. Returns the number of
+ * pages changed.
+ */
 static int64_t change_all(uint8_t from, uint8_t to)
 {
 	int64_t count = 0;
@@ -60,9 +63,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 		if (memchr((const void *)states, from, entry->blocks) == NULL)
 			continue;
 		/*
-		 * An unlogged index cannot be recognized as unlogged while it is being built, so the page map may list it as
-		 * logged. Give its pages the state PAGE_CUT, so that they are never evicted and do not count towards the cache
-		 * limit, like those of other unlogged relations.
+		 * Never evict the pages of an unlogged index. The page map may list one as logged, because an index cannot be
+		 * recognized as unlogged while it is being built. The state PAGE_CUT prevents eviction of its pages, and
+		 * excludes them from the cache limit, as for other unlogged relations.
 		 */
 		bool stays = from == PAGE_SETTLING && map_grows() && grow_is_unlogged(entry->db, entry->rel);
 		int64_t changed = 0;
@@ -79,9 +82,9 @@ static int64_t change_all(uint8_t from, uint8_t to)
 }
 
 /*
- * Waits until no process has suspended eviction with `evict_hold`, and returns false on timeout. A process calls
- * `evict_hold`, pins pages with `pages_pin`, and later calls `evict_resume`. The wait ensures that those pages do not
- * become evictable in between. Pages that were pinned before `evict_hold` are not protected.
+ * Waits until no process has paused eviction, and returns false on timeout. A process pauses eviction with
+ * `evict_hold`, pins pages with `pages_pin`, and finishes with `evict_resume`. Waiting here keeps its pinned pages from
+ * becoming evictable before it has finished. Pages that were pinned before `evict_hold` are not protected.
  */
 static bool await_holds(void)
 {

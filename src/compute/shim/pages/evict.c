@@ -29,7 +29,9 @@
 #define MAX_HOLE 1024
 /* One page read evicts at most this many pages from the base, however far the base's size limit was lowered. */
 #define MAX_BASE_EVICTIONS 16384
-/* A process adds its reads to the shared counter in batches of this size, to avoid contention. */
+/*
+ * A process adds its count of page reads to the shared cache statistics in batches of this size, to avoid contention.
+ */
 #define COUNTED_READS 256
 
 static uint32_t reads, misses;
@@ -201,8 +203,8 @@ void evict_surplus(void)
 		}
 	}
 	/*
-	 * If the cache is still over its limit, its remaining pages are not evictable. In that case, raise the page count
-	 * that triggers the next eviction, so that every fetch does not scan those pages again.
+	 * If the cache is still over its limit, its remaining pages cannot be evicted. Raise the threshold for the next
+	 * eviction in that case, to avoid scanning those pages again on every fetch.
 	 */
 	uint64_t pages = atomic_load(&map_use->pages);
 	atomic_store(&map_use->evict_at, pages <= limit ? limit : pages + ROOM_PAGES);

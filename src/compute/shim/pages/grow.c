@@ -114,7 +114,10 @@ static int64_t grow_file(const char *path)
 	return (int64_t)blocks - before;
 }
 
-/* Returns the sum of `visit` over the directory's entries, or -1 with errno set. */
+/*
+ * Calls `visit` with the path of each directory entry whose name starts with a digit from 1 to 9, and returns the sum
+ * of the results. Returns -1 with errno set on failure.
+ */
 static int64_t sum_over(const char *folder, int64_t (*visit)(const char *))
 {
 	DIR *list = real.opendir(folder);

@@ -1,4 +1,4 @@
-/* Recognizes page writes that change only hints (hints.c). */
+/* Recognizes page writes that change only hint bits, which Postgres can compute again (hints.c). */
 #ifndef STRATA_SHIM_HINTS_H
 #define STRATA_SHIM_HINTS_H
 
@@ -6,8 +6,9 @@
 #include <stdint.h>
 
 /*
- * True if `written` equals `stored` except for added hints, so that the write can be dropped. Both are whole pages of
- * the fork `fork` (0 is the main fork), at any alignment. `stored` is the version that Postgres read.
+ * Returns true if a page write only sets hint bits, and can therefore be skipped. `written` is the page being written,
+ * and `stored` is the version that Postgres read. Both are whole pages, and need no alignment. `fork` is their fork
+ * number, 0 for the main fork.
  */
 bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork);
 

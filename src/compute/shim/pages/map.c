@@ -214,7 +214,10 @@ static const char *take_data_dir(const char *path, char *buffer, bool *relative)
 	return *relative || cut_data_dir(&at, config.data_dir) || cut_data_dir(&at, config.data_dir_real) ? at : NULL;
 }
 
-/* Parses the database directory at the start of the path. Returns the rest of the path, stored in `buffer`, or NULL. */
+/*
+ * Parses the database directory in `path`, such as `base/5`, into the OIDs `*spc` and `*db`. Returns the part of the
+ * path after that directory, stored in `buffer`. Returns NULL if the path is not in a database directory.
+ */
 static const char *take_directory(const char *path, char *buffer, bool *relative, uint32_t *spc, uint32_t *db)
 {
 	const char *at = take_data_dir(path, buffer, relative);
@@ -251,7 +254,11 @@ static bool take_key(const char *path, bool *relative, struct file_key *key)
 	size_t length = strnlen(path, PATH_MAX);
 	if (length < 5 || length >= PATH_MAX)
 		return false;
-	char last = path[length - 1]; /* Fast path: the name of a relation file ends in a digit, _fsm, _vm or _init. */
+	/*
+	 * Reject most other paths quickly by their last character. A relation file's name ends in a digit, _fsm, _vm or
+	 * _init.
+	 */
+	char last = path[length - 1];
 	if (!(last >= '0' && last <= '9') && last != 'm' && last != 't')
 		return false;
 
@@ -481,8 +488,8 @@ static const char *load_map(const char *path)
 		map_bytes = NULL;
 	} else if (grows) {
 		/*
-		 * Kernel read-ahead on the page map would fill memory with the unused space between the page states of its
-		 * entries.
+		 * Disable kernel read-ahead for the page map. A growable map has large unused gaps between the page states of
+		 * its entries, and read-ahead would fill memory with them.
 		 */
 		madvise(bytes, (size_t)status.st_size, MADV_RANDOM);
 	}
@@ -631,8 +638,8 @@ static void die_with_parent(void)
 }
 
 /*
- * Sets the CPU affinity from STRATA_PROCESSORS. CPUs that do not exist and errors are ignored, because affinity does
- * not affect correctness.
+ * Sets the CPU affinity from STRATA_PROCESSORS. It ignores errors and nonexistent CPUs, because affinity does not
+ * affect correctness.
  */
 static void set_cpu_affinity(void)
 {

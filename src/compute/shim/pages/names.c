@@ -48,9 +48,9 @@ int truncate64(const char *path, off_t length) EXPORT_ALIAS("truncate");
 /* --- removing and renaming --- */
 
 /*
- * Removes a relation file that the page map tracks: unlinks `path`, or renames `renamed_from` over it if that is not
- * NULL. On success, no page is ever fetched for that path again. On failure, the file and its page states are
- * unchanged.
+ * Removes a relation file that the page map tracks. If `renamed_from` is NULL, it unlinks `path`. Otherwise, it renames
+ * the file `renamed_from` to `path`. On success, no page is ever fetched for `path` again. On failure, the file and its
+ * page states are unchanged.
  */
 static int replace_name(const struct map_entry *entry, const char *path, const char *renamed_from)
 {
@@ -168,7 +168,10 @@ EXPORT int rename(const char *from, const char *to)
 	return result;
 }
 
-/* Stdio reads bypass the shim, so all pages of a relation file are fetched before it is opened. */
+/*
+ * Wraps fopen. It fetches all pages of a relation file before opening it, because the shim cannot intercept later stdio
+ * reads.
+ */
 EXPORT FILE *fopen(const char *path, const char *mode)
 {
 	ready();
@@ -178,9 +181,9 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 		return clean_open(path);
 	if (is_relation(path)) {
 		/*
-		 * Suspend eviction of this file's pages, because stdio reads bypass the shim. The shim cannot tell when stdio
-		 * has finished, so it never calls `evict_resume`. As a result, no pinned or modified page of any file becomes
-		 * evictable from now on.
+		 * Pause eviction, because the shim cannot intercept stdio reads to fetch an evicted page again. The pause never
+		 * ends, because the shim cannot tell when stdio has finished with the file. From now on, no pinned or modified
+		 * page of any file becomes evictable.
 		 */
 		evict_hold();
 		bool cuts = mode != NULL && mode[0] == 'w';

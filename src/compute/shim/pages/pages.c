@@ -51,7 +51,8 @@ struct open_file open_files[MAX_TRACKED_FD];
 struct asked {
 	uint32_t id;
 	const struct map_entry *entry;
-	int fd; /* -1 if the relation file has been closed; the fetched pages are then discarded */
+	/* the relation file that receives the fetched pages; -1 if it has been closed, in which case they are discarded */
+	int fd;
 	uint32_t block, count;
 	uint64_t lsn;
 	bool for_base;
@@ -138,8 +139,9 @@ static bool claim_one(_Atomic uint8_t *state)
 }
 
 /*
- * Claims up to `limit` consecutive blocks from `first` on, in order to fetch them. Stops at the first block whose
- * `pages_place` is not `missing`. Returns the number of blocks claimed.
+ * Reserves up to `limit` consecutive blocks, starting at `first`, so that only this process fetches them. Returns the
+ * number of blocks claimed. All of them must have the destination that `missing` names (the base or the local file), so
+ * it stops at the first block that does not.
  */
 static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_t limit, enum page_place missing)
 {
@@ -176,8 +178,9 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 }
 
 /*
- * The count of evicted pages, and the relation file's block count in the page map, when this process last checked that
- * pages were cached. The check did not cover blocks past that block count.
+ * Used to detect an eviction during a read. When this process checks that pages are cached, it saves the shared count
+ * of evicted pages, and the relation file's block count in the page map. The check does not cover blocks past that
+ * count.
  */
 static uint64_t seen_evictions;
 static uint32_t seen_blocks;
@@ -378,8 +381,8 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 }
 
 /*
- * Reads the pageserver's oldest pending response and stores its pages. It answers a prefetch, so this process has not
- * claimed those pages.
+ * Reads the pageserver's response to the oldest pending request, and stores its pages. That request must be a prefetch,
+ * whose pages this process has not claimed.
  */
 static enum wire_result receive_prefetched(int64_t deadline_ms)
 {
@@ -422,7 +425,7 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 		if (result == WIRE_OK)
 			store_unclaimed(&asked);
 		else if (result == WIRE_REFUSED)
-			result = WIRE_OK; /* a rejected prefetch is not an error */
+			result = WIRE_OK; /* the pageserver's rejection of a prefetch request must not fail this read */
 	}
 	if (missing == MISSING_FROM_BASE)
 		return store_in_base(entry, block, count, result);
@@ -476,9 +479,9 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 /* --- reading --- */
 
 /*
- * Returns the next block in [first, end) that a read must wait for. That is the first block that must be fetched, in
- * which case `*absent` is set. If there is none, it is the first block that a process has claimed. Returns `end` if all
- * blocks are readable.
+ * Finds the next block in [first, end) that a read must wait for. If any block must be fetched, returns the first such
+ * block and sets `*absent`. Otherwise, returns the first block that a process has claimed, or `end` if all blocks are
+ * readable.
  */
 static uint32_t first_wanted(const struct map_entry *entry, uint32_t first, uint32_t end, bool *absent)
 {
@@ -595,15 +598,15 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		limit = map_within(entry, block + limit) - block;
 		enum page_place missing;
 		/*
-		 * If reads of this file look random, fetch the whole aligned chunk around the block. They look random if many
-		 * scattered pages of the chunk are cached, and only a few consecutive pages are missing at this block. A
-		 * sequential scan also triggers this if earlier reads have cached scattered pages.
+		 * If reads of this file look random, fetch the whole aligned chunk around the block, to save later round trips.
+		 * Reads look random if many scattered pages of the chunk are cached, and the gap at this block is only a few
+		 * pages long. A sequential scan meets these conditions too if earlier reads have cached scattered pages.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
 		    is_chunk_dense(entry, block, missing)) {
 			/*
-			 * Fetch the whole chunk. If the block is still missing afterwards, the ordinary fetch below tries again and
-			 * reports any error.
+			 * Fetch the aligned chunk of blocks that contains the wanted block. If that block is still missing
+			 * afterwards, the ordinary fetch below tries again and reports any error.
 			 */
 			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
 				return result;
@@ -684,7 +687,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		uint32_t block = first_wanted(entry, first, end, &absent);
 		if (block == end) {
 			if (!pages_all_readable(entry, first, end))
-				continue; /* Retry, because some of the pages have been evicted again. */
+				continue; /* Retry, because a page of the range has been evicted since it was checked. */
 			errno = saved;
 			return 0;
 		}

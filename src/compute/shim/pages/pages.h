@@ -61,8 +61,8 @@ int64_t grow_map(void);
 void grow_hold(void);
 void grow_resume(void);
 /*
- * Counts the blocks of [first, end) that the page map does not cover yet. The agent uses the count to decide when to
- * extend the map. Call before writing the blocks.
+ * Call before writing blocks [first, end). Adds those that are not in the page map yet to a shared counter, which the
+ * compute agent uses to decide when to extend the map.
  */
 void grow_count_write(int fd, uint32_t first, uint32_t end);
 /*
@@ -140,14 +140,14 @@ int pages_ensure(int fd, uint32_t first, uint32_t end);
  */
 bool pages_stayed(int fd);
 /*
- * Like `pages_ensure`, but puts all blocks in the local file and pins them. They are not evicted while the caller has
- * an `evict_hold`.
+ * Fetches blocks [first, end) into the local file, even those that the base has, and pins them. They are not evicted
+ * until the caller ends its `evict_hold`.
  */
 int pages_pin(int fd, uint32_t first, uint32_t end);
 
 /*
- * True in the process that prewarms the cache (warm.c), whose cache misses do not predict further reads. It disables
- * fetching the whole aligned chunk of blocks around a missing page.
+ * True in the process that prewarms the cache (warm.c). If true, a cache miss never fetches the whole aligned chunk of
+ * blocks around the missing page, because this process's misses do not predict further reads.
  */
 extern bool fetches_exactly;
 
@@ -160,10 +160,13 @@ void pages_await_prefetched(void);
 void pages_forget_fd(int fd);
 
 /*
- * `pages_claim` claims every absent block of [first, end), and waits for other processes' claims. Afterwards, each
- * block of the range is present or claimed by the caller. If another claim does not end in time, it claims nothing and
- * returns -1 with EIO. Signals stay blocked until `pages_release` or `pages_release_cut`. `pages_release` marks the
- * claimed blocks below `present_end` as present, and the rest as absent.
+ * A claim gives one process exclusive access to the absent blocks of a range.
+ *
+ * `pages_claim` claims every absent block of [first, end), and waits for other processes to release theirs. Afterwards,
+ * each block of the range is present or claimed by the caller. If the wait times out, it claims nothing and returns -1
+ * with EIO. Signals stay blocked until `pages_release` or `pages_release_cut`.
+ *
+ * `pages_release` marks the claimed blocks below `present_end` as present, and the other claimed blocks as absent.
  */
 struct claim {
 	const struct map_entry *entry;
@@ -181,8 +184,8 @@ void pages_release_cut(struct claim *claim);
 /* Returns true if all blocks of [first, end) are in the local file or in the base. */
 bool pages_all_readable(const struct map_entry *entry, uint32_t first, uint32_t end);
 /*
- * Pins the blocks of [first, end), and returns true if all of them are cached. A pinned block is not evicted until the
- * agent has confirmed again that storage has its current version.
+ * Protects blocks [first, end) from eviction, and returns true if all of them are cached. A block becomes evictable
+ * again only after the compute agent confirms that storage has its current version.
  */
 bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t end);
 /* Sets the page map states of blocks [first, end). The caller must have claimed the blocks. */
@@ -201,8 +204,8 @@ bool base_owns_fd(int fd);
 void base_leave_fd(int fd);
 uint64_t base_lsn(void);
 /*
- * For a block whose state is PAGE_ABSENT, returns whether the base has it, and otherwise where it will be stored once
- * fetched.
+ * Locates a block whose state is PAGE_ABSENT. The result says either that the base has the block, or where the block
+ * will be stored once it is fetched.
  */
 enum page_place base_place(const struct map_entry *entry, uint32_t block);
 /* Stores pages that were fetched at `base_lsn` in the base. Signals must be blocked. */
@@ -227,7 +230,10 @@ bool base_covers(int fd, off_t offset);
  * must not be 0.
  */
 ssize_t base_read(int fd, const struct iovec *parts, int count, off_t offset, size_t length);
-/* Like posix_fadvise with POSIX_FADV_WILLNEED, for a range that may be in the base. */
+/*
+ * Tells the kernel that a range of a relation file will be read soon, as POSIX_FADV_WILLNEED does. Use it if some pages
+ * of the range may be stored in the base.
+ */
 int base_advise(int fd, off_t offset, size_t length);
 /*
  * Returns true if the write can be skipped, because the page is read from the base and the write changes only its hint
@@ -242,7 +248,10 @@ void evict_load(void);
 void evict_count(int64_t pages);
 /* Counts page reads, and the cache misses among them. */
 void evict_count_reads(uint32_t pages, uint32_t misses);
-/* Until `evict_resume`, pages that `pages_pin` has pinned are not evicted. Calls can be nested. */
+/*
+ * `evict_hold` protects the pages that `pages_pin` pins from eviction, until `evict_resume` is called. The calls can be
+ * nested.
+ */
 void evict_hold(void);
 void evict_resume(void);
 /*
@@ -266,8 +275,8 @@ bool evict_has_spare_room(uint32_t count);
 /* Returns the LSN at which absent pages are fetched. */
 uint64_t clean_lsn(void);
 /*
- * `clean_is_command` tests whether the path names a virtual file through which the agent controls the page cache.
- * `clean_open` executes that command, and returns NULL with errno set on failure.
+ * The compute agent controls the page cache by reading virtual files, whose paths are commands. `clean_is_command`
+ * returns true for such a path. `clean_open` executes the command, and returns NULL with errno set on failure.
  */
 bool clean_is_command(const char *path);
 FILE *clean_open(const char *path);

@@ -17,9 +17,9 @@
 bool relcache_stays(const char *path)
 {
 	/*
-	 * Postgres deletes pg_internal.init at startup and after a catalog change, and only the deletion at startup may be
-	 * skipped. A catalog change is recognized because the process is connected to a database, is replaying WAL, or
-	 * holds a lock.
+	 * Skip the deletion of pg_internal.init only during Postgres' startup. Postgres also deletes the file after a
+	 * catalog change, and that deletion must happen. A process that deletes it for a catalog change is connected to a
+	 * database, is replaying WAL, or holds a lock.
 	 */
 	if (!config.active || &InRecovery == NULL || InRecovery || MyDatabaseId != 0 || InterruptHoldoffCount > 0)
 		return false;

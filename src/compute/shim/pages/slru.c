@@ -56,7 +56,10 @@ static bool is_marked(int fd, uint32_t *count)
 static enum wire_result fetch(uint32_t slru, uint32_t segment, uint32_t count, int64_t deadline_ms)
 {
 	struct page_request request = {.lsn = clean_lsn(), .db = slru, .rel = segment, .count = count};
-	/* Reconnect, because responses to prefetch requests may still be in flight on the current connection. */
+	/*
+	 * Use a new pageserver connection for this request. On the current one, responses to earlier prefetch requests
+	 * could arrive first.
+	 */
 	wire_drop();
 	return wire_get_pages(request, pages, deadline_ms);
 }

@@ -219,9 +219,10 @@ static bool has_feature(const char *features, const char *name)
 }
 
 /*
- * Returns the request flags that say which hint bits the pageserver may set in pages fetched at `lsn`. Up to the
- * compute's start LSN, all hints are allowed. After that LSN, only hints for old transactions are allowed. A recent
- * transaction whose commit is in storage may still count as running in this compute, as during COMMIT PREPARED.
+ * Returns the request flags that tell the pageserver which hint bits it is allowed to set in pages fetched at `lsn`. Up
+ * to the compute's start LSN, all hint bits are allowed. After that LSN, only those of old transactions are allowed.
+ * The reason is that storage can have a recent transaction's commit while this compute still sees the transaction as
+ * running, as during COMMIT PREPARED.
  */
 uint32_t wire_hints(uint64_t lsn)
 {

@@ -113,8 +113,8 @@ static int remember_duplicate(int from, int to)
 }
 
 /*
- * Marks a page map entry's file as gone, because this compute has created a new file at the same path. No page of the
- * old file may ever be fetched into the new one.
+ * Stops fetching pages for a relation file's path, because this compute has created a new file there. It marks the old
+ * file as gone in the page map, so that none of its pages is fetched into the new file.
  */
 static void leave_to_local(const struct map_entry *entry)
 {
