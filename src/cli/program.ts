@@ -141,7 +141,8 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
     prepare(program, isJson ? { ...context, printError: () => {} } : context);
     return program;
   };
-  // Load every command whose name appears on the command line, even though the word may be only an option's value.
+  // Load only the commands whose names appear on the command line. A word that is really an option's value may load an
+  // extra command, which is harmless.
   const named = COMMANDS.filter(({ name }) => ours.includes(name) || ours.includes(SHORT_NAMES[name] ?? name));
   try {
     let program = await build(named);

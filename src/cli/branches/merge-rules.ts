@@ -1,6 +1,6 @@
 /**
- * Merge rules from `--rule` and from the rules file. The file has one rule per line, written as for `--rule`. A `#`
- * outside double quotes starts a comment.
+ * Reads the rules that resolve merge conflicts, from the `--rule` option and from the rules file. The file has one rule
+ * per line, in the syntax of `--rule`. A `#` outside double quotes starts a comment.
  */
 import { readFileSync } from 'node:fs';
 import { relative, resolve } from 'node:path';

@@ -20,8 +20,8 @@ export function terminalAsk(): Ask {
 }
 
 /**
- * Throws unless the user types one of `names`, "y" or "yes". Does not prompt without a terminal. `done` is the verb in
- * the error message "nothing was deleted".
+ * Asks the user to confirm an action, and throws unless the answer is one of `names`, "y" or "yes". Without a terminal,
+ * it returns without asking. The error message is "nothing was" followed by `done`, as in "nothing was deleted".
  */
 export async function confirm(question: string, names: readonly string[], ask: Ask, done = 'deleted'): Promise<void> {
   const answer = await ask?.(`${question} Type its name or y to confirm: `);

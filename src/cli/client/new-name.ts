@@ -3,8 +3,9 @@ import type { Command } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
 
 /**
- * Adds the name argument and `--name`. Call this after adding the command's other arguments. The action receives either
- * form as `options.name`, which is always set if `isNeeded` is true.
+ * Lets a create command take the new object's name either as an argument or with `--name`. Call this after adding the
+ * command's other arguments. The command's action receives the name as `options.name`. If `isNeeded` is true, a missing
+ * name is an error.
  */
 export function withNewName(command: Command, description: string, isNeeded = false): Command {
   return command

@@ -285,8 +285,8 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
   }
 
   /**
-   * Returns a function that polls the request's progress. Any response shows that the platform is alive: a 404 only
-   * means that there is no progress message.
+   * Returns a function that polls the progress of a slow API request, and so checks that the platform is alive. Even a
+   * 404 response counts as alive, because it only means that there is no progress message.
    */
   #follow(id: string, name: string, signal: AbortSignal): () => Promise<boolean> {
     const startedMs = performance.now();

@@ -77,8 +77,8 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
         const shards = await scope.api.request('GET /projects/:project/branches/:branch/shards', params);
         const isSharded = shards.database === databaseOf(uri);
         if (!isSharded || options.at !== undefined) return dump(branch, uri, isSharded);
-        // The shards have no common transaction snapshot. Dump a new temporary branch instead, which has no writers and
-        // is therefore consistent.
+        // pg_dump cannot take one transaction snapshot across all shards. To get a consistent dump, create a temporary
+        // child branch and dump that, because nothing writes to it.
         await withTemporaryBranch(context, scope, branch, undefined, async (copyId) =>
           dump(branch, await connectionUri(scope, copyId, options), true),
         );

@@ -136,8 +136,8 @@ export interface TargetDatabase {
   /** Properties of the source database that could not be applied. */
   readonly refused: readonly RestoreError[];
   /**
-   * Gives the target database those properties of the source that could have blocked the import. Call it after the dump
-   * has been restored.
+   * Completes the target database after the dump has been restored. It copies the source database's remaining
+   * properties, which were held back because they could have blocked the import.
    */
   finish(): Promise<void>;
 }
@@ -170,9 +170,9 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
     const names = [...new Set(different.map(({ kind, name: of }) => (kind === 'SETTING' ? of : kind)))].join(', ');
     notes.push(`not applied to the existing database: ${names}; set them with ALTER DATABASE or GRANT if needed`);
   }
-  // Apply the database's settings before the restore, because functions that run during it may need them. Apply
-  // `default_transaction_read_only` and all properties that are not settings afterwards, because they could block the
-  // import's connections or writes.
+  // Apply the database's settings before restoring the dump, because functions that run during the restore may need
+  // them. Wait until after the restore to apply `default_transaction_read_only` and the database's other properties,
+  // because they could block the import's connections or writes.
   const isEarly = ({ kind, name: of }: PropertyStatement): boolean =>
     kind === 'SETTING' && !of.startsWith('default_transaction_read_only');
   await make(different.filter(isEarly));

@@ -103,8 +103,8 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
     // Redirect the setup command's output to standard error, because standard output belongs to the user's program.
     const code = await context.runProgram('/bin/sh', ['-c', `exec >&2; ${command}`], environmentFor(context, url));
     for (const signal of SIGNALS) process.off(signal, note);
-    // Treat an interrupted setup as failed whatever its exit code, because some migration tools stop at a signal and
-    // still report success.
+    // If the setup command was interrupted, treat it as failed whatever its exit code. Some migration tools stop at a
+    // signal and still report success.
     if (interruption !== undefined) throw new CliError(`the setup command was interrupted by ${interruption}`);
     if (code !== 0) throw new CliError(`the setup command failed with exit status ${code}`);
   };
@@ -115,6 +115,7 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
 
 function environmentFor(context: CliContext, url: string): NodeJS.ProcessEnv {
   const { PGSSLMODE: sslMode, ...environment } = psqlEnvironment(url, context.environment);
-  // Omit `sslmode=prefer`. It is libpq's default, and node-postgres takes it as a request to verify the certificate.
+  // Omit `sslmode=prefer`, because node-postgres takes it as a request to verify the certificate. libpq does not need
+  // it, because it is the default there.
   return { ...environment, ...(sslMode !== 'prefer' && { PGSSLMODE: sslMode }), DATABASE_URL: url };
 }

@@ -48,9 +48,9 @@ export function connectionStringCommand(context: CliContext): Command {
   command.option('--at <point>', `connect read-only to a past state of the branch: ${POINT_FORMS}`);
   return withTarget(command).action(async (wanted: string | undefined, options: ConnectOptions & AtOption) => {
     const point = options.at === undefined ? undefined : parsePoint(options.at, context);
-    // With `--at`, use the host name that all endpoints share. The point in time is sent in the startup options, which
-    // TLS encrypts. A connection to an endpoint's own address would be routed to the branch's current state without the
-    // proxy reading those options.
+    // With `--at`, use the host name that all endpoints share, so that the proxy reads the requested point in time from
+    // the startup options. At an endpoint's own address, the proxy would not read those options, which TLS encrypts. It
+    // would connect the client to the branch's current state instead.
     const scope = await openProject(context, options);
     const sharedHost = async (): Promise<string> =>
       scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
@@ -188,7 +188,8 @@ export function psqlEnvironment(uri: string, environment: NodeJS.ProcessEnv): No
   // Drop most inherited libpq variables: a PGSERVICE or PGHOSTADDR meant for another server would redirect the
   // connection.
   const retained = [undefined, 'application_name', 'connect_timeout'];
-  // If Strata does not store the password, keep the variables through which the user supplies it.
+  // If the URI has no password, the user must supply it, so keep the environment variables for the password and the
+  // password file.
   if (url.password === '') retained.push('password', 'passfile');
   const others = Object.entries(environment).filter(([name]) => retained.includes(parameterOfVariable(name)));
   return {

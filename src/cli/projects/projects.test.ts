@@ -44,7 +44,7 @@ test('projects can be deleted, recovered and purged, and reset-password prints a
   await run('projects delete shop --yes', () => assert.fail('it asked'));
 
   await world.control.projects.create({ name: 'shop' });
-  // The project name now matches both the new project and the deleted one.
+  // The name `shop` is now ambiguous, because a new project and a deleted project both have it.
   await fails('projects delete shop --now', /several projects/);
   assert.match(await run(`projects delete ${project.id} --now`), /deleted project shop .* permanently/);
   await fails(`projects recover ${project.id}`, /no deleted project/);

@@ -73,8 +73,8 @@ export async function openSharded(
 }
 
 /**
- * Adds the action of `shards split` or `shards undo`. If the user names no shard, the command acts on the one for which
- * `rank` returns the highest value, or on the first of them in a tie.
+ * Adds the action handler to `shards split` or `shards undo`. If the user names no shard, the command acts on the shard
+ * with the highest `rank`. In a tie, it takes the first such shard.
  */
 function withChange(
   context: CliContext,
