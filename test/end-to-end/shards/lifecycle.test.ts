@@ -63,7 +63,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test("before a split's cleanup, shards can suspend and wake with an idle client connected", { skip: unlessAll }, async () => {
+test('shards awaiting cleanup suspend and wake with an idle client connected', { skip: unlessAll }, async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();

@@ -40,7 +40,7 @@ describe("a platform on S3 survives an outage and the loss of the pageserver's d
     assert.match(store?.location ?? '', /^s3:/);
   });
 
-  test('an HTML page in place of an S3 response is not taken for an empty object store', { timeout: 240_000 }, async () => {
+  test('an HTML page in place of an S3 response is not taken for an empty bucket', { timeout: 240_000 }, async () => {
     const branches = await platform.cliJson<readonly { readonly name: string }[]>(['branches', 'list']);
     const names = branches.map(({ name }) => name);
     assert(names.length >= 4, names.join());
