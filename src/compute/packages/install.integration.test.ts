@@ -32,7 +32,7 @@ const build = findBuild('vector', 17)!;
 const VECTOR = ['vector', '--pg-version', '17'];
 const quiet = (): void => {};
 
-describe('an extension package is installed either completely or not at all', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
+describe('installs are atomic', { skip: build === undefined && 'no builds are pinned for this architecture' }, () => {
   let archive: Buffer;
   let home: string;
   let directory: string;
