@@ -58,8 +58,8 @@ const NEXT = 'next';
  */
 const STARTED = 'pageserver';
 /**
- * File names that are ignored when checking that a backup's target directory is empty. They come from a new file system
- * or from an earlier attempt.
+ * A backup's target directory still counts as empty if it has only these entries. A new file system or an earlier
+ * backup attempt can leave them there.
  */
 const IGNORED = ['lost+found', 'lock', GIT_IGNORE_FILE_NAME];
 
@@ -170,9 +170,9 @@ function unfinished(path: string): StrataError {
 }
 
 /**
- * Replaces the backup's metadata file with a private copy if it has other hard links. It is the only file that a
- * platform modifies in place, so hard-linked copies of the backup (`cp -l`, `rsync --link-dest`) would otherwise change
- * with it.
+ * Protects hard-linked copies of a backup (`cp -l`, `rsync --link-dest`) from a platform that starts on that backup.
+ * The metadata file is the only file that a platform modifies in place. If that file has other hard links, it is
+ * replaced with a private copy.
  */
 function unshareMetadataFile(dataDirectory: string): void {
   const path = join(dataDirectory, STATE_FILE_NAME);

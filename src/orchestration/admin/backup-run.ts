@@ -150,7 +150,9 @@ export class BackupRun {
     return hasNews;
   }
 
-  /** Adds the indexes of all shards of a branch to the backup, or none if one of the shards is deleted. */
+  /**
+   * Adds the timeline indexes of all shards of a branch to the backup. Adds none of them if any shard has been deleted.
+   */
   async #takeShards(homeId: string): Promise<boolean> {
     const members = [...this.#layouts].flatMap(([id, layout]) => (layout?.homeTimelineId === homeId ? id : []));
     for (let attempt = 0; attempt < SHARD_ATTEMPTS; attempt++) {
@@ -211,8 +213,8 @@ export class BackupRun {
   }
 
   /**
-   * Returns the ancestor timelines whose history in the backup does not yet reach the branch point of a child in the
-   * backup.
+   * Returns the ancestor timelines that the backup still has to capture. An ancestor is needed if the backup has its
+   * child, but lacks the ancestor's history up to that child's branch point.
    */
   #lackingAncestors(): string[] {
     const lacking = new Set<string>();

@@ -83,8 +83,9 @@ async function storeShards(options: BackupSourceOptions, homeId: string): Promis
   };
   const known = await holdShards(homeId, async (others) => [homeId, ...others]);
   await Promise.all(known.map(endLayer));
-  // Read the home shard's LSN before those of the other shards. Every two-phase transaction that is decided in the
-  // backup of the home shard is then at least prepared in the backups of the others.
+  // The order keeps two-phase commits consistent across the backed-up shards. The home shard decides each commit, so
+  // its LSN is read first. Any transaction that it had decided by that LSN was already prepared on the other shards,
+  // and so is included in their later LSNs.
   const ranges = await holdShards(homeId, async (others) => [
     await endLayer(homeId),
     ...(await Promise.all(others.map(endLayer))),

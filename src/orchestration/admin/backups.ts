@@ -100,7 +100,7 @@ export class Backups implements BackupAdmin {
       const finishedAtMs = Date.now();
       target.commit({ ...file, finishedAtMs });
       end = { state: 'finished', finishedAtMs, ...content };
-      // The new backup is complete even if deleting the older backup's layers fails.
+      // Only log a failure to delete the older backup's layers, because the new backup is already complete.
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
       log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
     } catch (error) {

@@ -193,9 +193,10 @@ function holesIn(
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
-  // A gap before the first WAL object is reported only if the expected start of the offloaded WAL is known. The start
-  // is unknown in two cases. One is WAL that was rebuilt after a loss, because it may begin later than the timeline
-  // does. The other is when no safekeeper has the pageserver's report of which WAL may be deleted.
+  // Report missing WAL before the first offloaded object only if it is known where the offloaded WAL should start. That
+  // is unknown in these cases:
+  // - The WAL was rebuilt after a loss, and so can begin later than the timeline does.
+  // - No safekeeper has heard from the pageserver which WAL is still needed.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
   return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);

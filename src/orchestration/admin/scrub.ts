@@ -161,8 +161,8 @@ async function restoreObjects(pageserver: PageserverClient, findings: readonly F
       const left = await pageserver.restoreObjects(timelineId, [...new Set(own.map(({ name }) => name))]);
       restored.push(...own.filter((finding) => !left.some(({ name }) => name === finding.name)));
     } catch {
-      // The timeline cannot be loaded, or uploading its lost objects failed. The corruption that scrub found stays
-      // unrepaired, and the pageserver logs the reason.
+      // Ignore the error, which the pageserver has logged: it could not load the timeline or upload its lost objects.
+      // Scrub's findings for this timeline stay unrepaired.
     }
   }
   return restored;
@@ -242,8 +242,9 @@ async function compareBranch(job: ComparisonJob): Promise<Comparison> {
 const NO_DIFFERENCES: Pick<Comparison, 'differences' | 'fileDifferences'> = { differences: [], fileDifferences: [] };
 
 /**
- * Chooses the record boundary from which scrub replays WAL to verify pages: `beginLsn` if the WAL fits in the size
- * limit, and otherwise a random position.
+ * Chooses the LSN from which scrub replays WAL to verify pages. Scrub replays at most `walBytes` of WAL. If all WAL
+ * from `beginLsn` to `endLsn` fits in that limit, it starts at `beginLsn`. Otherwise it starts at a random record
+ * boundary.
  */
 async function windowStart(
   { pageserver, branch, walBytes, seed }: ComparisonJob,
@@ -346,7 +347,10 @@ async function differenceOf(
   };
 }
 
-/** Yields WAL chunks, truncated at `lsn`. */
+/**
+ * Yields chunks of WAL, and stops after the chunk that reaches `lsn`. That chunk is not cut, so it can extend past
+ * `lsn`.
+ */
 async function* upTo<T extends { readonly lsn: Lsn; readonly bytes: Buffer }>(
   chunks: AsyncIterable<T>,
   lsn: Lsn,

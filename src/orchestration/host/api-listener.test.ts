@@ -40,7 +40,8 @@ test('the API port accepts HTTPS from anywhere, but plain HTTP only from loopbac
   assert.deepEqual(await ask(httpRequest, { host: '127.0.0.1' }), answer);
   assert.deepEqual(await ask(httpsRequest, { host: 'localhost', ca }), answer);
 
-  // Simulate a remote client with a Unix socket, which has no loopback address.
+  // Simulate a client on another host by connecting through a Unix socket. Such a connection has no loopback address,
+  // so the listener treats it as remote.
   const socketPath = join(directory, 'socket');
   const outside = createServer((socket) => api.server.emit('connection', socket));
   await new Promise<void>((resolve) => outside.listen(socketPath, resolve));

@@ -33,7 +33,10 @@ const IN_FILE = 'file';
 const OF_ANOTHER =
   'holds the metadata of another platform: choose another database, or restore the secrets.json of that platform';
 
-/** Each method throws if the platform's configuration does not allow the metadata to be in Postgres. */
+/**
+ * Checks whether the platform is allowed to store its metadata in Postgres. Each method throws if the platform's
+ * configuration forbids that.
+ */
 export interface PostgresCheck {
   /** Checks that the platform's options allow the metadata to be in Postgres. Called before the metadata is changed. */
   assertOptions(): void;
@@ -46,8 +49,9 @@ export interface MetadataOptions {
   readonly place: string | undefined;
   readonly postgresCheck: PostgresCheck;
   /**
-   * Replaces the default version check, which rejects metadata in Postgres whose schema is newer than this release. A
-   * cluster uses this to allow rolling back to an older Strata release.
+   * Replaces the default check of the schema version of metadata that is stored in Postgres. The default rejects a
+   * schema that is newer than this Strata release. A Strata cluster supplies its own check, so that it can be rolled
+   * back to an older release.
    */
   readonly checkVersion?: (unmigrated: Metadata) => void;
   readonly platformSecret: Buffer;

@@ -253,7 +253,7 @@ test('if WAL is corrupt at the ingested LSN, an approved rebuild ends the WAL at
 test("a WAL rebuild can be retried if it fails after replacing the survivor's WAL", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
-  // An unreachable safekeeper may still have the WAL, so the rebuild must wait for it.
+  // Safekeeper 2 is stopped but might still have the WAL, so the rebuild of lost WAL must refuse to start.
   await assert.rejects(world.made(), { code: 'unavailable', message: /safekeeper 2/ });
   await world.start(2, port);
   // Make safekeeper 2's writes fail, so that the WAL rebuild stops after replacing the surviving safekeeper's WAL.

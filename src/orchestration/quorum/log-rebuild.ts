@@ -85,7 +85,10 @@ export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
 interface Decision {
   readonly plan: Extract<RebuildPlan, { kind: 'rebuild' }>;
   readonly offloaded: OffloadedEnd | undefined;
-  /** The surviving safekeeper whose WAL the rebuild copies, followed by the others that have part of that WAL. */
+  /**
+   * The safekeepers from which a rebuild of lost WAL can read. The first is the surviving safekeeper whose WAL is
+   * copied. Any further ones have a part of the same WAL.
+   */
   readonly sources: readonly WalSource[];
   readonly damage: readonly RebuildCorruption[];
   /** Time of the last commit in the WAL that was read from the surviving safekeeper. */
@@ -157,8 +160,8 @@ export class LogRebuild {
   }
 
   /**
-   * Returns what `rebuild` would do if the `lost` safekeepers had empty disks, or undefined if it would do nothing.
-   * Throws as `rebuild` does.
+   * Previews a rebuild of lost WAL, treating the safekeepers in `lost` as if their disks were empty. Returns undefined
+   * if no rebuild would be needed. Throws `unavailable` if unreachable safekeepers make that impossible to tell.
    */
   async preview(timelineId: string, lost: ReadonlySet<number>): Promise<PlannedRebuild | undefined> {
     const found = await this.#look(timelineId, lost, true);
@@ -172,9 +175,12 @@ export class LogRebuild {
   }
 
   /**
-   * Rebuilds the timeline's WAL if a majority has lost it, and otherwise returns undefined. Throws `unavailable`,
-   * naming the unreachable safekeepers, if that cannot be determined. Throws `conflict` if WAL that survivors
-   * acknowledged would be lost without `acceptedLsn`, or if less than `acceptedLsn` would be preserved.
+   * Rebuilds the timeline's WAL if a majority of the safekeepers has lost it. Returns undefined if no rebuild is
+   * needed. Throws `unavailable` if unreachable safekeepers make that impossible to tell, and names them.
+   *
+   * `acceptedLsn` is the LSN after which the operator accepts losing WAL. Throws `conflict` if the rebuild would end
+   * before it. Without `acceptedLsn`, throws `conflict` if the rebuild would lose any WAL that a surviving safekeeper
+   * acknowledged.
    */
   async rebuild(timelineId: string, acceptedLsn?: Lsn): Promise<RebuiltLog | undefined> {
     const { log, safekeepers: directory } = this.#options;
@@ -298,10 +304,10 @@ export class LogRebuild {
     try {
       const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
       const timestampUs = await pageserver.timestampOfLsn(timelineId, Math.min(retainedLsn, lastRecordLsn));
-      // The pageserver reports the time of the last commit that it has ingested. That is the last commit that the WAL
-      // rebuild preserves in two cases. One is that the pageserver has ingested all the preserved WAL. The other is
-      // that the WAL is copied from a safekeeper: if the copied WAL had a later commit, this function would have
-      // returned its time above.
+      // The pageserver knows only the commits that it has ingested. Its answer is the last commit that the rebuild
+      // preserves if either of these holds:
+      // - The pageserver has ingested all the preserved WAL.
+      // - The WAL is copied from a safekeeper. Any later commit in the copied WAL would have been returned above.
       const isKnown = lastRecordLsn >= retainedLsn || source === 'another safekeeper';
       return timestampUs === undefined || !isKnown ? undefined : Math.floor(timestampUs / 1000);
     } catch {
@@ -340,8 +346,8 @@ export class LogRebuild {
 }
 
 /**
- * Finds the last record boundary in the offloaded WAL that continues from `ingestedLsn` without a gap. Returns
- * undefined if the object store has no such WAL.
+ * Follows the timeline's offloaded WAL from `ingestedLsn` up to its first gap, and returns the end of the last complete
+ * record. Returns undefined if the object store has no WAL at `ingestedLsn`.
  */
 export async function findOffloadedEnd(
   wal: OffloadedWal,

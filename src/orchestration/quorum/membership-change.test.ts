@@ -130,9 +130,9 @@ test('a membership change that retries does not wait for its call to a hung safe
         await failed;
         throw new StrataError('conflict', 'it was started anew');
       default: {
-        // The membership change polls the fake new safekeeper for one timeline's status. The first two responses say
-        // that the timeline has not caught up. The third poll gets no response, and triggers an error in the copy of
-        // the second timeline.
+        // Answer the membership change's polls for the status of the first timeline. The first two answers say that
+        // this fake safekeeper has not caught up. The third poll is never answered. Instead, it makes the copy of the
+        // second timeline fail.
         assert.equal(method, 'status');
         if (++pollCount >= 3) {
           fail!();
@@ -150,8 +150,8 @@ test('a membership change that retries does not wait for its call to a hung safe
   const beganAtMs = performance.now();
   await assert.rejects(finishChange(world, AbortSignal.timeout(60_000)), /it has been seen/);
   assert(performance.now() - beganAtMs < 25_000, 'the call to the silent one has not run into its timeout');
-  // The joining safekeeper gets three `configure` calls in total. The first attempt at the membership change makes two
-  // of them: it configures the joining safekeeper alone, and then all safekeepers.
+  // Expect three `configure` calls to the joining safekeeper. The first attempt at the membership change accounts for
+  // two: one sent only to the joining safekeeper, and one sent to all safekeepers.
   assert.equal(askedCount, 3);
   assert.equal(pollCount, 3);
   await sleep(300);

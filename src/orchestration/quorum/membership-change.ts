@@ -164,8 +164,8 @@ interface Move {
   readonly identity: TimelineIdentity & { readonly hasWal: boolean };
   readonly joint: Configuration;
   /**
-   * The safekeepers of the old configuration that responded, which form a majority. Only these are contacted, because
-   * each unreachable one would cost a timeout per timeline.
+   * The safekeepers of the old configuration that responded earlier in the membership change. They form a majority. The
+   * other old safekeepers are not contacted, because each would cost one timeout per timeline.
    */
   readonly reachable: readonly number[];
   readonly newcomers: readonly Newcomer[];
@@ -213,8 +213,9 @@ async function moveTimeline(world: ChangeWorld, clients: Clients, move: Move, si
       if (error instanceof Restart) throw error;
       signal.throwIfAborted();
       if ((await world.identityOf(timelineId)) === undefined) return;
-      // Retry moving the timeline after a delay. Either another proposer leads it and will complete the configuration
-      // change, or too few safekeepers are responding.
+      // The timeline could not be moved to the new safekeepers yet, so wait and retry. One cause is that another
+      // proposer leads the timeline, and will itself complete the configuration change. The other is that too few
+      // safekeepers are responding.
       const { code, message } = toStrataError(error);
       if (code !== 'conflict') log.info({ timelineId, reason: message }, 'could not move a timeline yet');
       await sleep(RETRY_MS, undefined, { signal });
@@ -255,8 +256,8 @@ async function newLog(
   );
   const found = latest as { readonly resumeLsn: Lsn; readonly history: TermHistory } | undefined;
   if (found === undefined) {
-    // If a majority of the old safekeepers lacks the timeline, the timeline may still be in the middle of being
-    // created. The joining safekeeper then starts it with no WAL.
+    // If a majority of the old safekeepers lacks the timeline, its creation might still be in progress. Give the
+    // joining safekeeper an empty WAL for it.
     const isAbsent = isQuorum({ version: joint.version, members: joint.members }, (nodeId) => absent.has(nodeId));
     if (isAbsent) return blankState(startLsn, joint);
     throw new StrataError(
@@ -271,8 +272,8 @@ async function newLog(
 }
 
 /**
- * Waits, while `mayWait` returns true, for the joining safekeepers to reach the current commit LSN. Returns whether
- * they did.
+ * Waits for the joining safekeepers to catch up to the timeline's current commit LSN, and returns true if they do.
+ * Gives up as soon as `mayWait` returns false.
  */
 async function caughtUp(
   clients: Clients,

@@ -34,8 +34,8 @@ export interface OffloadedEnd {
 export type RebuildPlan =
   | { readonly kind: 'none' }
   /**
-   * The rebuild must wait. A majority may have lost the WAL, but that is unknown until the safekeepers in `silent`
-   * respond.
+   * The rebuild of lost WAL must wait for the unreachable safekeepers listed in `silent`. Until they respond, it is
+   * unknown whether a majority has lost the WAL.
    */
   | { readonly kind: 'wait'; readonly silent: readonly number[] }
   | {
@@ -64,7 +64,9 @@ export type RebuildPlan =
  * recovered, from that safekeeper's disk or from other copies.
  */
 export interface SurvivorCheck {
-  /** The record boundary at which the rebuilt WAL may start. Earlier WAL is no longer needed from the safekeepers. */
+  /**
+   * The record boundary at which the rebuilt WAL can start. The safekeepers no longer need to provide any earlier WAL.
+   */
   readonly startLsn: Lsn;
   /** The record boundary up to which the WAL from `startLsn` is intact. */
   readonly soundLsn: Lsn;
@@ -109,8 +111,9 @@ export function planRebuild(
   const lostCount = absent.length + voteless;
   if (lostCount === 0 || lostCount + silent.length < quorum) return { kind: 'none' };
   if (silent.length > 0) return { kind: 'wait', silent };
-  // True if a majority counts as lost only because safekeepers that cannot vote are included. All safekeepers then
-  // receive the rebuilt WAL, so that they can vote again.
+  // True if the safekeepers that lack the timeline are not a majority by themselves. They form a lost majority only
+  // together with the safekeepers that cannot vote. In that case all safekeepers receive the rebuilt WAL, so that all
+  // can vote again.
   const isVoteless = absent.length < quorum;
   const history = offloaded?.history ?? [{ term: 0, startLsn }];
   const offloadedLsn = offloaded?.endLsn ?? startLsn;

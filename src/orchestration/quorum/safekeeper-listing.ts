@@ -1,4 +1,4 @@
-/** Asks each safekeeper of a membership configuration how far its timelines' WAL has advanced. */
+/** Lists the safekeepers of a configuration, and how much WAL each of them has for each timeline. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperListing } from '../../api/control.ts';
 import { SafekeeperClient, type SafekeeperEndpoint, type TimelineProgress } from '../../api/safekeeper.ts';

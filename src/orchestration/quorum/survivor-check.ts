@@ -36,11 +36,13 @@ export interface SurvivorCheckOptions {
   readonly localStartLsn: Lsn;
   readonly flushLsn: Lsn;
   /**
-   * The end and start LSNs of the last record that the pageserver has ingested. The record does not end after
-   * `flushLsn`.
+   * The start and end LSNs of the last WAL record that the pageserver has ingested. `endLsn` is at most the surviving
+   * safekeeper's `flushLsn`.
    */
   readonly ingested: { readonly endLsn: Lsn; readonly startLsn: Lsn };
-  /** The LSN up to which the object store has contiguous WAL, starting from the pageserver's ingested LSN. */
+  /**
+   * The end of the offloaded WAL in the object store that continues from the pageserver's ingested LSN without a gap.
+   */
   readonly offloadedLsn: Lsn | undefined;
   readonly onRead?: (sizeBytes: number) => void;
 }

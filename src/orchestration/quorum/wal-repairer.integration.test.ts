@@ -205,8 +205,8 @@ test("a safekeeper's corrupt or missing WAL is repaired only if another has an i
     intervalMs: 1 << 30,
   });
   context.after(() => repairer.close());
-  // Run three repair passes, because only the third verifies the WAL on disk. The first skips the verification, and the
-  // second loses its connection to the safekeeper.
+  // Run three repair passes to get the corrupt WAL on disk verified. The first pass never verifies WAL, and the second
+  // loses its connection to the safekeeper.
   for (let look = 0; look < 3; look++) {
     await repairer.repair();
     await repairer.verified();

@@ -45,14 +45,17 @@ const REBUILT_AT_A_TIME = 16;
 const REPAIR_TIMEOUT_MS = 120_000;
 /** Interval at which each timeline's WAL on disk is verified. */
 const VERIFY_INTERVAL_MS = 3_600_000;
-/** Time budget of one pass for verifying WAL on disk. After it, no further timeline is started. */
+/**
+ * The time that one repair pass can spend verifying the safekeepers' WAL on disk. Once it is used up, the pass starts
+ * on no further timeline.
+ */
 const VERIFY_BUDGET_MS = 1_000;
 
 interface Unequal {
   readonly timelineId: string;
   /**
-   * The safekeepers' commit LSNs, joined into one string. If it is unchanged at the next repair pass, no safekeeper is
-   * catching up and no compute is writing.
+   * The safekeepers' commit LSNs for the timeline, joined into one string for comparison with the next repair pass. If
+   * the string has not changed by then, no safekeeper is catching up and no compute is writing.
    */
   readonly positions: string;
 }
@@ -60,7 +63,10 @@ interface Unequal {
 export class WalRepairer {
   readonly #options: WalRepairerOptions;
   #seen = new Map<string, string>();
-  /** Each safekeeper's timeline count at the last pass. A lower count means that timelines were lost or deleted. */
+  /**
+   * The number of timelines on each safekeeper at the last repair pass. If a safekeeper now has fewer, it has lost or
+   * deleted timelines.
+   */
   #counts: readonly number[] | undefined;
   readonly #reportedLosses = new Set<string>();
   #clients: readonly SafekeeperClient[] = [];
@@ -91,9 +97,9 @@ export class WalRepairer {
   }
 
   /**
-   * Runs two repair passes in quick succession, because a timeline is repaired only after two passes have seen it
-   * lagging. Waiting for the periodic passes would risk another disk loss, which could leave a single copy of the WAL.
-   * Never rejects.
+   * Repairs lagging safekeepers now, instead of waiting for the periodic passes. Another disk loss during that wait
+   * could leave a single copy of the WAL. Runs two passes in quick succession, because a timeline is repaired only
+   * after two passes have seen it lagging. Never rejects.
    */
   async repairSoon(): Promise<void> {
     const { signal } = this.#closing;

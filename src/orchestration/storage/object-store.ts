@@ -112,8 +112,8 @@ export async function chooseObjectStore(
 }
 
 /**
- * Marks an empty object store as this platform's, so that a backup can be copied into it. Also accepts a store that
- * already has the ID in these settings.
+ * Marks an empty object store as belonging to this platform, so that a backup can be copied into it. Does nothing if
+ * the store already has this platform's store ID. Throws `conflict` for any other store that is not empty.
  */
 export async function claimEmptyObjectStore(url: string, settings: Settings): Promise<void> {
   const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');

@@ -35,8 +35,8 @@ const FIRST_NORMAL_OID = 16_384;
 const LARGE_OBJECT_OIDS: readonly number[] = [2613, 2683];
 
 /**
- * Every relation file is given the modification time 0. The pageserver later checks that time to verify that pg_upgrade
- * did not write to the file.
+ * Writes the old cluster's data directory for pg_upgrade, with sparse files in place of the user tables. Every relation
+ * file gets the modification time 0, so that the pageserver can later verify that pg_upgrade did not write to it.
  */
 export async function writeSparseDirectory(job: DirectoryJob, basebackup: Basebackup): Promise<void> {
   const pgVersion = toPgVersion(basebackup.pgVersion);

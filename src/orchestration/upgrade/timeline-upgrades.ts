@@ -208,8 +208,9 @@ function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebac
     timezone: 'UTC',
     jit: 'off',
     max_prepared_transactions: String(parameters.maxPreparedTransactions),
-    // pg_dump locks all tables of a database at once, so the lock table must grow with the number of relations. Its
-    // size is this setting times 100 connections, which gives about two entries per relation.
+    // pg_dump locks all tables of a database at once, so the lock table must grow with the number of relations.
+    // Postgres sizes that table as max_locks_per_transaction times the 100 allowed connections. This value therefore
+    // gives about two locks per relation.
     max_locks_per_transaction: String(128 + Math.ceil(relations.length / 50)),
     // Allow 100 more replication origins than the number that have recorded progress. A subscription needs an origin
     // even if it has not replicated anything yet.
@@ -236,8 +237,8 @@ async function notesOf(run: PgUpgradeOptions): Promise<string[]> {
 }
 
 /**
- * Detects the ICU version of a Postgres build. pg_upgrade gives the predefined collations the new library's version, so
- * Postgres itself would not warn about a change.
+ * Detects the ICU version of a Postgres build, so that a major upgrade can report a change of that version. Postgres
+ * itself would not warn about it, because pg_upgrade stamps the predefined collations with the new ICU version.
  */
 async function icuVersionOf({ binDir }: PostgresInstallation): Promise<string | undefined> {
   const program = await readFile(join(binDir, 'postgres'));

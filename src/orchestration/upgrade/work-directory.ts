@@ -1,4 +1,4 @@
-/** The scratch directory of one run of pg_upgrade, and the processes in it. */
+/** Manages the scratch directory of one run of pg_upgrade, and the processes that run in that directory. */
 import { randomBytes } from 'node:crypto';
 import { readdir, readlink, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -13,7 +13,10 @@ export function createWorkDirectory(runDir: string, user: UnixUser | undefined):
   return path;
 }
 
-/** The statement that writes the rows of `query` to a file, whose path is the prefix and the current database's OID. */
+/**
+ * Returns a SQL statement that writes the rows of `query` to a file. The file's path is `pathPrefix` followed by the
+ * OID of the current database.
+ */
 export function saveQuery(query: string, pathPrefix: string): string {
   const path = `${escapeLiteral(pathPrefix)} || (SELECT oid FROM pg_database WHERE datname = current_database())`;
   return `DO ${escapeLiteral(`BEGIN EXECUTE format('COPY (%s) TO %L', ${escapeLiteral(query)}, ${path}); END`)}`;
