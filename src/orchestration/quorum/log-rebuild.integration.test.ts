@@ -250,7 +250,7 @@ test('if WAL is corrupt at the ingested LSN, an approved rebuild ends the WAL at
   await world.assertAllHave(endOf(20), endOf(20));
 });
 
-test("a WAL rebuild can be retried if it fails after replacing the survivor's WAL", async (context) => {
+test("a WAL rebuild that fails after replacing one safekeeper's WAL can be retried", async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10, offloaded: 40, damaged: 20 });
   const port = await world.stop(2);
   // Safekeeper 2 is stopped but might still have the WAL, so the rebuild of lost WAL must refuse to start.
@@ -267,7 +267,7 @@ test("a WAL rebuild can be retried if it fails after replacing the survivor's WA
   await world.assertAllHave(MID_SEGMENT_LSN, WAL.endLsn);
 });
 
-test("a WAL rebuild interrupted by its source safekeeper's crash succeeds once that is back", async (context) => {
+test('a WAL rebuild fails if its source safekeeper stops, and succeeds after that restarts', async (context) => {
   const world = await survivor(context, { committed: 50, ingested: 10 });
   const dies = world.led.safekeeper.close();
   await assert.rejects(world.made());

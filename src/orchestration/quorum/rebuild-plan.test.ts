@@ -90,7 +90,7 @@ test('a WAL rebuild copies all WAL of a surviving safekeeper that is ahead of th
   assert(withoutStore.kind === 'rebuild' && withoutStore.copied === 1);
 });
 
-test('a WAL rebuild prefers offloaded WAL of unknown term if it is past every commit LSN', () => {
+test('a WAL rebuild uses offloaded WAL that ends past all commit LSNs, even without its term', () => {
   const pruned: OffloadedEnd = { ...OFFLOADED, history: history() };
   const found = plan([ABSENT, present(9_000, 2, { commitLsn: 4_000 }), ABSENT], 4_500, pruned);
   assert(found.kind === 'rebuild');

@@ -104,7 +104,7 @@ test("if a safekeeper's oldest WAL is corrupt, the rebuilt WAL starts at the ing
   assert.deepEqual(remedies(found), [['safekeeper 1', MID_SEGMENT_LSN, 'ingested']]);
 });
 
-test("a safekeeper's WAL is intact only up to a last record whose length is corrupt", async () => {
+test("if a safekeeper's last WAL record has a corrupt length, only earlier WAL is intact", async () => {
   const bytes = Buffer.from(WAL.bytes);
   bytes.writeUInt32LE(60_000, endOf(39) - MID_SEGMENT_LSN + (endOf(39) % 8192 === 0 ? 24 : 0));
   const survivor = origin('safekeeper 1', WAL.endLsn, [], { ...WAL, bytes });

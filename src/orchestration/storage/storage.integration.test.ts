@@ -19,7 +19,7 @@ import { StorageAdmin } from './storage.ts';
 const SECRET = randomBytes(32);
 const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 'silent' });
 
-test('after endWrites, a primary that the control plane has lost track of cannot commit', async (context) => {
+test('endWrites fences an unreachable primary, so that it can no longer commit', async (context) => {
   const root = await mkdtemp(join(tmpdir(), 'strata-storage-'));
   const identity = await identityOf(SECRET, 'safekeeper');
   const host = '127.0.0.1';
