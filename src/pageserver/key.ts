@@ -71,7 +71,10 @@ export const KEY_KIND = {
   decodingFile: 0x09,
 } as const;
 
-/** The `blk` values that identify the items of which a timeline has only one, in keys of the kind `singleton`. */
+/**
+ * Keys of the kind `singleton` store the items that a timeline has exactly one of. These values of the key's `blk`
+ * field say which item.
+ */
 export const SINGLETON = { checkpointState: 0, controlFile: 1, statistics: 2 } as const;
 
 /** The values of the `db` field in SLRU keys. */
@@ -81,7 +84,7 @@ export const CHECKPOINT_STATE_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0,
 export const CONTROL_FILE_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0, SINGLETON.controlFile);
 export const STATISTICS_KEY: Key = makeKey(KEY_KIND.singleton, 0, 0, 0, 0, SINGLETON.statistics);
 
-/** The range of all keys. No key has kind 0xff. */
+/** The key range that covers all keys. It can end at kind 0xff, because no key has that kind. */
 export const ALL_KEYS: KeyRange = { start: makeKey(0, 0, 0, 0, 0, 0), end: makeKey(0xff, 0, 0, 0, 0, 0) };
 
 export function makeKey(kind: number, spc: number, db: number, rel: number, fork: number, blk: number): Key {
@@ -191,7 +194,7 @@ export function formatKey(key: Key): string {
   return encodeKey(key).toString('hex');
 }
 
-/** The smallest key above `key`. */
+/** Returns the key that immediately follows `key` in sort order. */
 export function nextKey(key: Key): Key {
   const { kind, spc, db, rel, fork, blk } = key;
   return blk < 0xffffffff ? makeKey(kind, spc, db, rel, fork, blk + 1) : prefixRange(kind, spc, db, rel, fork).end;

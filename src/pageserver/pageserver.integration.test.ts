@@ -44,7 +44,9 @@ describe('a pageserver serves correct pages from real Postgres WAL sent by safek
   let client: PageserverClient;
   let token: string;
   let startLsn: Lsn;
-  /** An in-memory timeline that has ingested the same WAL. */
+  /**
+   * An in-memory timeline that ingests the same WAL as the pageserver under test, and supplies the expected results.
+   */
   let reference: MemoryTimeline;
   let ingest: Ingest;
   let times: number[];

@@ -38,7 +38,10 @@ export const REPAIR_STEPS = [
   'shadow removed',
 ] as const;
 
-/** The named crash points in changes to the object store, and in the related changes on disk. */
+/**
+ * The named points at which tests can crash a pageserver while it updates the object store, or the local files that
+ * mirror the object store.
+ */
 export const REMOTE_STEPS = [
   'generation taken',
   'local timeline removed',

@@ -57,7 +57,9 @@ export interface ImportSink {
 }
 
 export interface ImportOptions {
-  /** Called every few pages with the number of relation bytes read so far. */
+  /**
+   * Reports the import's progress every few pages. `doneBytes` is the number of bytes read from relation files so far.
+   */
   readonly onProgress?: (doneBytes: number) => void;
   readonly signal?: AbortSignal;
   /**
@@ -75,7 +77,10 @@ const READ_BYTES = 1024 * 1024;
 const PAGES_BETWEEN_DRAINS = 64;
 const UNIX_TO_POSTGRES_EPOCH_SECONDS = 946_684_800;
 
-/** Puts every key of a stopped cluster into the sink. Throws ImportError when the directory cannot be imported. */
+/**
+ * Imports a stopped Postgres cluster: converts its data directory to storage keys and values, and passes them to
+ * `sink`. Throws ImportError if the directory cannot be imported.
+ */
 export async function importDataDirectory(
   dataDir: string,
   sink: ImportSink,
@@ -163,8 +168,8 @@ async function putRelations(
           await sink.drain();
           await turn();
         }
-        // Skip an all-zero page, because a block that is not stored reads as zeros. In a major upgrade it must be
-        // stored, because the ancestor timeline's version of the block would otherwise be read.
+        // In a plain import, skip all-zero pages, because a block that is not stored reads as zeros. A major upgrade
+        // must store them, because a read would otherwise find the ancestor timeline's version of the block.
         if (ancestor === undefined && isZero(page)) continue;
         if (hasChecksums) {
           if (!verifyPageChecksum(page, blk + index)) {

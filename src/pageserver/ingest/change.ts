@@ -31,7 +31,10 @@ export type Change =
   | ({ readonly kind: 'decoding-file'; readonly offset: number } & DecodingFile)
   /** Creates an empty fork, unless the fork exists. */
   | { readonly kind: 'create-fork'; readonly fork: RelationFork }
-  /** Truncates the heap to `blocks`, and its free space and visibility maps to match. */
+  /**
+   * Truncates a relation's main fork to `blocks` blocks, and its free space map and visibility map to match. The three
+   * flags say which of these forks to truncate.
+   */
   | {
       readonly kind: 'truncate-relation';
       readonly relation: RelationKey;
@@ -74,16 +77,20 @@ export type Change =
       readonly mayGoBack: boolean;
     }
   | { readonly kind: 'drop-origin'; readonly origin: number }
-  /** These transactions committed at `timeUs`. Used only if track_commit_timestamp is on. */
+  /**
+   * Records `timeUs` as the commit timestamp of the transactions in `xids`. Used only if track_commit_timestamp is on.
+   */
   | {
       readonly kind: 'commit-timestamps';
       readonly timeUs: number;
       readonly origin: number;
       readonly xids: readonly number[];
     }
-  /** The record is a commit. `timeUs` is its time in microseconds since 2000-01-01. */
+  /**
+   * Reports that the WAL record commits a transaction. `timeUs` is the commit time in microseconds since 2000-01-01.
+   */
   | { readonly kind: 'commit'; readonly timeUs: number }
-  /** Further transaction IDs that the record mentions, besides its own. */
+  /** The transaction IDs that a WAL record mentions in addition to the xid in its header. */
   | { readonly kind: 'xids'; readonly xids: readonly number[] }
   | { readonly kind: 'next-oid'; readonly nextOid: number }
   | { readonly kind: 'next-multixact'; readonly multi: number; readonly offset: number }

@@ -203,8 +203,8 @@ export class CheckpointTracker {
   }
 
   /**
-   * Applies changed settings. If commit timestamps were just enabled, tracking starts at the next xid
-   * (CommitTsParameterChange).
+   * Applies changed Postgres settings to the checkpoint state. If they enable track_commit_timestamp, timestamps are
+   * tracked from the next xid on (CommitTsParameterChange).
    */
   setParameters(parameters: ControlFileParameters): void {
     const tracked = this.#parameters.trackCommitTimestamp;

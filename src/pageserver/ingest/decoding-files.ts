@@ -67,9 +67,9 @@ function keyOf(path: string, offset: number): Key {
 }
 
 /**
- * Returns the logical decoding files for a basebackup at `lsn`. Replication slots of ancestor timelines are left out.
- * If the timeline has no slot of its own, the only file returned is the list of pages to prewarm, which is stored in
- * the same way.
+ * Returns the logical decoding files to include in a basebackup at `lsn`. Replication slots of ancestor timelines are
+ * left out. The list of pages to prewarm is stored as if it were a logical decoding file, and is returned too. If the
+ * timeline has no slot of its own, only that list is returned.
  */
 export function decodingFilesAt(reader: Pick<TimelineReader, 'scan'>, timelineId: string, lsn: Lsn): BasebackupFile[] {
   const pieces = reader.scan(prefixRange(KEY_KIND.decodingFile), lsn).map(([, value]) => decodeFile(value));

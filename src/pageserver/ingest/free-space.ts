@@ -24,8 +24,9 @@ export class FreeSpaceMaps {
   readonly #writer: TimelineWriter;
   readonly #sizes: ForkSizes;
   /**
-   * The last free space map leaf page for which the upper pages were updated, and the free space written to them.
-   * Another update is skipped unless that leaf's free space is greater.
+   * Avoids rewriting the upper-level pages of a free space map repeatedly. It records the leaf page for which they were
+   * last updated, and the free space that was written. They are updated again for that leaf only if the free space is
+   * greater.
    */
   #known: RelationKey & { readonly leaf: number; readonly freeBytes: number } = {
     spc: 0,
@@ -56,8 +57,8 @@ export class FreeSpaceMaps {
   }
 
   /**
-   * Forgets the free space value that was last written to the upper-level pages of a free space map, so that the next
-   * update writes those pages again. Call when other code has changed a free space map.
+   * Makes the next update of a free space map rewrite the map's upper-level pages, by forgetting the value that was
+   * last written to them. Call this when other code has changed a free space map.
    */
   forget(): void {
     this.#known = { spc: 0, db: 0, rel: 0, leaf: 0, freeBytes: 0 };

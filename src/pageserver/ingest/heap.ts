@@ -34,7 +34,10 @@ export function heapChanges(record: WalRecord, version: PgVersion): readonly Cha
     : [cleared];
 }
 
-/** Returns true if the record adds a tuple to block reference 0, other than by an update within that page. */
+/**
+ * Returns true if the WAL record adds a tuple to the page of its block reference 0. That holds for inserts, and for
+ * updates that move the row from another page.
+ */
 function isFilling(record: WalRecord): boolean {
   const operation = record.info & OPERATION_MASK;
   if (record.rmid === RM_HEAP2) return operation === HEAP2_MULTI_INSERT;

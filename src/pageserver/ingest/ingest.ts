@@ -179,7 +179,8 @@ export class Ingest {
       if (!initialises) this.#writer.put(relationBlockKey(spc, db, rel, fork, blk), endLsn, TOMBSTONE);
       this.#sizes.set(spc, db, rel, fork, blk + 1, endLsn);
     }
-    // Store only the restored page. Otherwise a record with many images would be stored in full for each of its blocks.
+    // If the record restores this block from a full-page image and is larger than a page, store the restored page
+    // instead of the record. Otherwise a record with many images would be stored in full once per block.
     if (restores && record.totalLength + RECORD_HEADER_BYTES > BLOCK_SIZE) {
       this.#writer.put(relationBlockKey(spc, db, rel, fork, blk), endLsn, encodeImage(this.#restore(record, block)));
     } else {

@@ -77,8 +77,8 @@ function truncate(main: Buffer, version: PgVersion): readonly Change[] {
   const db = main.readUInt32LE(0);
   const isWide = versionFacts(version).multixactOffsetBytes === 8;
   const oldestMulti = main.readUInt32LE(isWide ? 4 : 8);
-  // As Postgres does, compute the cutoff page from the multixact just before the oldest one. The oldest may not have
-  // been created yet, so its own page may not exist.
+  // As Postgres does, compute the truncation's cutoff page from the multixact just before the oldest remaining one. The
+  // oldest remaining multixact might not have been created yet, in which case its page might not exist.
   const cutoff = oldestMulti === FIRST_MULTIXACT ? MAX_MULTIXACT : oldestMulti - 1;
   const cutoffPage = Math.floor(cutoff / multixactOffsetsPerPage(version));
   return [

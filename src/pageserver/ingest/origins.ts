@@ -27,8 +27,8 @@ export function originChanges(record: WalRecord): readonly Change[] {
 }
 
 /**
- * Returns the origin progress implied by committing, aborting or preparing a transaction that was replicated from
- * `origin`.
+ * Returns the change that advances replication origin `origin` to `remoteLsn`. It applies when a transaction that was
+ * replicated from that origin commits, aborts or is prepared.
  */
 export function replayedChanges(origin: number, remoteLsn: Lsn): readonly Change[] {
   if (origin === NO_ORIGIN || origin === NOT_REPLICATED) return NO_CHANGES;

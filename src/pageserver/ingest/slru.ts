@@ -44,9 +44,9 @@ export function idPrecedes(a: number, b: number): boolean {
 }
 
 /**
- * Returns true if SLRU page `a` precedes all entries of page `b`, allowing for wraparound. Pages are compared by an ID
- * near their start. That ID is offset by `skip` (the first normal xid or multixact, plus 1), so that it is never one of
- * the special IDs on page 0.
+ * Returns true if SLRU page `a` precedes all entries of page `b`, allowing for wraparound. Each page is represented by
+ * the ID at position `skip` on it, rather than by its first ID. This avoids the special IDs at the start of page 0:
+ * `skip` is the first normal xid or multixact ID, plus 1.
  */
 function slruPagePrecedes(slru: number, a: number, b: number, version: PgVersion): boolean {
   if (neverWraps(slru, version)) return a < b;

@@ -7,16 +7,19 @@ import { WalIndexTail, decodeChunk, walIndexBucket, walIndexChunkKey } from '../
 import type { WalIndexChunk } from '../timeline/wal-index.ts';
 
 /**
- * The WAL index (record boundaries and commit times) is stored as one chunk per fixed range of LSNs. The search for the
- * last stored chunk goes backwards. It looks at this many ranges in its first step, and at twice as many in each
- * further step.
+ * The number of LSN ranges that the first step of the backward search for the last stored chunk of the WAL index
+ * covers. Each further step covers twice as many. The WAL index (record boundaries and commit times) has one chunk per
+ * fixed range of LSNs.
  */
 const FIRST_LOOK_BACK = 64;
 
 export class WalIndexWriter {
   readonly #writer: TimelineWriter;
   readonly #tail: WalIndexTail;
-  /** True if the in-memory end of the WAL index has records that are not stored in the timeline yet. */
+  /**
+   * True if the WAL index (record boundaries and commit times) has entries that are only in memory, and not yet stored
+   * in the timeline.
+   */
   #unwritten = false;
 
   constructor(writer: TimelineWriter) {

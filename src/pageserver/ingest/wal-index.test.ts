@@ -224,7 +224,10 @@ test("lsnForTimestamp returns 'nodata' without commits, and 'past' before the im
   assert.deepEqual(lsnForTimestamp(timeline, 1000), { kind: 'future', lsn: START + 112 });
 });
 
-/** The reference model: computes the expected results by visiting every record from the root timeline on. */
+/**
+ * Walks every WAL record of a timeline and its ancestors, oldest first. The tests compute their expected results from
+ * this linear scan.
+ */
 function walk(path: readonly TestTimeline[]): { record: TestRecord; latestUs: number; division: number }[] {
   const steps: { record: TestRecord; latestUs: number; division: number }[] = [];
   let latestUs = NO_TIME;

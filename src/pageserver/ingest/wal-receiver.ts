@@ -91,7 +91,10 @@ interface Stream {
   readonly safekeeper: number;
   readonly aborter: AbortController;
   lastChunkMs: number;
-  /** When the stream began to wait for its next chunk. Undefined while a chunk is being ingested. */
+  /**
+   * When the WAL stream began to wait for the next chunk from its safekeeper. Undefined while a chunk is being
+   * ingested.
+   */
   waitingSinceMs: number | undefined;
 }
 
@@ -213,7 +216,8 @@ export class WalReceiver {
           for (const { timelineId, commitLsn } of batch) this.#committed(safekeeper, timelineId, commitLsn);
         }
       } catch (error) {
-        // Warn only at the longest retry delay. A safekeeper that is merely starting is reachable before then.
+        // Warn about an unreachable safekeeper only once the retry delay has grown to its maximum. This avoids a
+        // warning for a safekeeper that is merely starting.
         if (!wasLost && !gone.signal.aborted && delayMs === RETRY_DELAY_MAX_MS) {
           log.warn({ safekeeper: address, reason: toStrataError(error).message }, 'safekeeper is unreachable');
           wasLost = true;

@@ -121,7 +121,8 @@ test('ingested relations and their sizes match the data directory', () => {
     } else if (relation.fork === FORK_FSM) {
       assert.ok(relation.blocks <= blocks, `${path} has ${relation.blocks} blocks, on disk ${blocks}`);
     } else {
-      // Postgres extends relations without logging it. The new pages are zero until their first WAL record.
+      // The file on disk can be longer than the ingested relation, because Postgres extends relations without writing
+      // WAL. The extra pages must be empty, because no WAL record has changed them yet.
       const rest = realFiles.get(path)!.subarray(relation.blocks * BLOCK_SIZE);
       assert.ok(relation.blocks <= blocks && isEmpty(rest), `${path}: ${relation.blocks} and ${blocks} blocks`);
     }
@@ -179,9 +180,9 @@ function maskLastValue(page: Buffer): void {
 }
 
 /**
- * Clears the visibility bits on the primary's page that the ingested page lacks. CREATE DATABASE with WAL_LOG logs map
- * pages with a hole that covers their bits, so even a Postgres standby loses them. Bits that only the ingested page has
- * still cause a mismatch.
+ * Before two visibility map pages are compared, clears each bit of the primary's page that the ingested page lacks.
+ * Such bits are lost even on a Postgres standby: CREATE DATABASE with WAL_LOG logs map pages as images whose omitted
+ * hole covers the bits. A bit that only the ingested page has still causes a mismatch.
  */
 function clearLostBits(real: Buffer, ours: Buffer): void {
   for (let i = 24; i < BLOCK_SIZE; i++) real[i]! &= ours[i]!;

@@ -29,7 +29,10 @@ export interface Arena {
 const free: Arena[] = [];
 let timer: NodeJS.Timeout | undefined;
 
-/** Returns an uninitialised arena of about `bytesWanted` bytes, but at least `bytesMin`. */
+/**
+ * Returns an uninitialised memory block (arena) for an in-memory layer. Its size is about `bytesWanted`, and at least
+ * `bytesMin`.
+ */
 export function takeArena(bytesMin: number, bytesWanted: number): Arena {
   const wanted = Math.min(ARENA_BYTES_MAX, Math.max(ARENA_BYTES_MIN, bytesWanted));
   const size = Math.max(wanted, (bytesMin + 3) & ~3);

@@ -52,8 +52,8 @@ test('the block cache reuses memory, so its total stays bounded', () => {
     memories.add(cache.load(key, (memory) => memory(sizeBytes)).buffer);
   }
   const bytes = [...memories].reduce((sum, memory) => sum + memory.byteLength, 0);
-  // The block cache has two parts, for ordinary reads and for scans, each limited to 64 KiB here. Each part has a young
-  // and an old half, and each of these four halves may exceed its limit by one block.
+  // Check the cache's memory bound. Ordinary reads and scans each get 64 KiB here. Each of those two parts is split
+  // into a young and an old half. Each of the four halves can exceed its limit by one block.
   assert(bytes <= 2 * 64 * 1024 + 4 * (8192 + 16_384), `${bytes} bytes for two bounds of 64 KiB`);
 });
 

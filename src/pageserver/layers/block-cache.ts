@@ -38,8 +38,8 @@ export class BlockCache {
   /** Free buffers that the cache can reuse for new blocks, grouped by size. */
   readonly #free = new Map<number, ArrayBufferLike[]>();
   /**
-   * The memory of blocks that were evicted from this cache since the last call of `recycle`. It cannot be reused before
-   * the next call.
+   * The memory of blocks that were evicted since the last call of `recycle`. A reader might still be using these
+   * blocks, so their memory is not reused until `recycle` is called again.
    */
   #left: ArrayBufferLike[] = [];
   /**

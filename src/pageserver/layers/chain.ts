@@ -25,7 +25,10 @@ export interface Collector {
    * key.
    */
   push(value: Buffer, lsn: Lsn): boolean;
-  /** Like `push`, for the value of an entry in a layer file. */
+  /**
+   * Adds the key's next older value, which is entry number `entry` of a layer file's key block. Returns true if no
+   * older value is needed to reconstruct the key.
+   */
   pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean;
   /** Ends the search for a key's values, because it has reached the lowest LSN to be searched. */
   reachFloor(): true;
@@ -79,8 +82,9 @@ export class Chain implements Collector {
 /** A searchable part of a timeline's history: a layer, in memory or on disk. */
 export interface ValueSource {
   /**
-   * Adds the key's values with `floor < LSN <= lsn` to the chain, newest first, and stops at a self-contained value.
-   * Returns true if the search is complete; `chain.end` gives the reason.
+   * Collects the page images and WAL records that this layer has for `key`, with `floor < LSN <= lsn`, into `chain`. It
+   * goes from newest to oldest, and stops at a value that needs no older one. Returns true if no older layer needs to
+   * be searched; `chain.end` then gives the reason.
    */
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean;
   /** Calls `visit`, in key order, for each key in the range that has a value in this layer. */

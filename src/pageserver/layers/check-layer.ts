@@ -6,7 +6,10 @@ import { crc32 } from 'node:zlib';
 import { BLOCK_HEADER_BYTES, checkBlock, LayerCorruptError, storedBlockBytes } from './block.ts';
 import { decodeFooter, LAYER_FOOTER_BYTES, LAYER_HEADER_BYTES } from './layer-format.ts';
 
-/** Read in large pieces, because a thread pool round trip per block would take longer than checksumming it. */
+/**
+ * The size of each read while a layer file is verified. It spans many blocks, because an asynchronous read per block
+ * would take longer than computing the block's checksum.
+ */
 const READ_BYTES = 512 * 1024;
 
 /**

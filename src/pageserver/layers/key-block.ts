@@ -28,7 +28,7 @@ export class KeyColumns {
     this.#blk = new Uint32Array(count);
   }
 
-  /** Sets key `i` from its 18 bytes. */
+  /** Decodes the 18-byte storage key at `offset` of `bytes`, and stores it as key `i` of this list. */
   decode(i: number, bytes: Buffer, offset: number): void {
     this.#space[i] = bytes[offset]! * TWO_32 + bytes.readUInt32BE(offset + 1);
     this.#db[i] = bytes.readUInt32BE(offset + 5);
@@ -79,7 +79,7 @@ export class KeyColumns {
     return low;
   }
 
-  /** A copy of the first `count` keys. */
+  /** Returns a copy of this key list that has only its first `count` keys. */
   truncated(count: number): KeyColumns {
     const shorter = new KeyColumns(count);
     shorter.#space.set(this.#space.subarray(0, count));
@@ -255,7 +255,8 @@ export class KeyBlockBuilder {
     const bytes = this.#bytes;
     let at = this.#length;
     let rest = value;
-    // JavaScript bit shifts work only below 2^31, so encode the varint by division until the rest is below that.
+    // JavaScript bit shifts work only on numbers below 2^31. Emit the varint's low bytes by division until the
+    // remaining value is small enough to shift.
     for (; rest >= 2 ** 31; rest = Math.floor(rest / 128)) bytes[at++] = (rest & 127) | 128;
     let small = rest | 0;
     for (; small >= 128; small >>>= 7) bytes[at++] = (small & 127) | 128;

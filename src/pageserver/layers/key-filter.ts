@@ -25,7 +25,10 @@ export class KeyFilter {
     }
   }
 
-  /** Tests a key by its `firstHash` and `secondHash`. The caller computes them once, because it probes many filters. */
+  /**
+   * Returns false if the key is certainly not in the Bloom filter. The arguments are the key's `firstHash` and
+   * `secondHash`, which the caller computes once for all the filters that it probes.
+   */
   mayHave(first: number, second: number): boolean {
     let hash = first;
     for (let i = 0; i < HASHES; i++, hash = (hash + second) | 0) {
@@ -44,8 +47,8 @@ export function firstHash(key: Key): number {
 }
 
 /**
- * Returns the distance between the Bloom filter bits of a key. It is odd, so that its multiples reach every bit of the
- * filter.
+ * Returns a key's second Bloom filter hash, which is the step from one of the key's bit positions to the next. The step
+ * is odd, so that repeated steps can reach every bit of the filter.
  */
 export function secondHash(key: Key): number {
   let hash = Math.imul(key.blk ^ (key.rel << 7), 0x85ebca6b) ^ Math.imul(key.db ^ (key.kind << 3), 0x9e3779b1);

@@ -43,7 +43,7 @@ export interface ForkKey {
 interface Fork extends ForkKey {
   readonly number: number;
   readonly hash: number;
-  /** The next relation fork in the same hash chain. */
+  /** The next relation fork with the same hash, in a linked list that resolves hash collisions. */
   readonly next: Fork | undefined;
 }
 
@@ -135,8 +135,8 @@ export class KeyRows {
   }
 
   /**
-   * Returns, in key order, the rows of the in-memory layer's key table whose relation fork passes `isWanted` and that
-   * pass `isRowWanted`.
+   * Returns the row numbers of the in-memory layer's key table, in key order. `isWanted` filters them by relation fork,
+   * and `isRowWanted` filters them individually.
    */
   sorted(isWanted: (fork: ForkKey) => boolean = () => true, isRowWanted?: (row: number) => boolean): Int32Array {
     const forks = this.#forkList

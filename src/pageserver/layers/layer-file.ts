@@ -22,7 +22,10 @@ import type { KeyEntries, SectionSource } from './layer-section.ts';
 import type { PartialLayer } from './partial-layer.ts';
 
 const BLOCKS_PER_LAYER_MAX = 2 ** 24;
-/** Stored blocks up to this size are all read into one shared buffer, because each is decoded immediately. */
+/**
+ * The size of the shared buffer for reading blocks of layer files. One buffer is enough, because each block is decoded
+ * immediately after it is read. Larger blocks do not use the buffer.
+ */
 const READ_MEMORY_BYTES = 256 * 1024;
 
 let layerCount = 0;
@@ -36,7 +39,7 @@ export interface LayerCacheOptions {
 export class LayerCache {
   readonly blocks: BlockCache;
   readonly keyBlocks: GenerationCache<KeyBlock>;
-  /** The shared buffer into which stored blocks are read. */
+  /** The buffer into which blocks of layer files are read from disk before they are decoded. All layers share it. */
   readonly readMemory: Buffer = Buffer.allocUnsafeSlow(READ_MEMORY_BYTES);
   readonly #openFilesMax: number;
   readonly #open = new Set<LayerFile>();
@@ -217,7 +220,7 @@ export class LayerFile implements ValueSource {
         lsnStart: this.description.lsnStart,
         blocks: this.#cache.blocks,
         keyBlocks: this.#cache.keyBlocks,
-        // Get the descriptor from `#opened` on each read, because the file may have been closed since.
+        // Look up the file descriptor on each read, because the layer file can be closed and reopened between reads.
         read: (at, bytes) => this.#read(this.#opened().file, at, bytes),
       };
       const firstBlock = this.#number * BLOCKS_PER_LAYER_MAX;

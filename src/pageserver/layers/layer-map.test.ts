@@ -141,8 +141,8 @@ describe('the layer map finds the layers that hold a key at an LSN', () => {
             }
           }
           assert.deepEqual(chain.values, expected);
-          // If the test expects no particular reason for the end of the search, accept both `floor` and undefined in
-          // `chain.end`. This is the case when the key has no value that can be read without older ones.
+          // Check why the search of the layers ended. If the key has no self-contained value, such as a page image, the
+          // test expects no particular reason, and accepts either `floor` or undefined.
           if (end !== undefined || (chain.end !== 'floor' && chain.end !== undefined)) assert.equal(chain.end, end);
         }
         const layers = [...map.all()];

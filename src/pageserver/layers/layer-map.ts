@@ -57,8 +57,8 @@ export class LayerMap {
     const { kind, lsnStart, lsnEnd, keyStart } = layer.description;
     const runs = kind === 'image' ? this.#images : this.#deltas;
     let at = firstRun(runs, (run) => run.lsnEnd < lsnEnd || (run.lsnEnd === lsnEnd && run.lsnStart <= lsnStart));
-    // Add the layer to an existing run with the same LSN range, unless its keys overlap a layer of that run. An import
-    // in several parts can produce such overlaps, and the layer then goes into another run.
+    // Look for a sorted run that has the layer's LSN range and no layer with overlapping keys, and add the layer to it.
+    // Several runs can have the same LSN range, because an import in several parts can write layers whose keys overlap.
     for (; runs[at]?.lsnStart === lsnStart && runs[at]?.lsnEnd === lsnEnd; at++) {
       const { layers } = runs[at]!;
       const place = layersBelow(layers, keyStart);
@@ -157,9 +157,9 @@ export class LayerMap {
   }
 
   /**
-   * Element i is the lowest start LSN among `#deltas[0]` to `#deltas[i]`, the runs of delta layers. A read at LSN L
-   * binary-searches this array for the first element at or below L. It skips all earlier runs, because they start after
-   * L.
+   * Lets a read skip the sorted runs of delta layers that start after its LSN. Element i is the lowest start LSN among
+   * the runs `#deltas[0]` to `#deltas[i]`. A read binary-searches for the first element at or below its LSN, and begins
+   * with that run.
    */
   get #deltaMinStarts(): Float64Array {
     let minStart = Infinity;

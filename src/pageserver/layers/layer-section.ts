@@ -19,18 +19,18 @@ export interface LayerEntry {
   readonly value: Buffer;
 }
 
-/** The entries of one key within one key block, oldest first. */
+/** One key of a layer file, with the entries (LSN and value) that one key block lists for it, oldest first. */
 export interface KeyEntries {
   readonly key: Key;
   readonly entries: readonly LayerEntry[];
   /**
-   * The buffers of decoded layer blocks that no later entry refers to. The caller may reuse them once it has consumed
-   * these entries.
+   * The buffers of decoded layer blocks that the iteration has finished with. The caller can reuse them after it has
+   * consumed `entries`.
    */
   readonly left: readonly ArrayBufferLike[];
 }
 
-/** What a section of a layer file needs from that file: its path, start LSN, caches and read function. */
+/** The interface through which one section of a layer file reads that file and uses the shared caches. */
 export interface SectionSource {
   readonly path: string;
   readonly lsnStart: Lsn;
@@ -43,7 +43,7 @@ export interface SectionSource {
 export class LayerSection implements StoredValues {
   readonly #index: SectionIndex;
   readonly #source: SectionSource;
-  /** The block cache key of this section's first block. Block n of the section is cached under this key + n. */
+  /** Block n of this section of the layer file is cached under the key `#cacheKeyStart + n`. */
   readonly #cacheKeyStart: number;
   #lastKeyBlock: KeyBlock | undefined;
   #lastKeyBlockNumber = -1;
@@ -97,9 +97,9 @@ export class LayerSection implements StoredValues {
   }
 
   /**
-   * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Also yields undefined for
-   * each key block read. Blocks with no entry after `floor` are skipped. Key blocks are cached only if `isRetained` is
-   * set.
+   * Yields the keys in `range` that have an entry with `floor < LSN <= lsn`, in key order. After reading each key
+   * block, it also yields undefined, so that the caller can pause. Key blocks with no entry after `floor` are not read.
+   * `isRetained` says whether to cache the key blocks that are read.
    */
   *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
     const { firstKeys, newestLsns } = this.#index;
@@ -190,8 +190,8 @@ export class LayerSection implements StoredValues {
 const NO_MEMORY: ArrayBufferLike[] = [];
 
 /**
- * Merges two key-ordered generators. For equal keys, items of `first` come first. Items without a key are yielded
- * immediately.
+ * Merges two generators that are each sorted by key. For equal keys, the item from `first` is yielded before the item
+ * from `second`. An item for which `keyOf` returns undefined is passed through without being ordered.
  */
 export function* mergeByKey<T>(
   first: Generator<T, undefined>,

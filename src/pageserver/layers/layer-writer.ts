@@ -31,8 +31,8 @@ export const LAYER_BYTES = 128 * 1024 * 1024;
  */
 const VALUE_BLOCK_BYTES = 32 * 1024;
 /**
- * The block size for images. Blocks of two pages compress almost as well as blocks of four, and are read in about half
- * the time.
+ * The size of a layer file's blocks of page images. Blocks of two pages compress almost as well as blocks of four, and
+ * are read in about half the time.
  */
 const IMAGE_BLOCK_BYTES = 16 * 1024;
 const WRITE_BYTES = 256 * 1024;
@@ -47,11 +47,17 @@ export interface LayerWriterOptions {
   readonly keyStart?: Key;
   /** Distinguishes the new layer from others that cover the same keys and LSNs (`LayerDescription.revision`). */
   readonly revision?: number;
-  /** Overrides the default size of the layer file's blocks of WAL records and older images. */
+  /**
+   * Overrides the default size of the layer file's value blocks that hold history, which is WAL records and older page
+   * images.
+   */
   readonly valueBlockBytes?: number;
 }
 
-/** A per-thread counter for temporary file names. Other threads may write layers to the same directory. */
+/**
+ * A counter that makes the names of this thread's temporary layer files unique. The names also include the thread ID,
+ * because other threads can write layers to the same directory.
+ */
 let partialCount = 0;
 
 export class LayerWriter {
@@ -104,13 +110,16 @@ export class LayerWriter {
     this.#history.add(key, lsn, value);
   }
 
-  /** Like `add`, but the value is bytes [start, end) of `from`. */
+  /** Adds a value for `key` to the layer, as `add` does, but copies it from bytes [start, end) of `from`. */
   addFrom(key: Key, lsn: Lsn, from: DataView, start: number, end: number): void {
     this.#took(key, lsn, end - start);
     this.#history.addFrom(key, lsn, from, start, end);
   }
 
-  /** Adds the key's last value in this layer, which must be a page image, to the file's section for newest images. */
+  /**
+   * Adds a key's final value in this layer, which must be a page image. The image goes into the layer file's `newest`
+   * section, which stores the latest page images apart from the history.
+   */
   addNewest(key: Key, lsn: Lsn, value: Buffer): void {
     assert(value[0] === VALUE_KIND.image, 'the newest section has images');
     this.#took(key, lsn, value.length);

@@ -34,9 +34,9 @@ import type { ForkKey } from './key-rows.ts';
 import type { LayerWriter } from './layer-writer.ts';
 
 /**
- * A new full image of a page is stored after this many changes to it if they total at least 8 KiB, or after
- * `HOT_CHANGES_MAX` changes of any size. This value is just above 407, the most index tuples that fit on a page, so
- * that merely filling a page does not trigger an image.
+ * Thresholds for storing a new full image of a frequently changed page. An image is stored after `HOT_CHANGES` changes
+ * that total at least 8 KiB, or after `HOT_CHANGES_MAX` changes of any size. At most 407 index tuples fit on a page, so
+ * merely filling a page does not trigger an image.
  */
 export const HOT_CHANGES = 408;
 export const HOT_CHANGES_MAX = 512;
@@ -51,8 +51,8 @@ const LSN_HIGH = 4;
 const HEAD_WORDS = 5;
 const CACHE_LINE_WORDS = 16;
 /**
- * The low bits of the number that locates an entry of an in-memory layer. They hold the word offset within a memory
- * arena, and the higher bits hold the arena's number.
+ * An entry of an in-memory layer is addressed by one number. Its low `WORD_BITS` bits are the entry's offset, in 32-bit
+ * words, within a memory block (arena). Its high bits are the number of that block.
  */
 const WORD_BITS = 20;
 const WORD_MASK = 2 ** WORD_BITS - 1;
@@ -120,7 +120,7 @@ export class MemoryLayer implements ValueSource {
     return this.#newestLsn;
   }
 
-  /** Stores a copy of `value`. Returns the increase in `sizeBytes`. */
+  /** Stores a copy of `value` in the in-memory layer. Returns the number of bytes by which the layer has grown. */
   put(key: Key, lsn: Lsn, value: Buffer): number {
     const { length } = value;
     const before = this.#sizeBytes;
@@ -203,8 +203,8 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. Entries above `lsn` may be
-   * added or discarded during iteration.
+   * Yields the keys in `range` that have an entry with `floor < LSN <= lsn`, in key order. It is safe to add or discard
+   * entries above `lsn` during the iteration.
    */
   keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
     this.#walkers++;
@@ -230,9 +230,9 @@ export class MemoryLayer implements ValueSource {
   }
 
   /**
-   * Yields all keys in order, each with its entries, oldest first. It first sorts the entries in one sequential pass
-   * over the layer's memory, because following each key's links would cause a CPU cache miss per entry. During that
-   * pass, it yields undefined after each memory block, so that the caller can pause.
+   * Yields all keys of the in-memory layer in order, each with its entries, oldest first. The entries are first grouped
+   * by key in one sequential pass over the layer's memory. Following each key's linked list instead would cost a CPU
+   * cache miss per entry. During that pass, undefined is yielded after each memory block, so that the caller can pause.
    */
   *inOrder(): Generator<KeyEntries | undefined, undefined> {
     const keys = this.#keys;

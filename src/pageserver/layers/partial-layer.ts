@@ -47,8 +47,8 @@ export class PartialLayer {
   }
 
   /**
-   * Returns one chunk-aligned byte range that covers everything in the given range of the layer that is not downloaded
-   * yet, or undefined if nothing is missing.
+   * Returns the byte range to download before `length` bytes at `offset` of the layer can be read. It runs from the
+   * first missing chunk to the last. Returns undefined if no chunk is missing.
    */
   missing(offset: number, length: number): ByteRange | undefined {
     let first: number | undefined;

@@ -36,7 +36,7 @@ export class SectionWriter {
     this.#end(value.length);
   }
 
-  /** Like `add`, but the value is bytes [start, end) of `from`. */
+  /** Adds a value for `key` to the section, as `add` does, but copies it from bytes [start, end) of `from`. */
   addFrom(key: Key, lsn: Lsn, from: DataView, start: number, end: number): void {
     const length = end - start;
     this.#begin(key, lsn, from.getUint8(start), length);

@@ -8,7 +8,9 @@ export class WriteBuffer {
   /** The number of buffered bytes. */
   length = 0;
 
-  /** `memory` is a buffer to reuse, or the size of a new one. */
+  /**
+   * Creates an empty write buffer. `memory` is either an existing buffer to reuse, or the number of bytes to allocate.
+   */
   constructor(memory: Buffer | number) {
     this.bytes = typeof memory === 'number' ? Buffer.allocUnsafeSlow(memory) : memory;
     this.view = viewOf(this.bytes);

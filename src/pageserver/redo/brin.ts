@@ -63,8 +63,8 @@ const META_LAST_REVMAP = PAGE_CONTENTS + 12;
 const REVMAP_ITEMS = Math.floor((BLOCK_SIZE - PAGE_CONTENTS - SPECIAL_SIZE) / ITEM_POINTER_SIZE);
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a BRIN WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page is
+ * unchanged. Does not set the page LSN.
  */
 export function redoBrin(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);

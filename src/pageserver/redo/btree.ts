@@ -108,8 +108,8 @@ const scratchPage = Buffer.alloc(BLOCK_SIZE);
 const scratchTids = Buffer.alloc(BLOCK_SIZE);
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a B-tree WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page
+ * is unchanged. Does not set the page LSN.
  */
 export function redoBtree(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
@@ -356,8 +356,8 @@ function unlink(page: Buffer, record: WalRecord, blockId: number): void {
 }
 
 /**
- * Initialises a half-dead B-tree leaf. The arguments are the offsets, in the record's main data, of its siblings and
- * its top parent.
+ * Initialises a half-dead B-tree leaf page. The block numbers of its left sibling, right sibling and top parent are
+ * read from the WAL record's main data, at the given offsets.
  */
 function initHalfDead(page: Buffer, record: WalRecord, leftAt: number, rightAt: number, topParentAt: number): void {
   const { bytes, mainOffset: main } = record;
@@ -390,8 +390,9 @@ function restoreMeta(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Adds the B-tree tuples in the record's block data to the page. The record has them in physical page order, which is
- * the reverse of item order. Adding them in reverse therefore puts each at its original position.
+ * Adds the B-tree tuples in the WAL record's block data to the page. The record lists them by byte position on the
+ * original page, which is the reverse of item order. They are added last to first, so that each returns to its original
+ * position.
  */
 function restoreTuples(page: Buffer, record: WalRecord, block: WalBlock): void {
   const end = block.dataOffset + block.dataLength;
@@ -512,8 +513,8 @@ function formPosting(page: Buffer, base: number, tids: Buffer, length: number): 
 }
 
 /**
- * Returns the posting tuple at `tuple` without some heap pointers. Their indexes are the `count` ascending u16 values
- * at offset `lost` in the record.
+ * Returns a copy of the B-tree posting tuple at page offset `tuple`, with `count` of its heap pointers removed. The WAL
+ * record lists the positions to remove at offset `lost`, as ascending u16 values.
  */
 function shrinkPosting(record: WalRecord, page: Buffer, tuple: number, lost: number, count: number): Buffer {
   if (!isPosting(page, tuple))

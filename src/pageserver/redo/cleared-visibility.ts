@@ -28,8 +28,8 @@ const HEAP2_MULTI_INSERT = 0x50;
 const HEAP2_LOCK_UPDATED = 0x60;
 
 /**
- * The flag that says a visibility map bit was cleared, in heap insert, multi-insert, delete and lock records. In an
- * update, it refers to the old tuple's page.
+ * The flag in a heap WAL record that says that the page's visibility map bit was cleared. Insert, multi-insert, delete,
+ * lock and update records have it. In an update record, it refers to the old tuple's page.
  */
 const CLEARED = 0x01;
 /** The flag in a heap update record that says the visibility map bit of the new tuple's page was cleared. */
@@ -75,7 +75,10 @@ function clearOne(record: WalRecord, flagsAt: number, flags: number): readonly V
   return (mainByte(record, flagsAt) & CLEARED) === 0 ? NONE : [{ heapBlock: record.blocks[0]!.blk, flags }];
 }
 
-/** Block 0 is the new tuple's page. The old tuple's page is block 1, or block 0 if the update stays on one page. */
+/**
+ * Returns the visibility map bits that a heap update record clears. Block reference 0 is the new tuple's page. Block
+ * reference 1 is the old tuple's page, and is absent if both tuples are on one page.
+ */
 function clearForUpdate(record: WalRecord): readonly VisibilityClear[] {
   const flags = mainByte(record, 7);
   if ((flags & (CLEARED | CLEARED_ON_NEW_PAGE)) === 0) return NONE;

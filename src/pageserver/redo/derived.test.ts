@@ -127,8 +127,8 @@ test("creating a multixact sets its offset and the next one's, even across a wra
   const [last, first] = multixactOffsetChanges(0xffffffff, 0xfffffffe, 2, 17);
   assert.equal(last?.page, 2 ** 32 / 2048 - 1);
   assert.equal(first?.page, 0);
-  // The next multixact ID wraps around to 1. Its offset in the members SLRU wraps around to 0. Offset 0 is invalid, so
-  // 1 is stored instead.
+  // Check the offset stored for the multixact after the last one, whose ID wraps around to 1. That offset would wrap
+  // around to 0, which is invalid, so 1 is stored instead.
   assert.equal(apply(Buffer.alloc(8192), first).readUInt32LE(4), 1);
 });
 

@@ -92,8 +92,8 @@ export interface VisibilityClear {
 }
 
 /**
- * Returns the changes that clear these bits, one per map page. Postgres' redo extends the map as needed, so its fork
- * has at least `page + 1` blocks afterwards.
+ * Returns the derived changes that clear the given visibility map bits, one change per map page. In Postgres, redo
+ * extends the map if that page is missing, so the map has at least `page + 1` blocks afterwards.
  */
 export function clearVisibilityChanges(clears: readonly VisibilityClear[]): DerivedChange[] {
   return splitByPage(
@@ -133,8 +133,8 @@ const FSM_TREE_DEPTH = 3;
 const FSM_NODES_OFFSET = PAGE_HEADER_SIZE + 4;
 
 /**
- * Returns the effect on the free space map of truncating a heap to `heapBlocks` blocks. The result has the same fields
- * as that of `truncateVisibility`.
+ * Returns the effect on the free space map of truncating a heap to `heapBlocks` blocks. The map must be cut to at most
+ * `mapBlocks` blocks. `change`, if any, clears the entries of the removed heap blocks on the last remaining leaf page.
  */
 export function truncateFreeSpace(heapBlocks: number): { mapBlocks: number; change: DerivedChange | undefined } {
   const page = freeSpaceMapBlock(heapBlocks);
@@ -218,9 +218,10 @@ export function advanceMultixactOffset(offset: number, count: number, version: P
 }
 
 /**
- * Returns the changes to the offsets SLRU for a new multixact. They set its own offset and the next multixact's offset,
- * which marks the end of its members. Postgres sets the latter too since the minor releases of late 2025. This is also
- * safe for older WAL, where the next multixact's record sets the same value.
+ * Returns the changes that a new multixact makes to the offsets SLRU. They set two offsets: that of the new multixact,
+ * and that of the next multixact, which marks where the new one's members end. Postgres has set both since the minor
+ * releases of late 2025. Setting both is also safe for older WAL, because the next multixact's record writes the same
+ * value again.
  */
 export function multixactOffsetChanges(
   multi: number,

@@ -16,7 +16,10 @@ import { maskPageLsnAndChecksum, maskUnusedSpace } from './masks.ts';
 
 const CHANGE_HEADER_SIZE = 4;
 
-/** Replays the record on the page of block reference `blockId`, and always returns true. Does not set the page LSN. */
+/**
+ * Replays a generic WAL record on one of the pages that it references, selected by `blockId`. Always returns true,
+ * which means that the page has changed. Does not set the page LSN.
+ */
 export function redoGeneric(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
   if (block === undefined) throw strayBlock(record, blockId);

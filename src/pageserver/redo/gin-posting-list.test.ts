@@ -11,7 +11,8 @@ const items = fc
   .map((all) => all.sort((a, b) => a - b));
 
 test("an encoded posting list matches Postgres' bytes", () => {
-  // The items (0,1), (0,2), (1,1) and (300,7) have the deltas 1, 2047 and 612358.
+  // The heap pointers (0,1), (0,2), (1,1) and (300,7) are encoded as the first pointer, followed by the deltas 1, 2047
+  // and 612358.
   const list = encodeList([1, 2, OFFSET_NUMBERS + 1, 300 * OFFSET_NUMBERS + 7]);
   assert.equal(list.toString('hex'), '000000000100' + '0600' + '01' + 'ff0f' + '86b025');
 });

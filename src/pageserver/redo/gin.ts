@@ -72,13 +72,16 @@ const INSERT_IS_DATA = 0x01;
 const INSERT_IS_LEAF = 0x02;
 
 const META_SIZE = 56;
-/** The offset of the posting items or lists on a posting tree page, just after its right bound. */
+/**
+ * The byte offset at which the posting items or posting lists begin on a page of a GIN posting tree. They follow the
+ * page's right bound.
+ */
 const DATA_START = 32;
 const POSTING_ITEM_SIZE = 10;
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a GIN WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page is
+ * unchanged. Does not set the page LSN.
  */
 export function redoGin(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const block = findBlock(record, blockId);
@@ -172,8 +175,9 @@ function insert(page: Buffer, record: WalRecord, block: WalBlock): void {
 }
 
 /**
- * Inserts the posting item at record offset `at` before the item at `index`. That existing item is redirected to
- * `rightChild`, the right half of the child page that was split.
+ * Inserts a posting item into a GIN inner page after one of its children was split. The new item is read from offset
+ * `at` of the WAL record, and goes to position `index`. The item that was at that position moves up, and now points to
+ * `rightChild`, the right half of the split.
  */
 function addPostingItem(page: Buffer, record: WalRecord, index: number, at: number, rightChild: number): void {
   const opaque = specialOffset(page, record, OPAQUE_SIZE);
@@ -270,7 +274,9 @@ function fillListPage(page: Buffer, record: WalRecord, block: WalBlock): void {
   addTuples(page, record, block, record.bytes.readInt32LE(record.mainOffset + 4));
 }
 
-/** Appends the tuples in the block data, which are stored without padding. */
+/**
+ * Appends `count` index tuples from the WAL record's block data to the page. The record has no padding between them.
+ */
 function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   let offsetNumber = pageMaxOffset(page) + 1;
   let at = block.dataOffset;

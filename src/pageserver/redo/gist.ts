@@ -66,8 +66,8 @@ const F_HAS_GARBAGE = 0x10;
 const ROOT_BLOCK = 0;
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a GiST WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page is
+ * unchanged. Does not set the page LSN.
  */
 export function redoGist(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const block = findBlock(record, blockId);
@@ -97,8 +97,8 @@ export function redoGist(page: Buffer, record: WalRecord, blockId: number, versi
 }
 
 /**
- * Applies the changes that are still needed after a page was restored from the record's image. Returns false if there
- * are none.
+ * Completes a GiST page split on a page that was just restored from the record's full-page image, because the image
+ * lacks that change. Returns false if the record needs no such step for this block.
  */
 export function redoGistOnImage(page: Buffer, record: WalRecord, blockId: number, _version: PgVersion): boolean {
   const type = record.info & 0xf0;

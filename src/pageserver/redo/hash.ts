@@ -114,8 +114,8 @@ const PHASE_BITS = 2;
 const PHASE_MASK = 3;
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a hash index WAL record on one of the pages that it references, selected by `blockId`. Returns false if the
+ * page is unchanged. Does not set the page LSN.
  */
 export function redoHash(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const block = findBlock(record, blockId);
@@ -218,7 +218,7 @@ function initMeta(page: Buffer, tuples: number, hashFunction: number, fillFactor
   page.writeUInt16LE(META_END, 12);
 }
 
-/** The splitpoint phase in which this many buckets are reached (_hash_spareindex). */
+/** Returns the splitpoint phase in which a hash index reaches this number of buckets (_hash_spareindex). */
 function splitpointOf(buckets: number): number {
   const group = 32 - Math.clz32(buckets - 1);
   if (group < SINGLE_PHASE_GROUPS) return group;
@@ -344,7 +344,8 @@ function squeeze(page: Buffer, record: WalRecord, block: WalBlock, version: PgVe
       const isBefore = bytes[main + 11] !== 0;
       addTuples(page, record, block, count);
       if (isBefore) bytes.copy(page, specialOffset(page, record, OPAQUE_SIZE) + NEXT, main + 4, main + 8);
-      // Up to Postgres 16, this hash index page gets the record's LSN even if the record does not change it.
+      // Return true if the page LSN must be set, which is when the page has changed. Up to Postgres 16, the LSN is set
+      // even if the page is unchanged.
       return count > 0 || isBefore || version <= 16;
     }
     case 2:

@@ -40,7 +40,7 @@ const XMAX_BITS = XMAX_COMMITTED | XMAX_INVALID | XMAX_IS_MULTI | LOCK_MASK | XM
 const KEYS_UPDATED = 0x2000;
 export const HOT_UPDATED = 0x4000;
 
-/** The ctid of a tuple that was moved to another partition. */
+/** The special ctid that marks a tuple whose row was moved to another partition. */
 export const MOVED_PARTITIONS_BLOCK = 0xffffffff;
 export const MOVED_PARTITIONS_OFFSET = 0xfffd;
 

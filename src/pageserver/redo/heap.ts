@@ -212,7 +212,8 @@ function redoUpdateNew(page: Buffer, record: WalRecord, block: WalBlock, samePag
 }
 
 /**
- * Adds a new tuple assembled from the record's bitmap and padding, the old tuple's prefix, the record's data, and the
+ * Adds the new tuple of an update whose WAL record omits the bytes shared with the old tuple. The new tuple consists
+ * of, in order: the null bitmap and padding from the record, the old tuple's prefix, the data from the record, and the
  * old tuple's suffix.
  */
 function addTupleFromOld(

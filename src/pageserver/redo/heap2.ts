@@ -114,7 +114,10 @@ const FROZEN_XID = 2;
 const FREEZE_PLAN_SIZE = 12;
 const MULTI_INSERT_HEADER_SIZE = 7;
 
-/** Replays the record on the page of block reference `blockId`. Returns true if the caller must set the page LSN. */
+/**
+ * Replays a Heap2 WAL record on one of the pages that it references, selected by `blockId`. Returns true if the caller
+ * must set the page LSN.
+ */
 export function redoHeap2(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   const operation = record.info & OPMASK;
   const block = findBlock(record, blockId)!;
@@ -184,8 +187,9 @@ export function itemsFreedByVacuum(
 }
 
 /**
- * Replays VISIBLE. The heap page's LSN is not updated. Postgres updates it only with checksums or wal_log_hints, which
- * the record does not indicate and Strata's computes never enable.
+ * Replays a VISIBLE record, which marks a heap page as all-visible. The heap page's LSN stays unchanged. Postgres
+ * updates that LSN only if checksums or wal_log_hints are on. The record does not say whether they are, but Strata's
+ * computes never enable them.
  */
 function redoVisible(page: Buffer, record: WalRecord, block: WalBlock): boolean {
   need(record, 5);
@@ -257,8 +261,8 @@ function addTuples(page: Buffer, record: WalRecord, block: WalBlock, count: numb
 }
 
 /**
- * A fast version of addTuples for items 1 to `count` of an empty page. All data loaded by COPY takes this path, so it
- * reads each tuple once and never reads the page header.
+ * Replays a multi-insert that adds items 1 to `count` to an empty page. This is a faster special case of `addTuples`,
+ * because all data loaded by COPY takes this path. It reads each tuple once and never reads the page header.
  */
 function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: number): void {
   const { sourceView: from, xid } = record;
@@ -283,8 +287,9 @@ function fillPage(page: Buffer, record: WalRecord, block: WalBlock, count: numbe
     lower += ITEM_ID_SIZE;
     to.setUint32(upper + XMIN, xid, true);
     to.setUint32(upper + CTID, ctidBlock, true);
-    // Fill the header with two 32-bit writes. The first has the ctid's offset number and infomask2. The second has
-    // infomask, hoff and one extra byte, which the copy of the tuple body then overwrites.
+    // Write the remaining fields of the tuple header as two 32-bit words. The first word holds the ctid's offset number
+    // and infomask2. The second holds infomask and hoff. It also spills one byte past the header, which is overwritten
+    // when the tuple body is copied below.
     to.setInt32(upper + CTID + 4, item | (from.getUint16(at + 2, true) << 16), true);
     to.setInt32(upper + INFOMASK, (from.getInt32(at + 3, true) >>> 8) & ~COMBOCID, true);
     copyBytes(from, body, to, upper + TUPLE_HEADER_SIZE, bodyLength);

@@ -5,14 +5,15 @@ import fc from 'fast-check';
 import { ImageError, lz4Decompress, pglzDecompress } from './image.ts';
 
 test('pglzDecompress decodes a match that overlaps its own output', () => {
-  // Control byte 0b10: one literal, then a match at distance 1 with length 3 + 15 + 10.
+  // The pglz input has one literal, then a match at distance 1 with length 3 + 15 + 10. The control byte 0b10 marks
+  // them as a literal and a match.
   const target = Buffer.alloc(29);
   pglzDecompress(Buffer.from([0b10, 0x61, 0x0f, 0x01, 10]), target);
   assert.equal(target.toString(), 'a'.repeat(29));
 });
 
 test('lz4 sequences with long lengths are decoded', () => {
-  // One literal, a match at distance 1 with length 4 + 15 + 3, then two literals.
+  // The LZ4 input has one literal, then a match at distance 1 with length 4 + 15 + 3, then two literals.
   const target = Buffer.alloc(25);
   lz4Decompress(Buffer.from([0x1f, 0x61, 0x01, 0x00, 3, 0x20, 0x62, 0x63]), target);
   assert.equal(target.toString(), `${'a'.repeat(23)}bc`);

@@ -48,7 +48,7 @@ export function maskUnusedSpace(page: Buffer): void {
 export function maskLpFlags(page: Buffer): void {
   const end = page.readUInt16LE(12);
   for (let at = PAGE_HEADER_SIZE; at + 4 <= end; at += 4) {
-    // The flags are bits 15 and 16 of the 32-bit line pointer.
+    // Clear the line pointer's two flag bits, which are bits 15 and 16 of its 32 bits.
     page[at + 1] = page[at + 1]! & 0x7f;
     page[at + 2] = page[at + 2]! & 0xfe;
   }
@@ -68,8 +68,8 @@ const HEAP_XACT_MASK = 0xfff0;
 const SPECULATIVE_TOKEN_OFFSET = 0xfffe;
 
 /**
- * Postgres' heap_mask. It also applies to a heap's maps: on a visibility map page, it masks everything after the
- * header.
+ * Masks the bytes of a heap page that can differ between the primary and replay, as Postgres' heap_mask does. It is
+ * also used for a heap's visibility map pages, where it masks everything after the page header.
  */
 export function maskHeap(page: Buffer, blk: number): void {
   maskPageLsnAndChecksum(page);

@@ -17,7 +17,7 @@ interface Shape {
   readonly block?: Partial<WalBlock>;
 }
 
-/** Builds a WAL record with a single block reference (ID 0), to block number 7. */
+/** Builds a WAL record that references one page, block 7 of a test relation, under block reference ID 0. */
 function makeRecord({ rmid, info, main, data = new Uint8Array(), block = {} }: Shape): WalRecord {
   const bytes = Buffer.concat([data, main]);
   const place = { id: 0, spc: 1663, db: 5, rel: 16384, fork: 0, blk: 7, flags: 0, willInit: false };

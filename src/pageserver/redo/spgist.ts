@@ -80,8 +80,8 @@ const DEAD_TUPLE_SIZE = 16;
 const INNER_HEADER_SIZE = 8;
 
 /**
- * Replays the record on the page of block reference `blockId`. Returns false if the page is unchanged. Does not set the
- * page LSN.
+ * Replays a SP-GiST WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page
+ * is unchanged. Does not set the page LSN.
  */
 export function redoSpgist(page: Buffer, record: WalRecord, blockId: number, version: PgVersion): boolean {
   if (findBlock(record, blockId) === undefined) throw strayBlock(record, blockId);
@@ -361,8 +361,8 @@ function readState(bytes: Buffer, at: number): { xid: number; isBuild: boolean }
 }
 
 /**
- * Replaces items with dead tuples (spgPageIndexMultiDelete). The first listed item gets state `first`, and the others
- * get `rest`.
+ * Replaces the SP-GiST items at `offsets` with dead tuples (spgPageIndexMultiDelete). `first` is the tuple state for
+ * the first of these items, and `rest` is the state for all others.
  */
 function killItems(
   page: Buffer,

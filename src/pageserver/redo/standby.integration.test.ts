@@ -51,7 +51,10 @@ import { maskPage } from './redo.ts';
 const BIN_DIRS = [undefined, ...(process.env['STRATA_TEST_PG_BIN_DIRS'] ?? '').split(':').filter((dir) => dir !== '')];
 const TIMELINE_ID = '1'.repeat(32);
 const CATCH_UP_TIMEOUT_MS = 60_000;
-/** A flush threshold that is small enough for several layers to be written and compacted. */
+/**
+ * The amount of data after which the test flushes to a layer. It is small enough that several layers are written and
+ * compacted.
+ */
 const FLUSH_BYTES = 16 * 1024 * 1024;
 const METHODS = ['Heap', 'Btree', 'Hash', 'Gin', 'Gist', 'SPGist', 'BRIN', 'Generic', 'Sequence'];
 const READ_PAGES = 128;

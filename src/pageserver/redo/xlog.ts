@@ -16,8 +16,8 @@ export const XLOG_FPI_FOR_HINT = 0xa0;
 export const XLOG_FPI = 0xb0;
 
 /**
- * Replays an XLOG record on a block that has no full-page image. Always returns false or throws, because such a record
- * changes neither the page nor its LSN.
+ * Replays an XLOG record on a block for which the record has no full-page image. For FPI_FOR_HINT, returns false, which
+ * means that the page and its LSN stay unchanged. Throws PageError for every other record type.
  */
 export function redoXlog(record: WalRecord, blockId: number): boolean {
   const info = record.info & XLR_RMGR_INFO_MASK;

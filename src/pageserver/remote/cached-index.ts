@@ -13,8 +13,9 @@ import type { RemoteIndex } from './remote-index.ts';
 export const CACHED_INDEX_NAME = 'remote';
 
 /**
- * Saves the local copy of an uploaded index. If the write fails, such as on a full disk or for a deleted timeline, the
- * copy is removed and the next start asks the store.
+ * Saves a local copy of the timeline index that was just uploaded. The write can fail, for example if the disk is full
+ * or the timeline was deleted. Any older copy is then removed, so that the next start fetches the index from the object
+ * store.
  */
 export async function cacheRemoteIndex(directory: string, bytes: Buffer): Promise<void> {
   const path = join(directory, CACHED_INDEX_NAME);

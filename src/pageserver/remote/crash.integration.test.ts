@@ -28,8 +28,8 @@ const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const randomRounds = rounds(2, 4);
 const REACH_MS = 60_000;
 /**
- * The approximate number of disk and store writes in one cycle of flushes, uploads, compactions, a branch and its
- * deletion.
+ * The approximate number of writes, to the disk and to the object store, in one cycle of the test workload. A cycle
+ * flushes, uploads and compacts layers, and creates and deletes a branch.
  */
 const CHANGES = 1500;
 /**

@@ -56,8 +56,9 @@ export function writeGeneration(dataDir: string, { generation, since }: KnownGen
 }
 
 /**
- * Asks the control plane whether a generation is still the latest. A request that is already in flight may give an
- * outdated answer, so callers that arrive meanwhile wait for the next request, and share it.
+ * Asks the control plane whether a pageserver generation is still the latest. A caller never uses a request that was
+ * sent before its call, because that answer could be outdated. All callers that arrive during one request share the
+ * next one.
  */
 export class GenerationCheck {
   readonly #generations: Pick<Generations, 'isLatest'>;

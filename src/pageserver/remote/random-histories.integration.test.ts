@@ -363,7 +363,8 @@ class World {
         return await node.scan(id(branch.n), ALL_KEYS, lsn);
       } catch (error) {
         if (isStale || this.isFaulty) return undefined;
-        // A fetch that failed during a store outage is retried only after a delay (repair.ts).
+        // Wait and retry after a transient error. Once a layer download has failed in an object store outage, the
+        // pageserver tries it again only after a delay (repair.ts).
         if (!isObjectError(error, 'transient') || attempt === 5) throw error;
         await sleep(500);
       }

@@ -53,7 +53,7 @@ export interface ReconcileOptions {
 
 export interface ReconcileResult {
   readonly generation: number;
-  /** The first pageserver generation of the unbroken series that has used this disk (generation.ts). */
+  /** Every pageserver from this generation on has run on this disk (generation.ts). */
   readonly since: number;
   /**
    * The timelines whose newest index in the object store is unreadable, with the reason. They must not be served from
@@ -92,8 +92,8 @@ async function followStore(options: ReconcileOptions, taken: number, broken: Map
   let generation = taken;
   const seen = Math.max(0, ...[...remote.values()].map((indexes) => indexes.at(-1)!.generation));
   if (seen >= generation) {
-    // The object store already has this generation or a later one, so take a new generation above it. This happens if
-    // the control plane's metadata was restored from a backup.
+    // A pageserver's generation must be above every generation in the object store, so request a higher one. The
+    // control plane can issue a generation that is too low after its metadata was restored from a backup.
     generation = await generations.next(seen);
     log.warn({ taken, seen, generation }, 'the object store has later generations than the control plane recorded');
   }

@@ -26,8 +26,8 @@ export interface RemoteIndex {
   readonly generation: number;
   readonly sequence: number;
   /**
-   * The timeline index that was uploaded. It lists the same layers as `layers`, which adds each object's checksum and
-   * generation.
+   * The uploaded copy of the timeline's local index. The `layers` field below lists the same layers again, with the
+   * checksum and generation of each layer's object.
    */
   readonly timeline: TimelineIndex;
   readonly layers: readonly RemoteLayer[];

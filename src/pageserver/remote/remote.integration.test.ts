@@ -447,8 +447,8 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await node.remote.settled();
     await node.close();
     generations.latest = 0;
-    // Simulate a control plane that has lost its generation counter, so that both pageservers get generation 2. The
-    // object store's index has generation 1.
+    // Simulate a control plane that has lost its generation counter. The newest index in the object store has
+    // generation 1, so both of the pageservers started below end up with generation 2.
     const one = await start('b');
     await one.remote.settled();
     const other = await start('c', { generations: { next: async () => 2, isLatest: async () => true } });
@@ -536,7 +536,9 @@ describe('a pageserver uploads its timelines to the object store and can recover
   test('an upload takes effect even if the local copy of its index cannot be written', async () => {
     const timeline = node.timelines.get(id(1));
     const place = join(timeline.directory, 'remote.partial');
-    mkdirSync(place); // The directory created above blocks the write of the index's local copy, as a full disk would.
+    // A directory now occupies the path of the temporary file for the index's local copy. Writing that copy therefore
+    // fails, as it would on a full disk.
+    mkdirSync(place);
     write(node, 300);
     await timeline.flush();
     assert(await node.remote.settled());
@@ -650,7 +652,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     for (let blk = 0; blk < 600; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
     assert.equal(store.calls.filter(({ operation }) => operation === 'getToFile').length, 1);
     assert.match(files().join(), /^[^,.]*$/);
-    // A partly downloaded layer that is left after a crash is discarded.
+    // Check that a restart after a crash discards a partly downloaded layer.
     await start('c', { piecesFromBytes: 1_000_000 });
     assert.deepEqual(await page(5), blocks[5]);
     await node.abandon();

@@ -43,8 +43,8 @@ export interface RemoteOptions {
   readonly generations: Pick<Generations, 'isLatest'>;
   readonly generation: number;
   /**
-   * The first pageserver generation of the unbroken series that has used this data directory. No pageserver has run on
-   * another disk since then, so no other disk has newer data (generation.ts).
+   * Every pageserver from this generation on has used this data directory. No other disk can therefore have data that
+   * is newer than this generation (generation.ts).
    */
   readonly since: number;
   readonly log: Logger;
@@ -187,8 +187,8 @@ export class Remote implements Remotes {
   }
 
   /**
-   * Records that the object store has nothing of a newly created timeline. Call before any other method for that
-   * timeline.
+   * Tells the uploader that the timeline was just created, so that no earlier index of it is looked for in the object
+   * store. Call this before any other method for that timeline.
    */
   created(timeline: UploadedTimeline): void {
     this.#of(timeline).markNew();
@@ -217,9 +217,9 @@ export class Remote implements Remotes {
   }
 
   /**
-   * Ensures that the timeline's newest index in the object store was written from this pageserver's disk, by uploading
-   * an index if necessary. A later pageserver then continues from this disk's version of the timeline. Rejects in the
-   * same cases as `stored`.
+   * Ensures that a later pageserver will continue from this disk's version of the timeline. If the timeline's newest
+   * index in the object store came from a pageserver with another disk, uploads a new index. Rejects if that upload
+   * keeps failing.
    */
   async owned(timeline: UploadedTimeline): Promise<void> {
     const upload = this.#of(timeline);
@@ -450,7 +450,7 @@ export class Remote implements Remotes {
         return !isOver;
       });
       if (this.#isStale) return;
-      // Back off before this timeline is queued again. Other timelines may still succeed.
+      // Wait before retrying this timeline's failed upload. Uploads of other timelines can still succeed meanwhile.
       await this.#pause(Math.min(RETRY_DELAY_MAX_MS, this.#retryDelayMs * 2 ** Math.min(4, this.#failureCount - 1)));
       if (this.#stop.signal.aborted || this.#deleting.has(upload)) {
         for (const { reject } of left) reject(this.#unavailable(error));
@@ -498,7 +498,8 @@ export class Remote implements Remotes {
     else {
       known.lsn = Math.max(known.lsn, more.lsn);
       known.oldestLsn = Math.max(known.oldestLsn, more.oldestLsn);
-      // Object deletions that do not fit in the queue are dropped. Their objects become orphans, which scrub finds.
+      // Limit the object deletions that wait for the control plane to confirm the generation, and drop any beyond the
+      // limit. The undeleted objects become orphans, which scrub finds.
       known.deletions.push(...more.deletions.slice(0, Math.max(0, UNCONFIRMED_DELETIONS_MAX - known.deletions.length)));
     }
     if (this.#isConfirmationWanted) this.#confirming.start();

@@ -21,7 +21,7 @@ import type { UploadedTimeline } from './timeline-upload.ts';
 
 export interface RestoreOptions {
   readonly remote: Remote;
-  /** Rebuilds a layer from WAL. */
+  /** The function that rebuilds a layer from WAL. */
   readonly repair: Repair;
   readonly log: Logger;
 }

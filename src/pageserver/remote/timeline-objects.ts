@@ -37,8 +37,8 @@ export interface TimelineObjects {
 }
 
 /**
- * The age before an unreferenced layer of the latest generation counts as an orphan. Until then, an upcoming index may
- * reference it.
+ * A layer object that the latest pageserver generation uploaded, but that no index references, counts as an orphan only
+ * at this age. A younger object might still be referenced by an index that is about to be uploaded.
  */
 export const ORPHAN_AGE_MS = 24 * 60 * 60_000;
 /** How long a tombstone is retained, to supersede any index that a stale pageserver may still write. */

@@ -116,7 +116,10 @@ export class TimelineUpload {
   #unresolved: { readonly index: RemoteIndex; readonly of: TimelineIndex } | undefined;
   /** Older index objects, to be deleted after the timeline's next upload. */
   #olderIndexes: string[] = [];
-  /** Objects that were replaced by a new upload, to be deleted once no index references them. */
+  /**
+   * The names of layer objects whose layer has to be uploaded again under a new name. They are deleted once no timeline
+   * index references them.
+   */
   #replaced: string[] = [];
   /** All uploaded layers by file name, including those that no index references yet. */
   readonly #layers = new Map<string, RemoteLayer>();
@@ -134,14 +137,17 @@ export class TimelineUpload {
     this.#isLoaded = true;
   }
 
-  /** True unless the timeline's newest index in the object store was written by a pageserver with another disk. */
+  /**
+   * False if the timeline's newest index in the object store was written by a pageserver with another disk. True
+   * otherwise, including when there is no index.
+   */
   get isOwn(): boolean {
     return this.#stored === undefined || this.#stored.generation >= this.#options.since;
   }
 
   /**
-   * Returns the names of the timeline's objects that must not be deleted: its newest index in the object store, the
-   * layers that this index lists, and uploaded layers that the next index may list.
+   * Returns the names of the timeline's objects that must not be deleted. These are its newest index in the object
+   * store, the layers that this index lists, and uploaded layers that the next index might list.
    */
   neededObjects(): ReadonlySet<string> {
     const { index } = this.timeline;
@@ -171,7 +177,7 @@ export class TimelineUpload {
     return this.isStored(layer) ? this.#layers.get(layerFileName(layer)) : undefined;
   }
 
-  /** Returns true if the layer is listed in the timeline's newest index that is known to be in the object store. */
+  /** Returns true if the layer is listed in the last timeline index that is known to have reached the object store. */
   isStored(layer: LayerDescription): boolean {
     const uploaded = this.#layers.get(layerFileName(layer));
     return uploaded !== undefined && this.#storedLayers.has(uploaded);
@@ -274,9 +280,9 @@ export class TimelineUpload {
   /**
    * Returns the result of the timeline's last upload, or undefined if there was none.
    *
-   * The safekeepers delete old WAL only after an upload, once the control plane has confirmed that this pageserver's
-   * generation is still the latest. A timeline may need no new upload after startup. This earlier result is then
-   * confirmed instead, so that its old WAL can still be deleted.
+   * This lets the safekeepers delete old WAL of a timeline that needs no new upload after startup. WAL is released only
+   * when the control plane confirms, for some upload, that this pageserver's generation is still the latest. The last
+   * upload's result is submitted for that confirmation in place of a new one.
    */
   get storedPass(): Pass | undefined {
     return this.#stored === undefined ? undefined : passOf(this.#stored, []);

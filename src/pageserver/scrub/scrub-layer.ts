@@ -103,7 +103,7 @@ class LayerCheck {
     if (footer.timelineId !== this.#timelineId) this.#add(offset, `it belongs to timeline ${footer.timelineId}`);
   }
 
-  /** Checks that the blocks fill the file from the header to the index, without gaps. */
+  /** Checks that the layer file's blocks cover all bytes between its header and its index, without gaps. */
   #checkPlaces({ indexOffset }: LayerFooter, index: LayerIndex): void {
     const places: (readonly [offset: number, length: number])[] = [];
     for (const section of [index.history, index.newest]) {
@@ -243,8 +243,8 @@ class ValueBlocks {
   }
 
   /**
-   * Records that a key block could not be read. Its values are skipped, so the next value is not required to start
-   * where the last checked value ended.
+   * Records that scrub could not read a key block of the layer file, and so skips the values that it lists. Scrub
+   * normally checks that each value starts where the previous one ended. That check is suspended for the next value.
    */
   lost(): void {
     this.#isLost = true;
@@ -277,7 +277,10 @@ class ValueBlocks {
     return wrong;
   }
 
-  /** Verifies the layer file's remaining value blocks. Returns true if no key references some of their bytes. */
+  /**
+   * Verifies the value blocks that are left after all keys of this section of the layer file have been checked. Returns
+   * true if they contain bytes that no key references.
+   */
   async rest(): Promise<boolean> {
     let hasRest = this.#content !== undefined && this.#at !== this.#content.length;
     while (this.#number + 1 < this.#index.valueBlockOffsets.length) {

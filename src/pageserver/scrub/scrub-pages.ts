@@ -82,7 +82,10 @@ export class StoredPages {
     });
   }
 
-  /** Returns the timeline's non-relation files and fork sizes. Fails in the same ways as `read`. */
+  /**
+   * Returns the timeline's non-relation files and fork sizes at `lsn`. Returns undefined if a needed layer is not on
+   * this disk, and throws if a layer is corrupt or redo fails.
+   */
   files(lsn: Lsn): Promise<Files | undefined> {
     return this.#readWhole((versions) => {
       const getImage = (key: Key, at: Lsn): Buffer | undefined => this.#reader.read(this.#lineage, key, at, versions);

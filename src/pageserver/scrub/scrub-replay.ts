@@ -63,7 +63,10 @@ interface Sampled {
   page: Buffer;
   isFromWalAlone: boolean;
   changes: number;
-  /** A copy of the page after one randomly chosen record (reservoir sampling). */
+  /**
+   * A copy of the page as it was after one of its WAL records, which scrub compares with the stored page at that LSN.
+   * The record is chosen at random by reservoir sampling.
+   */
   picked: { readonly lsn: Lsn; readonly page: Buffer } | undefined;
   lastLsn: Lsn;
   /** The reason why the page could not be replayed, if any. */
@@ -103,7 +106,10 @@ class PageReplay {
   readonly #options: ReplayOptions;
   readonly #version: PgVersion;
   readonly #sampled = new Map<string, Sampled>();
-  /** Scrub samples the pages with the lowest hashes. This is the highest hash in the sample once the sample is full. */
+  /**
+   * A page joins scrub's sample only if its hash is below this limit. The limit is infinite until the sample is full,
+   * and is then the highest hash in the sample.
+   */
   #limit = Infinity;
   readonly #random: () => number;
   /**
@@ -111,7 +117,10 @@ class PageReplay {
    * on, the pages stored before the replayed range no longer apply. An entry for a database covers all its pages.
    */
   readonly #cut = new Map<string, number>();
-  /** The databases created by FILE_COPY, whose pages are not in the WAL. */
+  /**
+   * The databases that the replayed WAL created with STRATEGY FILE_COPY. Scrub cannot rebuild their pages, because the
+   * WAL does not contain them.
+   */
   readonly #copied = new Set<string>();
 
   constructor(options: ReplayOptions) {
@@ -220,7 +229,10 @@ class PageReplay {
     }
   }
 
-  /** Marks a page as dropped. If it is written again, it starts as zeros. */
+  /**
+   * Marks a page in scrub's sample as dropped. If a later WAL record writes the page again, replay starts from a page
+   * of zeros.
+   */
   #forget(sampled: Sampled): void {
     sampled.page = Buffer.alloc(BLOCK_SIZE);
     sampled.isGone = true;

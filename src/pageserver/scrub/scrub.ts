@@ -51,7 +51,10 @@ export interface ScrubOptions {
   /** The directory into which objects are downloaded for verification. */
   readonly scratchDirectory: string;
   readonly isWanted: (timelineId: string) => boolean;
-  /** The timelines that must exist. If one of them has lost its index, its layers are not treated as orphans. */
+  /**
+   * The timelines that are known to exist. If such a timeline's index is missing, scrub does not treat its layers as
+   * orphans.
+   */
   readonly known?: ReadonlySet<string>;
   /** Restricts the scrub to this project's objects, and to the local directories of the timelines listed in `known`. */
   readonly tenantId?: string;
@@ -291,8 +294,8 @@ class Scrub {
   }
 
   /**
-   * Verifies the objects that the index references. Returns false if a newer index has appeared, so that the check must
-   * be repeated.
+   * Verifies the layer objects that a timeline's index in the object store references. Returns false if a newer index
+   * has appeared meanwhile, in which case the caller must repeat the check.
    */
   async #remoteLayers(
     store: ObjectStore,

@@ -32,8 +32,8 @@ const CHANGED_BLOCKS_MIN = 1024;
 /** The most changed blocks (256 MB) to list, which bounds the time that a wake spends on the list. */
 const CHANGED_BLOCKS_MAX = 32_768;
 /**
- * A new base (shared page cache) may be created at a branch point up to this many WAL bytes before the compute's start
- * LSN, so that branches that start near that point can share it.
+ * How far to look back from a compute's start LSN, in WAL bytes, for a branch point at which to create a new base
+ * (shared page cache). A base at a branch point can be shared by all branches that start near it.
  */
 const LOOK_BACK_BYTES = 8 * 1024 * 1024;
 
@@ -65,9 +65,10 @@ export async function chooseBase(
   const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
-    // A base (shared page cache) has space only for the relation data of the first compute that uses it. If this branch
-    // has dropped much data since the earlier LSN, a base at that LSN would have no space for the dropped data, which
-    // other branches still need. In that case, create the base at this compute's own LSN instead.
+    // Create the base (shared page cache) at the earlier branch point only if the database was not much larger there. A
+    // base is sized for the relation data of the first compute that uses it. If this branch has since dropped much
+    // data, the base would have no space for that data, which other branches still need. The base is then created at
+    // this compute's own LSN.
     if (
       changed !== undefined &&
       (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
@@ -79,9 +80,9 @@ export async function chooseBase(
 }
 
 /**
- * Returns the identity of a base (shared page cache) at `lsn`. Two different histories can reach the same LSN, so the
- * identity has a `stamp`, which is a hash that includes the checkpoint state. The checkpoint states of such histories
- * differ, because every compute start writes a checkpoint with the current time.
+ * Returns the identity of a base (shared page cache) at `lsn`. The LSN alone is not enough, because two different
+ * histories can reach the same LSN. The identity therefore includes `stamp`, a hash that covers the checkpoint state.
+ * That state differs between histories, because every compute start writes a checkpoint with the current time.
  */
 function pointAt(timeline: Timeline, lsn: Lsn): BasePoint {
   const owner = ownerOf(timeline, lsn);

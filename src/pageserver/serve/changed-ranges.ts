@@ -41,8 +41,8 @@ export class ChangedRanges {
   #bytes = 0;
 
   /**
-   * Returns the changed blocks, or undefined if there are more than `blocksMax`, the scan is too long, or history is
-   * missing.
+   * Returns the blocks that changed between `fromLsn` and `toLsn`. Returns undefined if more than `blocksMax` blocks
+   * changed, if the search would read too much of the layer files, or if that history is no longer retained.
    */
   async between(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, blocksMax: number): Promise<Uint32Array | undefined> {
     const budget = { keys: blocksMax, keyBlocks: KEY_BLOCKS_MAX };

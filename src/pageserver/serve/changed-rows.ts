@@ -23,9 +23,9 @@ import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 
 /**
- * The row diff reports a whole page instead of individual rows if more than this fraction of the page's rows have
- * changed, and more than `FEW_PLACES` rows. The threshold is high because every row of a reported page is read, and
- * reading an unchanged row costs more than listing a changed one.
+ * Thresholds at which the row diff reports a whole page instead of its changed rows. More than the fraction
+ * `PLACES_PART` of the page's rows must have changed, and more than `FEW_PLACES` rows. The fraction is high because
+ * every row of a reported page is then read. Reading an unchanged row costs more than listing a changed one.
  */
 const PLACES_PART = 3 / 4;
 const FEW_PLACES = 4;

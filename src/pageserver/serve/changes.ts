@@ -45,8 +45,9 @@ export interface ForkChanges {
    */
   readonly ranges: readonly BlockRange[];
   /**
-   * The fork's size in blocks at the start and the end of the scanned LSN range, each undefined if the fork does not
-   * exist there. Omitted if the size was not set in that range.
+   * The fork's size in blocks, at the start (`before`) and at the end (`after`) of the scanned LSN range. A size is
+   * undefined if the fork does not exist at that LSN. The whole field is absent if no WAL record in the range set the
+   * size.
    */
   readonly size?: { readonly before: number | undefined; readonly after: number | undefined };
   /**
@@ -207,8 +208,8 @@ export class ChangeScan {
   }
 
   /**
-   * Adds the relation fork's changed blocks below block `end` to `ranges`, up to the limit on ranges per result.
-   * Returns true if more remain.
+   * Appends to `ranges` the changed blocks of a relation fork, ignoring block numbers from `end` on. Stops when
+   * `ranges` has as many ranges as one scan result can hold. Returns true if the fork has more changed blocks.
    */
   async #collect(fork: RelationFork, end: number, ranges: BlockRange[]): Promise<boolean> {
     const blocks = this.#blocks;
@@ -269,7 +270,10 @@ function windowsOf(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Window[] {
   return windows;
 }
 
-/** Returns the timeline in the ancestry that stores the state at `lsn`. At a branch point, that is the ancestor. */
+/**
+ * Returns the timeline that stores the state at `lsn`: either `timeline` itself or one of its ancestors. The state
+ * exactly at a branch point belongs to the parent, not to the child.
+ */
 export function ownerOf(timeline: Timeline, lsn: Lsn): Timeline {
   let owner = timeline;
   while (owner.ancestor !== undefined && lsn <= owner.branchLsn) owner = owner.ancestor;
@@ -353,7 +357,8 @@ class ChangedKeys {
   /** The key iterators, one per layer, that are still searching for their next changed key. */
   #searching: Iterator<Key | undefined, undefined>[] = [];
   /**
-   * The timelines' sets of layers at the time when the key iterators were created, to detect flushes and compactions.
+   * Identifies the layers that the timelines had when the key iterators were created. A difference from the current
+   * layers reveals a flush or compaction during the scan.
    */
   #version: readonly unknown[] = [];
   #isReady = false;

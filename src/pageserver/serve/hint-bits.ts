@@ -42,8 +42,8 @@ const PD_UPPER = 14;
 const PD_SPECIAL = 16;
 const PD_PRUNE_XID = 20;
 /**
- * A heap page's `pd_special` and `pd_pagesize_version`, as one word. Unlike indexes and sequences, heaps have no
- * special space.
+ * The value by which heap pages are recognised: their `pd_special` and `pd_pagesize_version` fields, read as one 32-bit
+ * word. Index and sequence pages have another value, because they have special space.
  */
 const HEAP_LAYOUT = BLOCK_SIZE | ((BLOCK_SIZE | 4) << 16);
 
@@ -183,7 +183,10 @@ function outcomesAt(timeline: HintSource, { lsn, hints }: PageRange): Outcomes {
 class Outcomes {
   readonly #cacheKey = ++outcomesCount * CLOG_PAGES;
   readonly #lsn: number;
-  /** The XIDs that may get hints are the `#xidCount` XIDs from `#firstXid` on, modulo 2^32. */
+  /**
+   * The range of XIDs for which hint bits can be set. It starts at `#firstXid`, has `#xidCount` XIDs, and wraps around
+   * at 2^32.
+   */
   readonly #firstXid: number = 0;
   readonly #xidCount: number = 0;
   #pageNumber = -1;
@@ -201,8 +204,8 @@ class Outcomes {
   }
 
   /**
-   * Call before setting the hint bits of each heap page. Each heap page may read at most one clog page that is not
-   * cached, and XIDs on other uncached pages get no hint. Without this limit, a table whose XIDs do not fit in the clog
+   * Call before setting the hint bits of each heap page. It allows one read of an uncached clog page for that heap
+   * page. XIDs that would need further reads get no hint. Without this limit, a table whose XIDs do not fit in the clog
    * cache would be very slow to read.
    */
   beginPage(): void {

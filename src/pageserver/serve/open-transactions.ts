@@ -18,9 +18,9 @@ import { ownerOf } from './changes.ts';
 const PRECISION_BYTES = 64 * 1024;
 
 /**
- * Returns an LSN at or before `lsn` that precedes all writes of the transactions that are open at `lsn` and may commit
- * later in this timeline. Throws `history-gone` if that LSN is no longer retained, or if a prepared transaction is
- * older than the branch.
+ * Finds the transactions that are open at `lsn` and could still commit in this timeline, and returns an LSN that
+ * precedes all their writes. The result is at most `lsn`. Throws `history-gone` if that LSN is no longer retained, or
+ * if a prepared transaction is older than the branch.
  */
 export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   const owner = ownerOf(timeline, lsn);
@@ -30,8 +30,8 @@ export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   if (prepared.length === 0 && beginsAt(timeline, lsn)) return lsn;
   const state = stateAt(owner, lsn);
   if (prepared.length === 0 && state.shutdownLsn === lsn) return lsn;
-  // Bound the search for the start of the open transactions. They began after the timeline's branch point. Unless one
-  // is prepared, they also began after the last shutdown.
+  // Find a lower bound for the LSN at which the open transactions began. They began after the timeline's branch point.
+  // If none of them is a prepared transaction, they also began after the last shutdown.
   const startLsn = Math.max(owner.index.startLsn, prepared.length === 0 ? state.shutdownLsn : 0);
   const { oldestActiveXid, nextXid } = state.checkPoint;
   const open = oldestActiveXid === 0 ? prepared : [...prepared, fullXid(oldestActiveXid, nextXid)];

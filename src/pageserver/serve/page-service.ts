@@ -57,7 +57,10 @@ export interface PageServiceOptions {
   readonly isInCluster?: boolean;
   /** How long a request waits for its LSN to be ingested. */
   readonly waitLsnTimeoutMs?: number;
-  /** Restores a corrupt or missing layer. If absent, such a layer fails the read immediately. */
+  /**
+   * The function that restores a corrupt or missing layer. Without this option, a read that needs such a layer fails
+   * immediately.
+   */
   readonly repair?: Repair;
   /** Worker threads for scans. If absent, the main thread builds all pages. */
   readonly threads?: PageThreads;
@@ -74,13 +77,13 @@ const HELLO_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
 const WAIT_LSN_TIMEOUT_MS = 60_000;
 const SLICE_MS = 5;
-/** The number of pages in one piece of a large response, about half a millisecond of work. */
+/** The page service builds a large response in pieces of this many pages. One piece takes about half a millisecond. */
 const PIECE_PAGES = 16;
 /** The most page requests of one connection that worker threads may work on at once. */
 const STARTED_READS_MAX = 4;
 /** The limit on buffered, unanswered requests, beyond which the socket is paused. */
 const PENDING_BYTES_MAX = 64 * 1024;
-/** The limit on responses that the client has not read yet, beyond which no more are built. */
+/** Once this many response bytes are waiting for the client to read them, the connection builds no more responses. */
 const UNSENT_BYTES_MAX = 8 * 1024 * 1024;
 
 const readTimes = histograms(
@@ -228,7 +231,10 @@ class PageConnection {
     );
   }
 
-  /** Passes the leading requests in the input buffer to worker threads, if they belong to a large sequential read. */
+  /**
+   * Hands buffered page requests to worker threads, oldest first. Stops at the first request that is not part of a
+   * large sequential read.
+   */
   #startReads(timeline: Timeline): void {
     const { threads } = this.#options;
     if (threads === undefined) return;
@@ -350,7 +356,10 @@ class PageConnection {
     this.#countRead();
   }
 
-  /** Answers the request. If a layer is corrupt or absent, returns that error instead of answering. */
+  /**
+   * Sends the requested pages to the compute. If a layer is corrupt or missing, sends nothing and returns the
+   * LayerCorruptError, so that the caller can have the layer restored.
+   */
   #answer(timeline: Timeline, request: PageRequest): LayerCorruptError | undefined {
     const { lsn, blk, count } = request;
     try {

@@ -41,11 +41,14 @@ interface Thread {
   readonly waiting: ((result: PageJobResult | undefined) => void)[];
 }
 
-/** The most worker threads. The main thread cannot plan and send pages fast enough to keep more of them busy. */
+/**
+ * The maximum number of worker threads that build pages. The main thread cannot plan and send pages fast enough to keep
+ * more threads busy.
+ */
 const THREADS_MAX = 4;
 /**
- * The fewest CPU cores for which worker threads are used. Threads cost a third more CPU time per page. With fewer
- * cores, Postgres needs that time, and scans become slower.
+ * Worker threads are used only on machines with at least this many CPU cores. Building a page in a worker thread takes
+ * a third more CPU time. On a smaller machine, that time is taken from Postgres, and scans become slower.
  */
 const CORES_MIN = 4;
 const PLAN_BYTES = 128 * 1024;

@@ -56,8 +56,8 @@ const REPAIR_TIMEOUT_MS = 30 * 60_000;
 /** How long a failed repair is remembered before the layer is tried again. */
 const FAILURE_CACHE_MS = 60_000;
 /**
- * The shorter retry delay after a transient failure of the object store, a safekeeper or the disk. The timeline's
- * ingest may be waiting for the next attempt.
+ * How long to wait before retrying a layer repair after a transient failure of the object store, a safekeeper or the
+ * disk. The delay is short because the timeline's ingest might be waiting for the repair.
  */
 const TRANSIENT_FAILURE_CACHE_MS = 1_000;
 
@@ -66,8 +66,8 @@ export class Repairs {
   /** The repairs that are running or have recently failed, by file. */
   readonly #repairs = new Map<string, Promise<void>>();
   /**
-   * The total WAL bytes that all layer rebuilds have ingested, which shows whether they are making progress. The
-   * counter is shared because a rebuild that waits for another one makes no progress of its own.
+   * The total WAL bytes that all layer rebuilds have ingested. Growth of this counter shows that rebuilding is making
+   * progress. All rebuilds share it, so that a rebuild that is waiting for another one does not look stalled.
    */
   #rebuiltWalBytes = 0;
 
@@ -101,7 +101,10 @@ export class Repairs {
     for (const file of this.#repairs.keys()) if (dirname(file) === directory) this.#repairs.delete(file);
   }
 
-  /** Like `repair`, but uses only the object store and always downloads the whole layer. */
+  /**
+   * Restores a corrupt or missing layer by downloading the whole layer from the object store. Unlike `repair`, it never
+   * rebuilds the layer from WAL.
+   */
   async fetch(damage: LayerCorruptError): Promise<void> {
     const timeline = this.#options.timelines.get(basename(dirname(damage.file)));
     if (!(await this.#fetch(timeline, damage, fetchWhole))) throw damage;

@@ -1,7 +1,8 @@
 /**
- * The clog and multixact pages that Postgres reads at startup. These are the pages of the next IDs, whose remainder it
- * zeroes (TrimCLOG in clog.c, TrimMultiXact in multixact.c). Postgres assumes that such a page exists unless the next
- * ID is its first, because it creates a page when it assigns that first ID.
+ * Ensures that a basebackup has the clog and multixact pages that Postgres reads at startup. Postgres reads the page
+ * that will hold the next ID, and zeroes it from that ID on (TrimCLOG in clog.c, TrimMultiXact in multixact.c). It
+ * creates each page when it assigns the page's first ID. It therefore assumes that the page exists, unless the next ID
+ * is the first on the page.
  *
  * A wraparound breaks this assumption: XIDs continue at 3 and multixacts at 1, on a page that was never created. A
  * stock Postgres that stops at that point cannot restart. Any missing pages are therefore added to the basebackup as

@@ -49,8 +49,8 @@ export class StorageSizes {
   }
 
   /**
-   * Returns the total of relation blocks at an LSN. It is iterative, because a timeline can have thousands of
-   * ancestors.
+   * Returns the timeline's total number of relation blocks at an LSN. Walks the ancestors in a loop rather than
+   * recursively, because a timeline can have thousands of them.
    */
   async #blocksAt(timeline: Timeline, atLsn: Lsn): Promise<number> {
     const path: { timeline: Timeline; lsn: Lsn }[] = [];

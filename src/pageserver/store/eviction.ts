@@ -107,7 +107,8 @@ export class Eviction {
       }
       layer.isShared = statSync(layer.path).nlink > 1;
       if (layer.isShared) return true;
-      // The object store may have lost this layer, which would make the local file the last copy.
+      // Check that the object store still has the layer before evicting it. If the store has lost it, the local file is
+      // the last copy.
       if (!(await remote.isThere(timeline, layer.description))) {
         await this.#options.restore(timeline);
         return false;

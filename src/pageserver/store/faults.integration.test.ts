@@ -68,8 +68,9 @@ class Writer {
   }
 
   /**
-   * Waits until the writer process has reported no new durable LSN for `ms` milliseconds. The wait is needed because
-   * the process may still report one more flush, and some of its earlier output may not have been read yet.
+   * Waits until the child process that writes timelines has reported no new durable LSN for `ms` milliseconds. Reports
+   * do not stop immediately after a disk fault: one more flush can still be reported, and earlier output can still be
+   * unread.
    */
   async confirmsNothingFor(ms: number): Promise<void> {
     let known = this.confirmedLsn;

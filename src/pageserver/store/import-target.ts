@@ -1,6 +1,7 @@
 /**
- * Writes the state of a cluster at one LSN to layers, with keys in rising order. An import gets image layers that
- * together cover all keys. A major upgrade gets delta layers, so that the keys that it leaves out are inherited.
+ * Writes an imported Postgres cluster to layer files, all at one LSN. Keys must be added in ascending order. A plain
+ * import writes image layers, which together cover all keys. A major upgrade writes delta layers instead, so that the
+ * new timeline inherits every unwritten key from its ancestor.
  */
 
 import { ALL_KEYS, nextKey } from '../key.ts';

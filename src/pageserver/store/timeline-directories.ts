@@ -12,7 +12,10 @@ import { CACHED_INDEX_NAME } from '../remote/cached-index.ts';
 import { decodeTimelineIndex, TIMELINE_INDEX_NAME } from '../timeline/timeline-index.ts';
 import type { TimelineIndex } from '../timeline/timeline-index.ts';
 
-/** The suffix of the directory of the temporary timeline in which a repair rebuilds layers (repair.ts). */
+/**
+ * A layer repair rebuilds layers in a temporary timeline (repair.ts). The name of that timeline's directory ends in
+ * this suffix.
+ */
 export const SHADOW_SUFFIX = '.repair';
 const ID = /^[0-9a-f]{32}$/;
 

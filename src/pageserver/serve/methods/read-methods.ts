@@ -30,8 +30,8 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
         const { checkPoint, checkpointLsn, shutdownLsn } = decodeCheckpointState(bytes);
         // A checkpoint before the timeline's start is in an ancestor's WAL, and a standby cannot start from it.
         if (checkpointLsn < startLsn) return null;
-        // A shutdown checkpoint changes no data, so a standby can start from the state at its end. For an online
-        // checkpoint, the standby starts from the redo LSN.
+        // Choose the LSN of the standby's starting state. For a shutdown checkpoint, use the end of the checkpoint
+        // record, which changes no data. For an online checkpoint, use its redo LSN.
         const lsn = shutdownLsn > 0 ? shutdownLsn : resolveRecord(new Indexed(timeline), checkPoint.redo).endLsn;
         // Check that the standby's starting state and the WAL from the redo LSN are both retained. WAL is retained from
         // the start of the segment that contains the timeline's oldest readable LSN.

@@ -83,7 +83,7 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
     }: TimelineParams & { file: string; offset: number }): Promise<RpcReply> {
       const layers = [...timelines.get(timelineId).layerMap.all()];
       const layer = layers.find(({ path }) => basename(path) === basename(file));
-      if (layer === undefined) return { result: {} }; // The timeline still uses the layer, so repair it.
+      if (layer === undefined) return { result: {} };
       await timelines.repair(new LayerCorruptError(layer.path, offset, 'detected by scrub'));
       return { result: {} };
     },
