@@ -271,7 +271,7 @@ test('a transaction prepared in the previous xid epoch can still be committed', 
   assert.equal(timeline.get(key), undefined);
 });
 
-test('a new Ingest retains the record boundaries that the previous one indexed', () => {
+test('record boundaries already in the WAL index survive a restart of ingest', () => {
   writePages(1, [0]);
   assert.equal(ingest.indexTail?.ends.length, 1);
   timeline.beforeFlush?.();

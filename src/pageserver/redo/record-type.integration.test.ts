@@ -47,7 +47,7 @@ for (const version of PG_VERSIONS) {
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`a workload emits each WAL record type that changes no page, and all are known${where}`, async () => {
+  test(`every WAL record type that changes no page is generated and recognised${where}`, async () => {
     using wal = await recordWal(otherWorkload, { pgBinDir });
     const report = await verifyWal(await openWalDirectory(wal.directory));
     const types = new Set(report.types.map(({ rmgr, type }) => `${rmgr}/${type}`));

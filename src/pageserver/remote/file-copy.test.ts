@@ -123,7 +123,7 @@ describe('CREATE DATABASE with FILE_COPY works even if layers are evicted or los
     await assertCopied();
   });
 
-  test('lost layers of a database made by FILE_COPY are rebuilt from WAL and its source', async () => {
+  test('lost layers of a FILE_COPY database are rebuilt from WAL and the source database', async () => {
     const ingest = new Ingest(timeline);
     await ingest.prepare(record);
     ingest.ingest(record);

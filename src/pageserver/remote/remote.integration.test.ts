@@ -408,7 +408,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     assert.deepEqual(await third.scan(id(2), ALL_KEYS, branchLsn), model.scan(ALL_KEYS, branchLsn));
   });
 
-  test('no object is an orphan until a pageserver on a new disk has uploaded its own index', async () => {
+  test('after a move to a new disk, no object counts as an orphan until a new index is uploaded', async () => {
     write(node, 300);
     await node.timelines.get(id(1)).flush();
     assert(await node.remote.settled());
@@ -554,7 +554,7 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await assertRight(node);
   });
 
-  test('an object is deleted even if queued just as the control plane confirms the generation', async () => {
+  test('a deletion queued just as the control plane confirms the generation still runs', async () => {
     await node.close();
     let gate = Promise.withResolvers<void>();
     class HeldStore extends FaultyStore {

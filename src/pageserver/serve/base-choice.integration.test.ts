@@ -99,7 +99,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual(await choose(grandchild, [point]), { point, obsolete: [], changed });
   });
 
-  test("in random branch trees, a shared page cache's stale blocks are exactly those written", async () => {
+  test("in random branch trees, a compute's stale cached blocks are exactly the written ones", async () => {
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
@@ -150,7 +150,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     assert.deepEqual([choice.point.lsn, choice.changed, choice.obsolete], [lsn, [], []]);
   });
 
-  test('a new shared page cache starts at an earlier branch point, for use by sibling branches', async () => {
+  test('a new shared page cache is placed at a recent branch point, so siblings can use it', async () => {
     const older = await branch(2, main);
     write(main, 7, 8);
     const { point, changed } = await choose(await branch(3, main));
