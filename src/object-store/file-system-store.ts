@@ -196,7 +196,8 @@ export class FileSystemStore implements ObjectStore {
       } catch (error) {
         throw await this.#explained(error, what);
       }
-      // A missing directory lists as empty, which is correct only if the store itself is still mounted.
+      // Check that the store is still mounted before returning the listing. A missing directory is listed as empty, so
+      // an unmounted store would otherwise appear to have no objects.
       if (!(await this.#isMounted())) throw this.#absent(what);
       return { objects, next: undefined };
     });
@@ -279,8 +280,8 @@ export class FileSystemStore implements ObjectStore {
         atStep('folder-synced');
       } catch (error) {
         if (!isCrash) await removePartial();
-        // A path that is missing during a put is the source file or the store itself, so it must not be reported as
-        // `not-found`, which means a missing object.
+        // Report a missing path as `rejected`. In a put, the missing path is the source file or the store's directory,
+        // whereas `not-found` is reserved for a missing object.
         const isAbsent = ['ENOENT', 'ENOTDIR', 'EISDIR'].includes(errorCode(error) ?? '');
         if (isAbsent) throw new ObjectStoreError('rejected', `put ${name}: ${messageOf(error)}`, { cause: error });
         throw error;
@@ -311,8 +312,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Creates a directory and its parents. Returns the directories on that path whose creation may not have been fsynced
-   * yet. They can include a directory that already existed, because a concurrent put may have just created it.
+   * Creates a directory and its parents. Returns the directories on that path whose creation still needs an fsync. An
+   * existing directory can be among them, because a concurrent put might have just created it.
    */
   async #makeDirectory(directory: string): Promise<readonly string[]> {
     if (this.#durableDirectories.has(directory)) return [];
@@ -329,8 +330,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Fsyncs `directory` and the parent of each directory in `way`. The fsyncs run concurrently, so one disk flush may
-   * cover them all.
+   * Makes a new object and its newly created directories (`way`) durable. Fsyncs the object's `directory` and the
+   * parent of each new directory. The fsyncs run concurrently, so that one disk flush can cover them all.
    */
   async #makeDurable(directory: string, way: readonly string[]): Promise<void> {
     const above = new Set(way.map((at) => dirname(at)));
@@ -341,8 +342,8 @@ export class FileSystemStore implements ObjectStore {
   }
 
   /**
-   * Makes deletions durable: removes `directory` and its parents while they are empty, then fsyncs the first that
-   * remains.
+   * Makes the deletion of files in `directory` durable. Removes the directory if it is now empty, and likewise each of
+   * its parents. Then fsyncs the nearest directory that still exists.
    */
   async #syncOrRemoveDirectory(directory: string): Promise<void> {
     for (let at = directory; ; at = dirname(at)) {
@@ -427,7 +428,8 @@ async function tryLink(from: string, to: string): Promise<boolean> {
     await link(from, to);
     return true;
   } catch (error) {
-    // The file is on another file system, has too many links or another owner, or hard links are unsupported.
+    // Return false for the errors that mean a hard link is impossible. The file is then on another file system, has too
+    // many links or belongs to another user, or the file system has no hard links.
     if (['EXDEV', 'EPERM', 'EACCES', 'EMLINK', 'ENOTSUP', 'ENOSYS'].includes(errorCode(error) ?? '')) return false;
     throw error;
   }

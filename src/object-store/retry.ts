@@ -104,8 +104,8 @@ export async function retry<T>(
       const leftMs = totalMs - (environment.now() - startMs);
       if (leftMs <= 0) throw outOfTime(what, totalMs, last);
       try {
-        // If the call has no deadline, its attempts have no timeout either. The caller then monitors the progress, and
-        // aborts the call through its signal.
+        // If the caller set an infinite timeout, do not limit the individual attempts either. Such a caller monitors
+        // the progress itself, and aborts the call through its signal.
         const timeoutMs = options.timeoutMs === Infinity ? Infinity : Math.min(policy.attemptTimeoutMs, leftMs);
         const attempted = { signal, timeoutMs };
         return await measured(

@@ -61,7 +61,8 @@ export class S3Connector {
   async run<T>(signal: AbortSignal, request: () => Promise<T>): Promise<T> {
     for (let count = 1; ; count++) {
       const client = this.#client;
-      // Ignore missing credentials here, because the request will fail with the same error.
+      // Note the current credentials, to detect later whether they were rotated. Ignore a failure to load them, because
+      // the request itself then fails and reports it.
       const credentials = await client.config.credentials().catch(() => undefined);
       try {
         return await request();
@@ -106,7 +107,8 @@ function clientConfig(options: S3ConnectorOptions): S3ClientConfig {
     credentialDefaultProvider: (init: object) => defaultProvider({ ...init, ignoreCache: true }),
     profile: options.profile,
     maxAttempts: 1,
-    // We send checksums in headers ourselves. The SDK would append its own as a trailer after the body.
+    // Turn off the SDK's automatic checksums, which it would append as a trailer after the body. Strata sends its own
+    // checksums in headers instead.
     requestChecksumCalculation: 'WHEN_REQUIRED',
     responseChecksumValidation: 'WHEN_REQUIRED',
     requestHandler: {
@@ -125,7 +127,7 @@ function connect(config: S3ClientConfig): S3Client {
 }
 
 function regionOf(client: S3Client): Promise<string | undefined> {
-  // Return undefined if no region is configured, because the AWS SDK then rejects.
+  // The AWS SDK rejects this promise if no region is configured. Return undefined in that case.
   return client.config.region().catch(() => undefined);
 }
 

@@ -50,8 +50,8 @@ export function kindOfS3Error(code: string, httpStatus: number): ObjectErrorKind
 }
 
 /**
- * Converts an error of the S3 client to an `ObjectStoreError`. Errors that do not come from the server are mostly
- * network errors, including truncated responses, or credential errors.
+ * Converts an error from the S3 client to an `ObjectStoreError`. It handles the server's error responses, and also
+ * errors raised on the client side, which are mostly network failures, truncated responses or missing credentials.
  */
 export function toObjectError(error: unknown, what: string): unknown {
   if (error instanceof ObjectStoreError) return error;

@@ -49,8 +49,8 @@ const UPLOAD_ATTEMPTS = 3;
 const ABORT_TIMEOUT_MS = 10_000;
 
 /**
- * Uploads the file as an S3 multipart upload. Starts over if the server reports that the upload does not exist before
- * it has confirmed the upload's completion.
+ * Uploads the file as an S3 multipart upload. If the server forgets the upload before it is completed, starts again
+ * from the first part, for up to `UPLOAD_ATTEMPTS` attempts.
  */
 export async function uploadInParts(connection: S3Connection, upload: Upload): Promise<void> {
   for (let attempt = 1; ; attempt++) {
@@ -70,8 +70,9 @@ export async function abortStaleUploads(
 ): Promise<number> {
   const { prefix } = connection;
   let uploads = await listUploads(connection, prefix, signal);
-  // When listing multipart uploads, MinIO treats the prefix as an exact name, so repeat an empty listing without the
-  // prefix. Other servers may deny that request, in which case the empty listing was correct.
+  // If no multipart uploads were found under the prefix, list them again without it, because MinIO treats the prefix as
+  // an exact name. Other servers can deny a listing without a prefix. On those servers, the first, empty result was
+  // correct.
   if (uploads.length === 0) {
     uploads = await listUploads(connection, undefined, signal).catch((error: unknown) => {
       if (isObjectError(error, 'denied')) return [];
@@ -220,7 +221,8 @@ async function complete(
     });
   } catch (error) {
     if (attempts === 1 || !isUploadGone(error) || upload.checksums !== 'crc32') throw error;
-    // An earlier attempt may have completed the upload and lost its response.
+    // The server no longer knows the multipart upload. An earlier attempt might have completed it and lost the
+    // response, so check whether the object exists with the expected size and checksum.
     const info = await upload.head().catch(() => undefined);
     if (info?.sizeBytes !== upload.sizeBytes || info.crc32 !== wholeCrc32) throw error;
   }

@@ -104,7 +104,7 @@ describe('the S3 store rejects HTTP responses that are not valid S3 responses', 
         await rejectsWith(store.put('new', Buffer.from('x')), 'transient');
         await rejectsWith(store.delete('there'), 'transient');
       }
-      // If the bad response occurs only once, the retry succeeds.
+      // Check that each call succeeds on retry if the server sends the bad response only once.
       for (const call of [
         () => store.list(''),
         () => store.get('there'),

@@ -14,8 +14,8 @@
 import type { S3Client } from '@aws-sdk/client-s3';
 
 /**
- * How the name of the XML root element in an S3 response must begin, by SDK command. Only the beginning is checked,
- * because the names end in `Result` on AWS and in `Output` on some other servers.
+ * For each SDK command, the expected prefix of the name of the XML root element in its S3 response. Only a prefix is
+ * checked, because the names end in `Result` on AWS and in `Output` on some other servers.
  */
 const ROOT_OF: Readonly<Record<string, string>> = {
   ListObjectsV2Command: 'ListBucketResult',
@@ -84,23 +84,26 @@ async function validateResponse(command: string, answer: Answer): Promise<void> 
     return;
   }
   const expected = isSuccess ? ROOT_OF[command] : undefined;
-  // An error without a body is classified by its status. The exception is 404, which could falsely report an object as
-  // missing.
+  // Accept an error response without a body, because its HTTP status is enough to classify it. Reject a 404 without a
+  // body, though: it might not come from S3, and would make an existing object look missing.
   const isRight =
     expected === undefined ? text.trim() === '' && statusCode !== 404 : root?.startsWith(expected) === true;
   if (!isRight) throw new InvalidResponseError(answer, described(text));
 }
 
 /**
- * Returns whether the headers indicate a web page. Some S3 servers label every response as HTML, but they also send
- * `x-amz` headers.
+ * Returns true if the response is a web page rather than an S3 response. An HTML content type is not enough, because
+ * some S3 servers label every response as HTML. The response must also lack `x-amz` headers.
  */
 function isPage({ headers }: Answer): boolean {
   const isHtml = headers['content-type']?.startsWith('text/html') === true;
   return isHtml && !Object.keys(headers).some((name) => name.startsWith('x-amz'));
 }
 
-/** Reads the whole body, and puts it back into the response for the client. */
+/**
+ * Returns the response body as text. Reading consumes the body, so it is put back into the response for the AWS SDK to
+ * parse.
+ */
 async function readBody(answer: Answer): Promise<string> {
   const chunks: Uint8Array[] = [];
   let length = 0;

@@ -126,7 +126,8 @@ export class S3Store implements ObjectStore {
   async putFile(name: string, path: string, options: PutOptions = {}): Promise<void> {
     this.#checkPut(name, options);
     const what = `put ${name} (${this.description})`;
-    // Each part has its own timeout. The whole upload has one only if the caller sets it.
+    // A file upload has no overall timeout unless the caller sets one. Each part of a multipart upload still has its
+    // own timeout.
     await withDeadline(what, options, Infinity, async (signal) => {
       await using file = await open(path, 'r').catch((error: unknown) => {
         throw toObjectError(error, what);
@@ -249,8 +250,8 @@ export class S3Store implements ObjectStore {
       // Ceph also returns a continuation token, possibly empty, on the last page.
       const isEnd = !(page.IsTruncated ?? Boolean(next));
       if (isFull || last > after || isEnd) return { objects, next: isFull || !isEnd ? last : undefined };
-      // The S3 listing has more pages, but has returned no name past `after` to resume from yet, so follow the server's
-      // continuation token.
+      // The S3 listing has more pages, but has not yet returned any name that sorts after `after`. The caller would
+      // have no name to resume from, so fetch the next page with the server's continuation token.
       if (!next || next === token) {
         const message = `list ${prefix} (${this.description}): the response is truncated but has no continuation token`;
         throw new ObjectStoreError('transient', message);
@@ -348,8 +349,9 @@ export class S3Store implements ObjectStore {
   }
 
   /**
-   * Requests the stored checksum by setting the header directly. The SDK's own parameter would make the SDK compute the
-   * checksum again, more slowly, and report a mismatch as an untyped error.
+   * Gets an object. In `crc32` mode, it also asks S3 for the object's stored checksum, by setting the request header
+   * directly. With the SDK's own parameter, the SDK would verify the checksum a second time, more slowly, and report a
+   * mismatch as an untyped error.
    */
   async #getWithChecksum(name: string, signal: AbortSignal): Promise<GetObjectCommandOutput> {
     const command = new GetObjectCommand(this.#at(name));
