@@ -95,7 +95,7 @@ describe('retry repeats a failed object store call with backoff, within its limi
     assert.deepEqual(environment.failures.map((failure) => failure.attempt), [1, 2, 3]); // prettier-ignore
   });
 
-  test('corruption is retried once, and permanent errors are not retried', async () => {
+  test('a read of corrupt data is retried once, and a permanent error is never retried', async () => {
     const counts: Record<string, number> = {};
     for (const kind of ['damaged', 'not-found', 'denied', 'exists', 'unsupported', 'rejected'] as const) {
       const failing = retry('x', POLICY, new FakeEnvironment(4), {}, async () => {
