@@ -25,14 +25,14 @@ interface Relation {
   readonly identity: string;
   readonly file: number;
   readonly estimatedRows: number;
-  /** For a partition or a column's sequence, the table that it belongs to. */
+  /** The OID of the owning table, if this relation is a partition or a column's sequence. */
   readonly parentOid: number | null;
   readonly parts: readonly Part[];
 }
 
 interface Part {
   readonly kind: string;
-  /** The attribute number if this describes a column, and otherwise the object's OID. */
+  /** Identifies this part of a relation: the attribute number for a column, and the OID for any other part. */
   readonly id: number;
   readonly name: string;
   readonly hasData: boolean;
@@ -73,7 +73,10 @@ const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kin
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_identify_object(c.tableoid, c.oid, 0)
   WHERE c.oid = ANY ($1) AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S') ORDER BY identity`;
 
-/** Describes the locked objects, omitting parts of other objects such as array types and extension members. */
+/**
+ * Describes the routines, types, schemas and similar objects that the merge has locked. It omits objects that belong to
+ * another object, such as array types and the members of an extension.
+ */
 const OBJECTS = `SELECT concat(catalog, '/', object) AS id, type AS kind, identity,
     COALESCE((SELECT proname FROM pg_proc WHERE oid = object), (SELECT typname FROM pg_type WHERE oid = object)) AS name
   FROM unnest($1::oid[], $2::oid[]) AS locked (catalog, object), pg_identify_object(catalog, object, 0)
