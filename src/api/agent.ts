@@ -142,7 +142,10 @@ export interface ComputeAdmin {
   moveSequences(endpointId: string, steps: number): Promise<void>;
   /** Reads the data needed to authenticate a role from a running compute's catalogs. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
-  /** An opaque list of the pages that a running compute uses most. */
+  /**
+   * Returns an opaque list of the pages that a running compute uses most. Pass it to `prefetch` to warm another
+   * compute's cache.
+   */
   hotPages(endpointId: string): Promise<string | undefined>;
   /** Makes a compute that started with an empty cache fetch another compute's hot pages in the background. */
   prefetch(endpointId: string, hotPages: string): Promise<void>;
@@ -180,9 +183,9 @@ export interface ComputeMerger {
   /** Returns whether a transaction of a running compute has committed. */
   isCommitted(endpointId: string, xid: string): Promise<boolean>;
   /**
-   * Starts both computes, copies the schema of `from` into `to`, and suspends `to`. The Postgres cluster of `to` must
-   * still be an unused copy of the template. Resolves to its roles and databases after the copy. `withData` also copies
-   * rows, large objects, sequence values and subscriptions.
+   * Copies the schema of the compute `from` into the compute `to`, whose Postgres cluster must still be an unused copy
+   * of the template. Starts both computes first, and suspends `to` at the end. Resolves to the roles and databases that
+   * `to` then has. `withData` also copies rows, large objects, sequence values and subscriptions.
    */
   copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean): Promise<ClusterCatalog>;
 }
@@ -245,8 +248,8 @@ export interface UpgradeInventory extends Pick<
    */
   readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
   /**
-   * The role memberships in which the granted role is a project owner. Each is formatted as `MEMBER in OWNER`, with the
-   * names of the two roles.
+   * Lists the Postgres roles that are members of a project owner role. Each entry has the form `MEMBER in OWNER`, with
+   * the names of the two roles.
    */
   readonly membersOfOwners?: readonly string[];
   /**

@@ -29,7 +29,7 @@ export interface BackupAdmin {
   cancel(id: string): Promise<BackupStatus>;
 }
 
-/** The range of LSNs at which a backup may have captured a timeline: from `lsn` to `lastLsn`. */
+/** Bounds the state of a timeline in a backup. The backup captured the timeline at some LSN from `lsn` to `lastLsn`. */
 export interface TimelineRange {
   readonly timelineId: string;
   readonly lsn: Lsn;
@@ -37,8 +37,8 @@ export interface TimelineRange {
 }
 
 /**
- * Runs `work` while shard layout changes and two-phase commit decisions are blocked on the branch whose home shard has
- * the timeline `homeTimelineId`. `work` receives the timeline IDs of the branch's other shards, and may be called more
- * than once. Throws `not-found` for an unknown timeline.
+ * Keeps a sharded branch's shards consistent with each other while `work` runs, by blocking shard layout changes and
+ * two-phase commit decisions. `homeTimelineId` is the timeline of the branch's home shard. `work` receives the timeline
+ * IDs of the other shards, and can be called more than once. Throws `not-found` for an unknown timeline.
  */
 export type HoldShards = <T>(homeTimelineId: string, work: (others: readonly string[]) => Promise<T>) => Promise<T>;

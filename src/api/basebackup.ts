@@ -54,8 +54,8 @@ interface BasebackupPosition {
   readonly prevRecordLsn: Lsn;
   readonly pgVersion: number;
   /**
-   * The contents from which to build a shutdown checkpoint record at `lsn`. Some fields are not updated for `lsn`, and
-   * have the values of the last checkpoint that Postgres wrote: the redo LSN, the Postgres timeline IDs, the time and
+   * The checkpoint data from which to build a shutdown checkpoint record at `lsn`. Four items still have their values
+   * from the last checkpoint that Postgres wrote: the redo LSN, the Postgres timeline IDs, the time and
    * oldestActiveXid.
    */
   readonly checkPoint: CheckPoint;
@@ -127,7 +127,10 @@ export function encodeBasebackup(backup: Basebackup): { header: BasebackupHeader
   return { header, attachment: Buffer.concat([controlFile, table, ...files.map((file) => file.bytes)]) };
 }
 
-/** The result's buffers are views of the attachment. Throws RangeError if the header does not match the attachment. */
+/**
+ * Decodes a basebackup from its JSON header and binary attachment. The result's buffers share memory with the
+ * attachment. Throws RangeError if the header does not match the attachment.
+ */
 export function decodeBasebackup(header: BasebackupHeader, attachment: Buffer): Basebackup {
   const { relationCount, files: fileLengths, decodingFileCount, ...position } = header;
   const tableEnd = CONTROL_FILE_SIZE + relationCount * RELATION_SIZE;

@@ -6,8 +6,8 @@ import type { Lsn } from '../postgres/lsn.ts';
 
 export interface BasePoint {
   /**
-   * The timeline that wrote the WAL record which ends at `lsn`. For a branch that has written no WAL yet, that is an
-   * ancestor's timeline.
+   * The timeline that wrote the last WAL record before `lsn`. For a branch that has written no WAL yet, this is the
+   * timeline of an ancestor.
    */
   readonly timelineId: string;
   readonly lsn: Lsn;
@@ -30,7 +30,8 @@ export interface BaseRequest {
 
 export interface BaseChoice {
   /**
-   * The base that the compute should use: one that the host already has, or else the timeline and LSN for a new one.
+   * The base (shared page cache) that the compute should use. It is either one that the host already has, or the
+   * timeline and LSN at which to create a new base.
    */
   readonly point: BasePoint;
   /** The positions, in the request's `candidates` array, of the bases that no compute can ever use again. */
@@ -45,7 +46,7 @@ export interface BaseChoice {
 export const CHANGED_RANGE_WORDS = 6;
 
 /**
- * A lease on the pageserver keeps an LSN readable, and names its holder. For the lease on the LSN of a base (a shared
- * page cache), the holder's name starts with this prefix.
+ * Marks the pageserver leases that keep the LSN of a base (a shared page cache) readable. The holder name of each such
+ * lease starts with this prefix.
  */
 export const BASE_LEASE_KIND = 'base';

@@ -1,6 +1,6 @@
 /**
- * Provides certificates to servers in other processes (base/net/rpc.ts), because only the supervisor has the
- * authority's key.
+ * An RPC method (base/net/rpc.ts) with which other processes get TLS server certificates from the supervisor. They
+ * cannot issue certificates themselves, because only the supervisor has the certificate authority's key.
  *
  *   certificate {names} → {cert, key}
  */

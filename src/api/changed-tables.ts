@@ -29,7 +29,10 @@ export interface FileChange {
   after: number | null | undefined;
 }
 
-/** One line of the summary: a table with its indexes and TOAST data, or a file that belongs to no table. */
+/**
+ * One line in the report of a branch's changes. It covers a table with its indexes and TOAST data, or a file that
+ * belongs to no table.
+ */
 export interface TableChange {
   readonly database: string;
   readonly name: string;
@@ -42,9 +45,15 @@ export interface TableChange {
   maps: number;
   before: number | null | undefined;
   after: number | null | undefined;
-  /** Remarks on the table itself in the summary of a branch's changes. */
+  /**
+   * Remarks, such as `dropped`, about the table rather than its indexes or TOAST data. They are for the report of which
+   * tables a branch changed.
+   */
   readonly notes: Set<string>;
-  /** Remarks on the table's indexes and TOAST data in the summary of a branch's changes. */
+  /**
+   * Remarks, such as `dropped`, about the table's indexes and TOAST data. They are for the report of which tables a
+   * branch changed.
+   */
   readonly partNotes: Set<string>;
 }
 
@@ -69,16 +78,16 @@ export async function readChangedFiles(
 
 /**
  * Returns the changed relation files that the branch has dropped, so that the caller can look up their names in another
- * branch's catalogs. Files that were created within the change window are excluded, because their file numbers may
- * identify different relations in the other branch.
+ * branch's catalogs. Excludes files that did not exist at the start of the listed changes. In the other branch, the
+ * same file numbers might belong to different relations.
  */
 export function goneFiles(files: readonly FileChange[], names: CatalogNames<FileChange> | undefined): FileChange[] {
   return files.filter((file) => file.before !== null && names?.find(file) === undefined);
 }
 
 /**
- * Combines two sources of relation names. A file is looked up in the branch's own catalogs (`own`) first. If it is one
- * of the dropped files in `gone`, the lookup falls back to `others`, the catalogs of another branch or an earlier
+ * Returns a lookup of relation names that also covers dropped relations. It searches the branch's own catalogs (`own`)
+ * first. For the dropped files in `gone`, it falls back to `others`, the catalogs of another branch or an earlier
  * state.
  */
 export function withOldNames(
@@ -144,7 +153,7 @@ export function tablesOf(files: readonly FileChange[], names: CatalogNames<FileC
  * only if the table itself has none, because they are created and dropped with the table.
  */
 export function notesOf({ notes, partNotes }: TableChange): string[] {
-  // A table rewrite, such as VACUUM FULL, drops the table's previous file.
+  // Do not report a rewritten table as dropped. A rewrite, such as VACUUM FULL, drops only the table's previous file.
   return [...(notes.size > 0 ? notes : partNotes)].filter((note) => note !== 'dropped' || !notes.has('rewritten'));
 }
 

@@ -47,7 +47,10 @@ export interface ControlRunOptions extends RoleRunOptions {
    * start.
    */
   readonly state: string | undefined;
-  /** The certificate for the API and the proxies. If undefined, the cluster issues their certificates. */
+  /**
+   * The TLS certificate that the API and the proxies present. If undefined, the Strata cluster issues its own
+   * certificates for them.
+   */
   readonly tls?: { readonly certFile: string; readonly keyFile: string } | undefined;
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before the control plane replaces it with an unused safekeeper node. */
@@ -78,15 +81,15 @@ export interface NodeRunOptions extends RoleRunOptions {
    * group.
    */
   readonly group?: number | undefined;
-  /** Options for a proxy. */
+  /** The following option applies only to a proxy. */
   readonly drainSeconds?: number | undefined;
-  /** Options for an agent. */
+  /** The following options apply only to an agent. */
   readonly pgBinDir?: string | undefined;
   readonly computeMemoryBytes?: number | undefined;
   readonly computeDiskBytes?: number | undefined;
   readonly allowedExtensions?: readonly string[] | undefined;
   readonly walLimitBytes?: number | undefined;
-  /** Options for a pageserver. */
+  /** The following option applies only to a pageserver. */
   readonly cacheBytes?: number | undefined;
 }
 

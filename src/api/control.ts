@@ -156,12 +156,12 @@ export interface Storage {
    */
   resolveLsn(timelineId: string, lsn: Lsn): Promise<Lsn>;
   /**
-   * Returns the LSN of the state at a time, within the ingested WAL. That state has every commit acknowledged by then,
-   * and no later one. The time is in microseconds since 1970, as in commit records. The LSN may lie in an ancestor.
-   * Throws `history-gone`, with the available range, if that state is no longer retained.
+   * Converts a time to an LSN within the ingested WAL. The state at that LSN has every commit acknowledged by that
+   * time, and no later commit. The time is in microseconds since 1970, as in commit records. The LSN can lie in an
+   * ancestor timeline. Throws `history-gone`, with the available range, if that state is no longer retained.
    *
-   * The state ends with its last commit. With `includesPrepared`, it extends to the next commit, and so has every
-   * transaction that was prepared by then.
+   * By default, the LSN is the end of the last included commit. With `includesPrepared`, it is just before the next
+   * commit, so the state also has every transaction that was prepared by that time.
    */
   lsnForTimestamp(timelineId: string, timestampUs: number, includesPrepared?: boolean): Promise<Lsn>;
   /**
@@ -189,13 +189,13 @@ export interface Storage {
   /** Returns the last LSN of the history that `a` and `b` share. Each is a timeline and an LSN in it. */
   commonLsn(a: BranchPoint, b: BranchPoint): Promise<Lsn>;
   /**
-   * Considers the transactions that were open at `point` and may commit later in its timeline. Returns an LSN before
-   * the first write of all of them. Throws `history-gone` if that LSN is no longer retained.
+   * Returns an LSN that precedes every write of the transactions that are open at `point` and might still commit in its
+   * timeline. Throws `history-gone` if that LSN is no longer retained.
    */
   openSince(point: BranchPoint): Promise<Lsn>;
   /**
-   * Finds the commit records of the transactions `xids`. Searches the WAL of `point`'s timeline after `point`'s LSN,
-   * excluding WAL inherited from ancestors. Returns an empty map unless it finds all of them.
+   * Finds the commit records of the transactions `xids`. Searches only the WAL after `point`, and only the timeline's
+   * own WAL, not its ancestors'. Returns an empty map if any of the records is missing.
    */
   findCommits(point: BranchPoint, xids: readonly string[]): Promise<ReadonlyMap<string, CommitPoint>>;
   /**
@@ -231,7 +231,10 @@ export interface CatalogSpec {
   readonly first?: { readonly role: RoleSpec; readonly databaseName: string };
   /** Postgres roles whose passwords must be set. A role that no longer exists is skipped. */
   readonly passwords: readonly RoleSpec[];
-  /** The only Postgres roles that may log in. Present only for a compute that serves a past state of a branch. */
+  /**
+   * If present, only these Postgres roles are allowed to log in. Set only for a compute that serves a past state of a
+   * branch.
+   */
   readonly logins?: readonly string[];
 }
 
@@ -270,8 +273,8 @@ export interface ComputeSpec {
   /** The IP address on this machine that is dedicated to the endpoint, if it has one. */
   readonly address?: string;
   /**
-   * Present if this compute is an additional replica that shares the load of a read-only endpoint. The field identifies
-   * that endpoint. Clients can also reach this compute under that endpoint's host names and address.
+   * Identifies the read-only endpoint whose load this compute shares as an additional replica. Absent for any other
+   * compute. Clients can also reach this compute under that endpoint's host names and address.
    */
   readonly replicaOf?: Pick<ComputeSpec, 'endpointId' | 'address'>;
   readonly projectId: string;
@@ -322,8 +325,8 @@ export interface ComputeSpec {
    */
   readonly sequenceSteps?: number;
   /**
-   * Present if this start must roll back each multi-database change that has committed in only some of its databases
-   * (postgres/joint-commit.ts).
+   * Present if the compute must roll back half-finished changes when it starts. These are changes that span several
+   * databases and have committed in only some of them (postgres/joint-commit.ts).
    */
   readonly undoesJointCommits?: true;
   /**
@@ -417,9 +420,9 @@ export interface ComputeNode {
 export const PRIVILEGES_REVISION = 5;
 
 /**
- * A request that one of Strata's SQL functions sends from inside a compute, to compare branches of its project
- * (compute/admin/branch-functions.ts). Functions that an earlier release installed still send that release's form of
- * the request.
+ * A request to compare branches, which one of Strata's SQL functions sends from inside a compute
+ * (compute/admin/branch-functions.ts). A database can still have the functions of an earlier release, and those send
+ * the request in its older form.
  */
 export interface SqlQuestion {
   readonly kind: 'tables' | 'rows' | 'schema';

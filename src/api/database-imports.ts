@@ -5,7 +5,7 @@ export interface DatabaseImportStatus {
   readonly id: string;
   /** The name of the project that the import creates, or of the branch that it imports into. */
   readonly name: string;
-  /** `receiving` means that a dump file is being uploaded. */
+  /** The import's state. `receiving` means that its dump file is still being uploaded. */
   readonly state: 'receiving' | 'running' | 'finished' | 'failed';
   readonly startedAtMs: number;
   readonly finishedAtMs?: number;
@@ -35,7 +35,10 @@ export interface DatabaseImportRequest {
   readonly name: string;
   /** The database to import into. If absent, a new project is created. */
   readonly target?: ImportTarget | undefined;
-  /** The source server. If absent, a dump file must be uploaded next. */
+  /**
+   * The connection string of the Postgres server to import from. If absent, the import uses a dump file, which the
+   * caller must upload next.
+   */
   readonly connectionString?: string;
 }
 

@@ -71,9 +71,9 @@ export interface PageRange extends RelationForkKey {
   readonly blk: number;
   readonly count: number;
   /**
-   * Asks the pageserver to set hint bits on the returned heap pages (pageserver/serve/hint-bits.ts). `all` covers every
-   * transaction that has ended. `old` covers only those older than the oldest running transaction. If absent, no hint
-   * bits are added.
+   * Asks the pageserver to set hint bits on the returned heap pages (pageserver/serve/hint-bits.ts). `all` sets them
+   * for every transaction that has ended. `old` sets them only for transactions older than the oldest running one. If
+   * absent, no hint bits are added.
    */
   readonly hints?: 'old' | 'all';
 }
@@ -164,8 +164,8 @@ export function encodePageRequest(request: PageRequest): Buffer {
 }
 
 /**
- * Decodes the PAGE_REQUEST_BYTES at `offset`, or returns undefined if they are incomplete. Throws `bad-request` for an
- * invalid request, after which the stream is unusable.
+ * Decodes the page request at `offset`, or returns undefined if the request is incomplete. Throws `bad-request` for an
+ * invalid request. No further requests can then be read from the connection.
  */
 export function decodePageRequest(bytes: Buffer, offset: number): PageRequest | undefined {
   if (bytes.length - offset < PAGE_REQUEST_BYTES) return undefined;

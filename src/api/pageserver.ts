@@ -34,9 +34,9 @@ export interface ImportTimelineRequest {
 
 export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVersion'> {
   /**
-   * The old data directory that `pg_upgrade --link` used as its input, with the ancestor timeline's state. The caller
-   * must set the modification time of its relation files to 0 before running pg_upgrade. That lets the pageserver
-   * detect the files that pg_upgrade changed.
+   * The data directory that `pg_upgrade --link` used as its input. It holds the ancestor timeline's state. The
+   * pageserver uses modification times to detect which of its relation files pg_upgrade changed. The caller must
+   * therefore set those times to 0 before running pg_upgrade.
    */
   readonly oldDirectory: string;
   readonly newDirectory: string;
@@ -110,7 +110,7 @@ export interface StandbyStart {
 }
 
 export interface ResolvedLsn {
-  /** The end of the last record that ends at or before the requested LSN. */
+  /** The requested LSN, rounded down to the end of a WAL record. */
   readonly lsn: Lsn;
   /** The start of the record that ends at `lsn`, which is the next record's xl_prev. */
   readonly prevRecordLsn: Lsn;
@@ -147,7 +147,10 @@ export interface TimelineSizes {
   readonly childCount: number;
   /** The start of the timeline's retained history. Pages can be read at every LSN from this one on. */
   readonly oldestLsn: Lsn;
-  /** The time that corresponds to `oldestLsn`, in milliseconds since 1970. Absent until garbage has been collected. */
+  /**
+   * The time of the start of the retained history (`oldestLsn`), in milliseconds since 1970. Absent until garbage
+   * collection has removed some history.
+   */
   readonly oldestTimeMs?: number;
   /**
    * The number of individual LSNs that garbage collection must keep readable, because a child timeline starts there or
@@ -167,8 +170,8 @@ export interface ObjectStoreStatus {
   readonly store: string;
   readonly generation: number;
   /**
-   * The first pageserver generation in the unbroken series that has used the current local disk. Earlier generations
-   * may have used another disk, so this pageserver does not rely on the timeline indexes that they wrote.
+   * The generation since which the pageserver has continuously used its current local disk. Earlier generations might
+   * have used another disk, so the pageserver does not rely on the timeline indexes that they wrote.
    */
   readonly since: number;
   /** True if a later pageserver has taken over, so that this one no longer writes. */
@@ -186,8 +189,8 @@ export interface ObjectStoreStatus {
 
 /**
  * Combines the object store upload statuses of several projects or pageservers into one. Pending work is summed, and
- * the oldest failure is reported. Generation numbers differ between projects, so the result has the lowest `generation`
- * and the highest `since`.
+ * the oldest failure is reported. The fields `generation` and `since` are generation numbers, which differ between
+ * projects. The result takes the lowest `generation` and the highest `since`.
  */
 export function combinedStatus([first, ...others]: readonly ObjectStoreStatus[]): ObjectStoreStatus | undefined {
   if (first === undefined) return undefined;
@@ -212,7 +215,7 @@ export interface ChangesRequest {
   readonly toLsn: Lsn;
   /** The pagination cursor: the position at which the previous result page ended. */
   readonly after?: BlockPosition;
-  /** If true, the result has the ranges of changed blocks, not only their number. */
+  /** If true, the result lists which blocks changed, as ranges. Otherwise, it only counts the changed blocks. */
   readonly withRanges: boolean;
 }
 
@@ -231,7 +234,10 @@ export interface BlockPosition {
  */
 export interface ChangedFork {
   readonly fork: RelationForkKey;
-  /** The number of blocks that were written in the window and still exist at its end. */
+  /**
+   * The number of the fork's blocks that were written between the two requested LSNs, and that still exist at the later
+   * LSN.
+   */
   readonly blockCount: number;
   /** The changed blocks, as ascending ranges `[start, end)`. */
   readonly ranges?: readonly (readonly [start: number, end: number])[];
@@ -265,8 +271,8 @@ export interface ChangedRowsRequest {
   /** The ranges of a table's blocks to compare between the two LSNs. */
   readonly ranges: readonly (readonly [start: number, end: number])[];
   /**
-   * If true, the result also has the rows whose transaction was open at `fromLsn` and committed afterwards. Such rows
-   * become visible within the window even if they were not written in it.
+   * If true, the result also has rows that were written before `fromLsn` by a transaction that committed after it. Such
+   * rows become visible between the two LSNs, although they were written earlier.
    */
   readonly withOpen: boolean;
 }
@@ -433,8 +439,8 @@ export class PageserverClient {
 
   /**
    * Returns the checkpoint from which a hot standby can start. The checkpoint must be within the retained history, and
-   * in this timeline's WAL rather than an ancestor's. Returns undefined if there is none. A primary must then first
-   * start on the timeline or, if one is running, run a checkpoint.
+   * in this timeline's WAL rather than an ancestor's. Returns undefined if there is none. To get such a checkpoint,
+   * start a primary on the timeline, or make the running primary write a checkpoint.
    */
   async standbyStart(timelineId: string, signal?: AbortSignal): Promise<StandbyStart | undefined> {
     const options = signal === undefined ? {} : { signal };
@@ -478,8 +484,9 @@ export class PageserverClient {
   }
 
   /**
-   * Leases `lsn` for `holder`, replacing its previous lease, so that everything readable at that LSN is retained. Renew
-   * the lease well before it expires. Rejects with `history-gone` if the LSN can no longer be read.
+   * Prevents garbage collection of the timeline's state at `lsn`, by taking a lease for `holder`. The lease replaces
+   * any previous lease of that holder, and must be renewed well before it expires. Rejects with `history-gone` if the
+   * LSN can no longer be read.
    */
   async leaseLsn(timelineId: string, lsn: Lsn, holder: string, signal?: AbortSignal): Promise<LsnLease> {
     const options = signal === undefined ? {} : { signal };
@@ -521,17 +528,17 @@ export class PageserverClient {
   }
 
   /**
-   * Considers the transactions that are open at `lsn` and may commit later. Returns an LSN before the first write of
-   * all of them. Rejects with `history-gone` if that LSN is no longer retained.
+   * Returns an LSN that precedes every write of the transactions that are open at `lsn` and might still commit. Rejects
+   * with `history-gone` if that LSN is no longer retained.
    */
   async openSince(timelineId: string, lsn: Lsn): Promise<Lsn> {
     return ((await this.#rpc.call('openSince', { timelineId, lsn })).result as { lsn: Lsn }).lsn;
   }
 
   /**
-   * Garbage-collects the history of a project's branches that precedes its retention period, however little space that
-   * frees. Resolves when the space is free. Rejects with `unavailable` shortly after a pageserver start, while leases
-   * may still have to be renewed.
+   * Garbage-collects all history that is older than the project's retention period, even if that frees little space.
+   * Resolves when the space is free. Rejects with `unavailable` shortly after a pageserver start, because readers might
+   * not have renewed their leases yet.
    */
   async collectGarbage(tenantId: string): Promise<void> {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });

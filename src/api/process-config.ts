@@ -32,7 +32,10 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
   readonly port: number;
   /** An additional Unix socket, for clients on the same machine. */
   readonly socketPath?: string;
-  /** The URL to which WAL is offloaded; without it all WAL stays on the local disk. */
+  /**
+   * The URL of the object store to which the safekeeper offloads WAL. If absent, all WAL stays on the safekeeper's
+   * disk.
+   */
   readonly objectStore?: string;
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
@@ -63,8 +66,8 @@ export interface ProxyProcessConfig extends ProcessConfig {
   /** An optional second port. Every client that connects to it uses the connection pool. */
   readonly pooledPort?: number;
   /**
-   * Directories that may hold the proxy's native library, which it needs to listen on all loopback addresses. If
-   * undefined, 127.0.0.1 is the only loopback address that the proxy listens on.
+   * The directories in which the proxy looks for its native library. The proxy needs that library to listen on all
+   * loopback addresses. If undefined, the only loopback address that it listens on is 127.0.0.1.
    */
   readonly libraryDirs: readonly string[] | undefined;
   /** The address of the supervisor, which the proxy asks to wake endpoints and to issue certificates. */
@@ -81,8 +84,8 @@ export interface OffloadLimits {
   /** If a timeline's commits never pause, its incomplete last WAL segment is offloaded at this interval. */
   readonly busyMs: number;
   /**
-   * The safekeepers of a timeline try in turn to offload its WAL. This is the delay between one safekeeper's turn and
-   * the next one's.
+   * Staggers the safekeepers' attempts to offload the same WAL of a timeline. Each safekeeper tries this much later
+   * than the previous one.
    */
   readonly turnMs: number;
   /**

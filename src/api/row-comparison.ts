@@ -82,8 +82,8 @@ export interface RowComparison {
   /** Restricts the comparison to one table, given as `name` or `schema.name`. */
   readonly table?: string | undefined;
   /**
-   * If true, a table is reported before the tables that its foreign keys reference. By default, it is reported after
-   * them.
+   * The order in which a row comparison reports tables. If true, a table with a foreign key comes before the table that
+   * it references. By default, the referenced table comes first.
    */
   readonly childrenFirst?: boolean;
 }
@@ -105,8 +105,9 @@ export interface ComparisonReader {
 export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ours', 'theirs'] as const;
 export type ColumnRule = (typeof COLUMN_RULES)[number];
 /**
- * All rules for resolving merge conflicts: those for cells, plus two for rows that both sides have inserted. The rule
- * `renumber` is for a table whose key comes from a sequence. The rule `once` is for a table without a key.
+ * All rules for resolving merge conflicts automatically. `COLUMN_RULES` handle a cell that both branches changed.
+ * `renumber` and `once` handle rows that both branches inserted: `renumber` in a table whose key comes from a sequence,
+ * and `once` in a table without a key.
  */
 export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
 export type MergeRule = (typeof MERGE_RULES)[number];
@@ -230,27 +231,27 @@ export interface CherryPickedCells {
 export interface Renumbered {
   readonly column: number;
   /**
-   * The source branch's table OID and column number for the column in which a merge gave rows new IDs. `column` is the
-   * number of the same column in the target branch.
+   * Identifies the column whose IDs a merge renumbered, by its table OID and column number in the source branch. The
+   * outer field `column` is that column's number in the target branch.
    */
   readonly source: { readonly oid: number; readonly column: number };
   readonly ids: readonly (readonly [inSource: string, inTarget: string])[];
 }
 
 export interface EarlierTable extends RememberedTable {
-  /** The side of the current merge (ours or theirs) that has the rows written by the earlier merge. */
+  /** The branch of the current merge (ours or theirs) that contains the rows which the recorded earlier merge wrote. */
   readonly side: MergeSide;
   /**
-   * True if the recorded earlier merge wrote its rows to a third branch, from which they later reached the branch
-   * `side` of the current merge. `oid` is then the table's OID in that third branch.
+   * True if the earlier merge's target was neither branch of the current merge, but a third branch. The rows that it
+   * wrote reached the branch `side` later. `oid` is then the table's OID in the third branch.
    */
   readonly isOfOthers?: boolean;
   /**
-   * Concerns an earlier merge that gave new IDs to rows. One branch of the current merge then has the new IDs, and the
-   * other still has the old ones.
+   * Restricts how the current merge translates row IDs that an earlier merge renumbered. One branch of the current
+   * merge has the new IDs, and the other still has the old IDs.
    *
-   * True if the branch with the old IDs does not descend from the state that the earlier merge took its rows from. The
-   * current merge then translates an old ID to the new one only if the old ID exists in the merge base.
+   * True if the branch with the old IDs does not descend from the earlier merge's source state. An old ID is then
+   * translated only if it exists in the merge base.
    */
   readonly isOfLater?: boolean;
 }
@@ -283,8 +284,8 @@ export interface RowMerge {
   /** The maximum number of changed rows to merge. Defaults to 500,000. */
   readonly changesMax?: number;
   /**
-   * True if the merge base may be too old. That is the case if both branches have some of the same changes made after
-   * it, and the stored records of earlier merges (`earlier`) do not account for those changes.
+   * True if the merge base may be too old. The sign of this is that both branches contain identical changes made after
+   * the merge base, which no recorded merge in `earlier` explains.
    */
   readonly isBaseUnsure?: boolean;
   /**
@@ -295,13 +296,13 @@ export interface RowMerge {
   /** The stored records of earlier merges, one for each table to which a merge wrote rows, oldest first. */
   readonly earlier?: readonly EarlierTable[];
   /**
-   * Set if the two branches use disjoint sequences. It is how far the target's sequences are ahead of the source's, in
-   * steps of 100,000 or 1,000,000 values (postgres/sequence-steps.ts). If undefined, the merge continues each sequence
-   * from the branch in which it is further ahead.
+   * How far the target's sequences are ahead of the source's, if the two branches use disjoint sequences. The unit is a
+   * step of 100,000 or 1,000,000 values (postgres/sequence-steps.ts). If undefined, the merge sets each sequence to the
+   * further of its two positions in the source and the target.
    */
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
-  /** Resolutions, by conflict ID. */
+  /** The user's resolutions of merge conflicts, by conflict ID. */
   readonly settled: ReadonlyMap<string, Settlement>;
   /**
    * Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` applies to a whole table, so its key
@@ -309,8 +310,8 @@ export interface RowMerge {
    */
   readonly rules: ReadonlyMap<string, MergeRule>;
   /**
-   * The keys of the entries in `rules` that are optional. The merge rejects any other rule that matches no table or
-   * column, but only reports an optional one.
+   * The keys of the merge rules in `rules` that are optional. If an optional rule matches no table or column, the merge
+   * only reports that. Any other rule without a match makes the merge fail.
    */
   readonly optionalRules?: readonly string[];
   /** The rows to cherry-pick. Undefined means a full merge of all rows and the schema. */
@@ -336,8 +337,8 @@ export interface MergeEnd {
   /** The longest time that a client may wait for the merge's locks (merge/lock-yielding.ts). */
   readonly maxWaitMs?: number | undefined;
   /**
-   * Called just before the merge commits. Each database is merged in its own transaction. `xid` identifies the one that
-   * decides the outcome: the others commit only if it does. `startLsn` is the current end of the WAL.
+   * Called just before the merge commits. Each database is merged in its own transaction. `xid` is the transaction that
+   * decides the outcome: the other transactions commit only if it commits. `startLsn` is the current end of the WAL.
    */
   readonly willCommit: (xid: string, outcomes: readonly MergeOutcome[], startLsn: Lsn) => void | Promise<void>;
 }
@@ -396,8 +397,8 @@ export interface MergeOutcome {
   readonly statements: readonly string[];
   readonly tables: readonly MergedTable[];
   /**
-   * The merge reads back the rows that it has written. This is the number of rows that did not have the intended
-   * values. Absent if there are none.
+   * The number of rows that did not have the intended values when the merge read them back after writing them. Absent
+   * if there are none.
    */
   readonly remaining?: number;
   readonly remembered?: readonly RememberedTable[];
@@ -411,8 +412,8 @@ export interface MergeOutcome {
   /** The unresolved conflicts. If there are any, nothing was changed. */
   readonly conflicts: readonly MergeConflict[];
   /**
-   * The keys of the rules in `optionalRules` that match no table or column in any merged database. A merge has one
-   * outcome per database, and only the first has this field.
+   * The keys of the optional merge rules (`optionalRules`) that matched no table or column in any merged database. This
+   * field is set only in the outcome of the first merged database.
    */
   readonly unusedRules?: readonly string[];
   /** Warnings about steps that destroy data or block clients. Absent if there are none. */

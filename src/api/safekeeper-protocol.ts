@@ -126,8 +126,9 @@ export interface Greeting {
 
 export type GreetingReply =
   /**
-   * The safekeeper has no WAL for the timeline. A client may ask it to create the WAL, and must then send back
-   * `incarnation`. That is an ID of 16 hex digits, which changes at each safekeeper start.
+   * The safekeeper's reply if it has no WAL for the timeline. `incarnation` is an ID of 16 hex digits that changes at
+   * each safekeeper start. A client that then asks the safekeeper to create the WAL must include this ID in its
+   * request.
    */
   | { readonly kind: 'absent'; readonly nodeId: number; readonly incarnation: string }
   | {
@@ -219,8 +220,8 @@ export interface PageserverFeedback {
   /** WAL before this LSN is in layers on the pageserver's disk. */
   readonly flushedLsn: Lsn;
   /**
-   * WAL before this LSN is in layers in the object store, referenced by an index that no other pageserver can
-   * supersede.
+   * WAL before this LSN is safely stored as layers in the object store. The timeline index that references these layers
+   * cannot be superseded by another pageserver.
    */
   readonly remoteLsn: Lsn;
   /**

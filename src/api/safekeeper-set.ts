@@ -50,9 +50,9 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * For each timeline ID, the version of the safekeeper configuration that the timeline's proposer has reported as
-   * settled. Settled means that the new set of safekeepers can safely take over. Only versions for which a membership
-   * change may still be waiting are stored.
+   * Tracks the progress of a safekeeper membership change. Maps each timeline ID to the configuration version that its
+   * proposer has reported as settled, which means that the new safekeepers can safely take over. Reports that no
+   * membership change can still need are not stored.
    */
   get settledVersions(): ReadonlyMap<string, number> {
     return this.#settledVersions;
@@ -76,9 +76,9 @@ export class ChangingSafekeepers implements SafekeeperDirectory {
   }
 
   /**
-   * Returns whether a safekeeper membership change may still need proposers' reports about this configuration version.
-   * That is true for the current version while it is joint. It is also true for any newer version, which a proposer can
-   * learn from the safekeepers before this object does.
+   * Returns whether a membership change might still be waiting for proposers to report this safekeeper configuration
+   * version as settled. That applies to the current version while it is joint. It also applies to any newer version,
+   * because a proposer can learn of one from the safekeepers before this object does.
    */
   #isAwaited(version: number): boolean {
     const { configuration } = this.#current;

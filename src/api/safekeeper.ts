@@ -94,8 +94,8 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   /** False if the safekeeper's copy of the WAL is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
   /**
-   * Present while the safekeeper is barred from voting in elections: the position that its WAL must reach before it
-   * votes again. Before it lost its copy, it may have acknowledged WAL up to this position.
+   * The position that the safekeeper's WAL must reach before it can vote in elections again. Present only after it has
+   * lost its copy of the WAL. It might have acknowledged WAL up to this position before the loss.
    */
   readonly votesFrom?: LogPosition;
   /** True if the proposer that leads this timeline is connected to the safekeeper. */
@@ -124,7 +124,10 @@ export interface RepairRequest {
 /** Describes how to rebuild a timeline's WAL that was lost with a quorum of its disks. */
 export interface RebuildRequest {
   readonly timeline: TimelineIdentity;
-  /** The LSN of the rebuilt WAL's first byte: the timeline's start, or later if the earlier WAL no longer exists. */
+  /**
+   * The LSN at which the rebuilt WAL begins. It is the start of the timeline, unless the timeline's earliest WAL no
+   * longer exists.
+   */
   readonly logStartLsn: Lsn;
   /**
    * The consensus state that the safekeeper has after the WAL rebuild. Its `commitLsn` must be the end of a record. If
@@ -154,16 +157,18 @@ export interface SafekeeperEndpoint {
 export interface ReadWalOptions extends SafekeeperEndpoint, ReadRequest {
   readonly signal?: AbortSignal;
   /**
-   * Called when the connection is established. The safekeeper normally sends new WAL in batches, several times a
-   * second. Calling `hurry` asks it to send the WAL before `lsn` without that delay.
+   * Called when the connection is established. It receives a function, `hurry`, that asks the safekeeper to send the
+   * WAL before `lsn` immediately. Without that request, the safekeeper sends new WAL in batches, several times a
+   * second.
    */
   readonly onConnected?: (hurry: (lsn: Lsn) => void) => void;
 }
 
 /**
- * Reads WAL from `fromLsn` up to the commit LSN, and then follows the commit LSN. Each chunk begins where the previous
- * one ended. An empty chunk only carries a newer commit LSN. Ends when the signal is aborted. Rejects with `not-found`,
- * `unavailable`, or `bad-request` if `fromLsn` precedes the timeline's start.
+ * Streams WAL from `fromLsn` up to the commit LSN, and continues as the commit LSN advances. Each chunk begins where
+ * the previous one ended. An empty chunk only carries a newer commit LSN. The stream ends when the signal is aborted.
+ * It can reject with `not-found` or `unavailable`. It rejects with `bad-request` if `fromLsn` precedes the timeline's
+ * start.
  */
 export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk, void, void> {
   const { tenantId, timelineId, fromLsn, term, isRebuild, onConnected, signal } = options;
@@ -192,9 +197,9 @@ export interface WatchCommitsOptions extends SafekeeperEndpoint {
 }
 
 /**
- * Yields all timelines of the safekeeper first, in one or more batches that may be empty. Then yields the timelines
- * that advance, with updates coalesced. After a safekeeper restart, a commit LSN may be lower than one seen before, so
- * the consumer must keep the highest.
+ * Streams the commit LSNs of a safekeeper's timelines. First yields an entry for every timeline, in one or more batches
+ * that can be empty. Then yields entries only for timelines that advance, with updates coalesced. After a safekeeper
+ * restart, a commit LSN can be lower than one seen before, so the consumer must keep the highest.
  */
 export async function* watchCommits(options: WatchCommitsOptions): AsyncGenerator<TimelineProgress[], void, void> {
   const { onConnected, signal } = options;
@@ -223,8 +228,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Returns the LSN from which the timeline's WAL must be copied to a safekeeper that does not have it yet. The LSN is
-   * the end of a record. No reader will need earlier WAL from the new safekeeper.
+   * Returns the LSN at which to start copying the timeline's WAL to a new safekeeper. No reader will need earlier WAL
+   * from that safekeeper. The LSN is the end of a record.
    */
   async resumePoint(tenantId: string, timelineId: string): Promise<Lsn> {
     return (await this.#call('resumePoint', { tenantId, timelineId })) as Lsn;
@@ -244,8 +249,8 @@ export class SafekeeperClient {
   }
 
   /**
-   * Checks each record of the committed WAL on the safekeeper's disk. Returns the number of corrupt places that it
-   * repaired. Rejects if no source has an intact copy.
+   * Verifies each record of the committed WAL on the safekeeper's disk, and repairs corrupt parts from the sources in
+   * `request`. Returns the number of repairs. Rejects if no source has an intact copy of a corrupt part.
    */
   async mendWal(request: RepairRequest): Promise<number> {
     return (await this.#call('mendWal', request, { hasOwnLimit: true })) as number;
@@ -289,8 +294,9 @@ export class SafekeeperClient {
   }
 
   /**
-   * Creates an empty WAL for the timeline on the safekeeper, unless it has one. Rejects with `conflict` if the
-   * safekeeper has restarted since it reported `incarnation`.
+   * Creates an empty WAL for the timeline on the safekeeper, unless it has one. `incarnation` is an ID that the
+   * safekeeper reported earlier, and that changes at each restart. Rejects with `conflict` if the safekeeper has
+   * restarted since then.
    */
   async giveTimeline(timeline: TimelineIdentity, incarnation: string, state: AcceptorState): Promise<void> {
     await this.#call('giveTimeline', { timeline: greetingOf(timeline), incarnation, state } satisfies GiveRequest);
@@ -360,8 +366,8 @@ export class SafekeeperClient {
 export interface ConnectionHandlers {
   onFrame(frame: Frame): void;
   /**
-   * Set this if the handler keeps a frame after `onFrame` returns. Otherwise, all frames are received into one reused
-   * buffer, which is cheaper.
+   * Set this if the handler still uses a frame after `onFrame` returns. If it is not set, each frame can overwrite the
+   * previous one, because receiving into one reused buffer is cheaper.
    */
   readonly keepsFrames?: boolean;
   /** Called once when the connection closes, whichever side closed it. */
@@ -494,8 +500,8 @@ export class SafekeeperConnection {
 }
 
 /**
- * Returns an `onread` option for net.connect. The socket then reads every chunk into the same `buffer`, and passes the
- * filled part to `receive`.
+ * Builds an `onread` option for net.connect that avoids allocating a buffer for each read. The socket reads every chunk
+ * into `buffer`, and passes the filled part to `receive`.
  */
 function receiveInto(buffer: Buffer, receive: (chunk: Buffer) => void): OnReadOpts {
   const callback = (bytes: number): boolean => {

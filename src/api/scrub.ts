@@ -53,7 +53,10 @@ export interface Finding {
   readonly where: 'local' | 'object store';
   /** The path of the local file, or the name of the object, in which the scrub found the problem. */
   readonly name: string;
-  /** Byte offset of the problem in the file or object. 0 if the problem concerns all of it. */
+  /**
+   * The byte offset at which the scrub found the problem in the file or object. 0 if the problem affects the entire
+   * file or object.
+   */
   readonly offset: number;
   readonly reason: string;
 }
@@ -76,8 +79,8 @@ export interface BranchReplay {
   /** The number of pages that were not compared because the replay could not rebuild them. */
   readonly refused: number;
   /**
-   * The number of files and fork sizes that the scrub compared with the result of its WAL replay. The files are SLRU
-   * segments, filenode maps and the state files of prepared transactions.
+   * How many items other than relation pages the scrub compared with the result of its WAL replay. These are relation
+   * fork sizes, SLRU segments, filenode maps and the state files of prepared transactions.
    */
   readonly files: number;
   /** The reason why the scrub did not compare the branch's pages with a WAL replay. */
@@ -98,11 +101,11 @@ export interface PageDifference {
   readonly reason: string;
 }
 
-/** A difference that the scrub found between stored data and its own WAL replay, in data other than relation pages. */
+/** A stored file, other than a relation, that differs from the copy that the scrub rebuilt by replaying WAL. */
 export interface FileDifference {
   readonly branch: string;
   readonly timelineId: string;
-  /** The file's path, relative to a Postgres data directory. */
+  /** The path of the file in which the scrub found a difference, relative to a Postgres data directory. */
   readonly file: string;
   readonly lsn: Lsn;
   /**

@@ -7,7 +7,7 @@
 export type PlatformKind = 'standard' | 'test';
 
 export interface StartOptions {
-  /** The kind of platform, `standard` by default or `test`. No option of `strata start` sets it. */
+  /** Whether this is a `standard` platform, the default, or a `test` platform. It cannot be set on the command line. */
   readonly kind?: PlatformKind;
   readonly dataDir: string;
   readonly pgPort: number;
@@ -25,7 +25,10 @@ export interface StartOptions {
    * The number of safekeepers to run. Defaults to the number that the platform already has, or to 1 at its first start.
    */
   readonly safekeeperCount?: number;
-  /** The Postgres major of new projects. Defaults to the version in `pgBinDir`, or else to the platform's default. */
+  /**
+   * The Postgres major version of new projects. Defaults to the version in `pgBinDir`, or else to the platform's
+   * default.
+   */
   readonly pgVersion: number | undefined;
   readonly pgBinDir: string | undefined;
   /** Extensions that project owners may create in addition to the built-in allowlist. */
@@ -34,7 +37,10 @@ export interface StartOptions {
   readonly suspendTimeoutSeconds: number;
   /** The object store's path or URL. Defaults to the previously used store, or else to one in the data directory. */
   readonly objectStore?: string;
-  /** Accepts an empty object store as the replacement for one whose contents were lost. */
+  /**
+   * If true, the platform starts even though its object store has lost its contents, and accepts the empty store as the
+   * replacement.
+   */
   readonly refillObjectStore: boolean;
   /**
    * The location of the metadata database: a Postgres connection string, or `file`. Defaults to the previous location.

@@ -138,8 +138,8 @@ test('the wake service releases a client whose wake is aborted or whose proxy di
   const waiting = client.wake(REQUEST, new AbortController().signal);
   waiting.catch(() => {});
   await until(() => service.entering === 2);
-  // The fake service completes wakes in order, so two `answer` calls are needed. The first completed the wake that was
-  // aborted earlier in this test. The second completes the wake `inside`.
+  // Complete the wake `inside`. That takes two `answer` calls, because the fake service completes wakes in order, and
+  // the first call goes to the wake that this test aborted earlier.
   service.answer();
   service.answer();
   await inside;

@@ -42,8 +42,8 @@ export class WakeClient implements WakeService {
     const leave = (): void => {
       if (hasLeft) return;
       hasLeft = true;
-      // Ignore a failed `leave` call. It means that the RPC connection is lost, and the supervisor then treats all
-      // Postgres clients of this proxy as having left.
+      // Ignore a failed `leave` call, which means that the RPC connection is lost. The supervisor then releases all of
+      // this proxy's clients anyway, as if `leave` had been called for each.
       this.#rpc.call('leave', { id }).catch(() => {});
     };
     try {

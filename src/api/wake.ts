@@ -25,7 +25,10 @@ export interface EndpointRequest {
   readonly clientAddress: string;
   /** The point in the branch's history to connect to. Undefined selects the current state. */
   readonly at?: HistoryPoint | undefined;
-  /** Selects the branch's read-write endpoint even though the request names a read-only one. */
+  /**
+   * If true, the client is sent to the branch's read-write endpoint, even though the request names a read-only
+   * endpoint.
+   */
   readonly isToWrite?: boolean;
   /**
    * For a read-only endpoint with several computes: the endpoint ID of the compute that last served this client. The
@@ -46,14 +49,17 @@ export function isEndpointAddress(address: string): boolean {
   return first === 127 && second !== undefined && second >= 16;
 }
 
-/** Whether the request identifies an endpoint. A request that does not goes to the default branch. */
+/**
+ * Returns whether a client's request identifies an endpoint, by ID or by address. Otherwise, the client is sent to the
+ * default branch.
+ */
 export function namesEndpoint(request: Pick<EndpointRequest, 'endpointId' | 'serverAddress'>): boolean {
   return request.endpointId !== undefined || isEndpointAddress(request.serverAddress);
 }
 
 /**
- * The clients for which Postgres may terminate TLS itself, instead of the proxy. `local` allows only local clients, and
- * is used if Postgres' OpenSSL version no longer receives security fixes.
+ * Which clients' TLS connections end in Postgres rather than in the proxy. `local` means only clients on this machine.
+ * It is chosen if Postgres' OpenSSL version no longer receives security fixes.
  */
 export type TlsClients = 'none' | 'local' | 'all';
 
@@ -64,18 +70,18 @@ export interface RunningCompute {
   readonly tlsClients: TlsClients;
 }
 
-/** A running compute to which a client may connect. Its suspend is postponed while the client logs in. */
+/** A running compute to which a client has been admitted. The compute is not suspended while that client logs in. */
 export interface Admission extends RunningCompute {
   /** True if the compute is the primary, serving as a fallback for the requested read-only endpoint. */
   readonly isStandIn?: boolean;
   /**
-   * Set if the client named no endpoint: the default endpoint that was chosen for it. A later client that names none
-   * may get a different one.
+   * The ID of the default endpoint that was chosen for this client. Set only if the client named no endpoint. The
+   * default can be different for a later client.
    */
   readonly defaultEndpointId?: string | undefined;
   /**
-   * Must be called when the client's session is ready, rejected or closed. Idempotent. The compute is not suspended
-   * before this call, up to a time limit.
+   * Reports that the client's login has ended: its session is ready, rejected or closed. The caller must always call
+   * this, because a suspend of the compute waits for it, up to a time limit. Idempotent.
    */
   settled(): void;
   /**
@@ -90,7 +96,10 @@ export interface Admission extends RunningCompute {
 export interface RoleLogin {
   /** `pg_authid.rolpassword`. Undefined if the role does not exist, has no password, or its password has expired. */
   readonly verifier: string | undefined;
-  /** Whether the role may log in to the database. If not, Postgres itself reports the reason to the client. */
+  /**
+   * True if the Postgres role is allowed to log in to the database. If false, Postgres itself reports the reason to the
+   * client.
+   */
   readonly isAdmitted: boolean;
   /** An opaque value that changes whenever the role's or the database's default session settings change. */
   readonly settingsId: string;

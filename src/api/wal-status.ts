@@ -27,7 +27,10 @@ export interface WalLag {
   readonly damaged: readonly { readonly safekeeper: number; readonly reason: string }[];
 }
 
-/** `statuses` has the report of each responding safekeeper, keyed by safekeeper ID. */
+/**
+ * Combines the safekeepers' reports into one WAL lag entry per timeline. `statuses` has the report of each responding
+ * safekeeper, keyed by safekeeper ID.
+ */
 export function walLags(statuses: ReadonlyMap<number, readonly TimelineWalStatus[]>): WalLag[] {
   const byTimeline = new Map<string, { readonly safekeeper: number; readonly status: TimelineWalStatus }[]>();
   for (const [safekeeper, list] of statuses) {

@@ -43,8 +43,8 @@ export interface AttachRequest extends Attachment {
 /** The RPC service `tenants`, through which the control plane attaches projects to a pageserver and detaches them. */
 export interface TenantService {
   /**
-   * Lists the projects that are attached to this pageserver. A project whose files were only left on disk by an earlier
-   * pageserver process is listed with generation 0.
+   * Lists the projects that are attached to this pageserver. Also lists, with generation 0, the unattached projects
+   * whose files an earlier pageserver process left on the disk.
    */
   list(): Attachment[];
   /**

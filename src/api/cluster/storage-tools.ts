@@ -1,6 +1,6 @@
 /**
- * Scrub, WAL reading, pageserver calls and import uploads for a multi-host cluster. On a single machine, the
- * corresponding CLI tools read the data directory directly.
+ * The server side of the CLI's storage tools in a multi-host cluster: scrubbing, reading WAL, calling a pageserver, and
+ * uploading a directory to import. On a single machine, those tools read the data directory directly instead.
  */
 import type { RpcReply } from '../../base/net/rpc.ts';
 import type { Lsn } from '../../postgres/lsn.ts';

@@ -18,8 +18,9 @@ export interface CatalogSignals {
 }
 
 /**
- * Reads the catalog signal file of the Postgres at `socketPath`. Returns undefined if the file cannot be read. A
- * synchronous read does not block for long, because Postgres keeps the file's only page in memory.
+ * Reads the file through which the Postgres at `socketPath` tells the connection pool about catalog changes. Returns
+ * undefined if the file cannot be read. A synchronous read is acceptable, because Postgres keeps the file's only page
+ * in memory.
  */
 export function readCatalogSignals(socketPath: string): CatalogSignals | undefined {
   let fd: number | undefined;

@@ -1,7 +1,7 @@
 /**
- * Stores logical decoding's files, its slots and snapshots, in a branch's WAL. Postgres' own records do not contain
- * them. A compute writes each file before Postgres relies on it (compute/shim/wal/decoding.c), as a logical message
- * (postgres/logical-message.ts) with the prefix "strata.file":
+ * Preserves the replication slot and snapshot files of logical decoding by storing them in a branch's WAL. Postgres
+ * does not WAL-log these files itself. A compute stores each file before Postgres relies on it
+ * (compute/shim/wal/decoding.c), as a logical message (postgres/logical-message.ts) with the prefix "strata.file":
  *
  *   offset  size  field
  *        0    32  the file's timeline, in hex: a branch inherits its ancestors' history, but not their slots

@@ -15,21 +15,21 @@ export interface RebuiltLog {
   /** The time of the last commit that the WAL rebuild preserved, if known. */
   readonly lastCommitMs: number | undefined;
   /**
-   * Where the WAL was rebuilt from: the surviving copy that had the most of it. `backup` means that no WAL was lost.
-   * The platform was instead started from a backup, whose WAL begins at the LSN of its stored pages.
+   * The source of the rebuilt WAL, which is the surviving copy that had the most WAL. `backup` is a special case in
+   * which no WAL was lost: the platform was started from a backup, so its WAL begins at the LSN of the backup's pages.
    */
   readonly source: 'object store' | 'pageserver' | 'another safekeeper' | 'backup';
   /** The IDs of the safekeepers that received the rebuilt WAL, because they had lost it or their copy was corrupt. */
   readonly safekeepers: readonly number[];
   /**
-   * The end of the lost WAL: the highest LSN up to which commits may have been acknowledged, judging by the surviving
-   * sources. Absent if the rebuild recovered all WAL up to that LSN.
+   * The end of the WAL that the rebuild could not recover. According to the surviving copies, commits may have been
+   * acknowledged up to this LSN. Absent if nothing was lost.
    */
   readonly lostLsn?: Lsn;
   readonly damage?: readonly RebuildCorruption[];
 }
 
-/** Corruption that was found in a source while a timeline's WAL was rebuilt from it. */
+/** A corrupt record that was found while a timeline's lost WAL was being rebuilt from the surviving copies. */
 export interface RebuildCorruption {
   /** Where the corrupt copy of the WAL was found: on a safekeeper, or in the object store. */
   readonly origin: string;

@@ -2,8 +2,8 @@
 import { connect } from 'node:net';
 
 /**
- * Sends the cancel request, and resolves when Postgres has closed the connection. The request can then no longer hit a
- * later query.
+ * Sends a query cancel request to Postgres, and resolves when Postgres has closed the connection. Waiting for that
+ * ensures that the request cannot cancel a later query by mistake.
  */
 export function sendCancel(socketPath: string, request: Buffer): Promise<void> {
   return new Promise((resolve) => {

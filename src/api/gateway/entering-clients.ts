@@ -70,7 +70,10 @@ export class EnteringClients {
     timeout.abort();
   }
 
-  /** Blocks new clients, waits for those that are logging in, and runs `work`. Admits clients again afterwards. */
+  /**
+   * Runs `work` while no client is logging in to the endpoint. First blocks new clients, and waits for logins in
+   * progress. Admits clients again when `work` has ended.
+   */
   async withGatewayClosed<T>(endpointId: string, work: () => Promise<T>): Promise<T> {
     this.#leaving.add(endpointId);
     try {

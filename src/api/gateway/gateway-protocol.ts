@@ -36,7 +36,10 @@ import type { TlsClients } from '../wake.ts';
 
 export const TICKET_BYTES = 32;
 export const CONNECTION_KIND = { tunnel: 1, splice: 2 } as const;
-/** The proxy and the gateway each detect an unresponsive peer after five seconds, and then end that peer's sessions. */
+/**
+ * Ping settings for the connection between a proxy and a gateway. Either end gives up on the other after five seconds
+ * without a response, and then ends the sessions that run through it.
+ */
 export const GATEWAY_PINGS = { intervalMs: 1000, missesMax: 5 } as const;
 /**
  * The idle time before TCP keepalive probes begin on a gateway connection. Keepalive detects a dead peer even after the
@@ -56,7 +59,10 @@ export type HandoffOutcome =
   | { readonly kind: 'wrong-password' | 'returned' | 'ended' };
 
 export interface PoolSignals {
-  /** OIDs of the databases to which a running statement needs exclusive access. */
+  /**
+   * OIDs of the databases from which the connection pool must disconnect, because a running statement such as DROP
+   * DATABASE needs exclusive access to them.
+   */
   readonly claimedDatabases: readonly number[];
   /** The number of proxies whose pools have connections to the compute. */
   readonly proxyCount: number;

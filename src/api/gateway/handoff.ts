@@ -29,8 +29,8 @@ const HAS_ORIGIN = 0x8000_0000;
 const ADDRESS_BYTES = 46;
 
 /**
- * Builds the last two arguments of `handOver` so that they also tell Postgres the client's address and port. Needed
- * when the handed-off socket is connected to a proxy instead of the client.
+ * Adds the client's address and port to a socket handoff. Postgres needs them when the handed-off socket is connected
+ * to a proxy instead of the client. Returns the values to pass to `handOver` as `answeredBytes` and `bytes`.
  */
 export function withOrigin(answeredBytes: number, read: Buffer, address: string, port: number): [number, Buffer] {
   const origin = Buffer.alloc(2 + ADDRESS_BYTES);

@@ -38,8 +38,8 @@ export interface AgentContact extends GatewayAddress {
 }
 
 /**
- * Tells a proxy how to reach one endpoint. There is a route for each enabled endpoint of a branch that has at least one
- * awake endpoint.
+ * Tells a proxy how to reach one endpoint. While any endpoint of a branch is awake, all enabled endpoints of that
+ * branch have a route.
  */
 export interface Route {
   readonly endpointId: string;
@@ -52,8 +52,8 @@ export interface Route {
     /** The endpoints among which this endpoint's new clients are balanced, including itself. */
     readonly balancedIds: readonly string[];
     /**
-     * The endpoints to which a pooled client of this endpoint may be sent again, if one of them served it last. A
-     * client whose last endpoint is not listed is sent to this endpoint instead.
+     * The endpoints on which a pooled client of this endpoint is allowed to stay. If the endpoint that last served the
+     * client is listed here, the client is sent there again. Otherwise, it is sent to this endpoint.
      */
     readonly keptIds: readonly string[];
   };
@@ -66,8 +66,8 @@ export interface RouteUpdate {
    */
   readonly tls?: {
     /**
-     * The TLS certificate that the proxy presents to all clients. It does not request one per host name, because that
-     * would fail while the control plane is down.
+     * The single TLS certificate that the proxy presents to all clients. The proxy does not request a certificate per
+     * host name, because such requests would fail while the control plane is down.
      */
     readonly certificate: Certificate;
     /**
@@ -101,7 +101,7 @@ export interface AdmissionRule extends BranchAccess {
 }
 
 export interface AdmissionRuleUpdate {
-  /** If true, this update replaces all admission rules. */
+  /** If true, this update lists all admission rules, and the gateway discards those that it had before. */
   readonly isComplete: boolean;
   readonly gates: readonly AdmissionRule[];
   readonly removedEndpointIds: readonly string[];

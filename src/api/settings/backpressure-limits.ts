@@ -17,8 +17,8 @@ export interface BackpressureLimits {
 const MB = 1024 * 1024;
 
 /**
- * A branch's commits are throttled once its WAL on the safekeepers reaches this fraction of the limit at which they
- * block.
+ * The soft limit on a branch's WAL on the safekeepers, as a fraction of the hard limit. Commits are throttled at the
+ * soft limit, and blocked at the hard limit.
  */
 const SOFT_SHARE = 1 / 4;
 

@@ -36,7 +36,10 @@ export interface ComputeLoad {
   readonly cpuWaitSeconds: number;
   /** Cumulative time for which at least one of the compute's processes was stalled waiting for memory. */
   readonly memoryWaitSeconds: number;
-  /** The memory of the compute's processes, plus the part of the OS page cache that was read more than once. */
+  /**
+   * The compute's working set: the memory of its processes, plus the pages in the OS page cache that were read more
+   * than once.
+   */
   readonly workingSetBytes: number;
   /** The number of client sessions. Undefined if Postgres did not report it. */
   readonly sessionCount: number | undefined;

@@ -31,8 +31,9 @@ export const POINT_IN_TIME_SETTINGS = {
 } as const;
 
 /**
- * Postgres options that make the sessions of a point-in-time endpoint default to REPEATABLE READ. A hot standby rejects
- * sessions that default to SERIALIZABLE. The two levels are equivalent on data that never changes.
+ * Postgres options that make the sessions of a point-in-time endpoint default to REPEATABLE READ. This overrides any
+ * default of SERIALIZABLE, which a hot standby would reject. The two isolation levels are equivalent on data that never
+ * changes.
  */
 export const POINT_IN_TIME_OPTIONS = '-c default_transaction_isolation=repeatable\\ read';
 

@@ -5,8 +5,8 @@
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
 /**
- * The minimum version of a multi-host cluster at which the control plane may call `finishStart` and `referenceCopies`
- * on agents.
+ * The cluster version that introduced the agent methods `finishStart` and `referenceCopies`. The control plane must not
+ * call them in a multi-host cluster at an earlier version.
  */
 export const SHARD_GUARDS_VERSION = 7;
 
@@ -20,9 +20,9 @@ export interface ComputeShards {
   /** Removes the sharding declaration and the schema description that `install` stored in the database. Idempotent. */
   uninstall(endpointId: string, database: string): Promise<void>;
   /**
-   * Returns the lowest shard number that a new shard can get. A shard's number selects the range of values that its
-   * sequences generate. The result is higher than every number whose range the database has used, so no sequence value
-   * is repeated.
+   * Returns the lowest shard number that a new shard can get. Each shard number has its own range of sequence values.
+   * The result is higher than all shard numbers that the database has ever used, so no sequence value is generated
+   * twice.
    */
   firstFreeNumber(endpointId: string, database: string): Promise<number>;
   /**
@@ -39,9 +39,9 @@ export interface ComputeShards {
    */
   referenceCopies(endpointId: string): Promise<ReferenceCopies>;
   /**
-   * Sends the current shard layout to a shard's primary or replica, which then admits transactions for all the buckets
-   * that it owns. This ends a `drain`, and rolls back a transaction that `run` has left open. Succeeds if the compute
-   * is not running.
+   * Sends the current shard layout to a shard's primary or replica. The compute then admits transactions for all
+   * buckets that it owns, including any that `drain` had blocked. Also rolls back any transaction that a shard
+   * maintenance step (`run`) has left open. Succeeds if the compute is not running.
    */
   assign(endpointId: string, spec: ShardSpec): Promise<void>;
   /**
@@ -76,10 +76,10 @@ export interface ComputeShards {
    */
   finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void>;
   /**
-   * Coordinates a catalog change on all shards, as the two-phase commit `name`. Call it for the home shard, which makes
-   * the change in a transaction whose commit decides the outcome for all shards. The callback `prepareOthers` must
-   * prepare the same change on the other shards, and resolve to the latest time on their clocks. This method resolves
-   * to the time on the home shard's clock after the commit. Times are in microseconds.
+   * Applies a change to roles or databases atomically on all shards, as the two-phase commit `name`. Call it for the
+   * home shard, whose commit decides the outcome for all shards. The callback `prepareOthers` must prepare the same
+   * change on the other shards, and resolve to the latest time on their clocks. This method resolves to the time on the
+   * home shard's clock after the commit. Times are in microseconds.
    */
   commitChange(
     endpointId: string,
@@ -124,8 +124,9 @@ export interface Drain {
 
 export interface ReferenceCopies {
   /**
-   * A value that changes with each transaction that may have written to a reference table. It is read before the
-   * checksums. If a later read returns the same value, no write happened while the checksums were computed.
+   * Detects writes to reference tables during the computation of their checksums. The value is read before the
+   * checksums, and changes with each transaction that may have written to a reference table. If a later read returns
+   * the same value, no write happened in between.
    */
   readonly turn: string;
   /** The checksum of each reference table, by qualified name. */
@@ -145,7 +146,7 @@ export interface ShardUsage {
  */
 export interface MovedRows {
   readonly rows: string;
-  /** True if the source shard had no more rows to send to the target shard when it returned these rows. */
+  /** True if the source shard had no further rows to send when it returned this batch. */
   readonly isLast: boolean;
 }
 
@@ -155,8 +156,8 @@ export interface MovedRows {
  */
 export interface ShardSteps {
   /**
-   * Moves a new shard's sequences to the range of values for this shard number (2 for `s2`). Runs before the shard
-   * serves clients.
+   * Gives a new shard its own range of sequence values, selected by the shard's `number` (2 for the shard `s2`). Runs
+   * before the shard serves clients.
    */
   adopt(number: number): void;
   /**

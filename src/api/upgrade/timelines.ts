@@ -23,8 +23,8 @@ export interface UpgradeReport {
 
 export interface UpgradedTimeline extends UpgradeReport {
   /**
-   * The LSN at which the upgraded timeline's WAL starts. It is later than the branch point in the ancestor timeline,
-   * and no WAL record ends between the two.
+   * The LSN at which the upgraded timeline's WAL starts. It is later than the LSN at which the timeline branched from
+   * its ancestor. No WAL record ends between these two LSNs.
    */
   readonly startLsn: Lsn;
 }

@@ -53,8 +53,8 @@ export type BackupIndexes = Static<typeof indexes>;
 const head = record({ lsn });
 
 /**
- * A cluster backup downloads each object of the object store in parts of this size. A shorter part marks the end of the
- * object.
+ * A backup of a multi-host cluster downloads each stored object in parts of this size. A shorter part marks the end of
+ * the object.
  */
 export const OBJECT_PART_BYTES = 8 * 1024 * 1024;
 
@@ -72,7 +72,8 @@ export const backupRoutes = {
   },
   'GET /backups/:id': { summary: 'Get the status of the latest backup', response },
   'DELETE /backups/:id': { summary: 'Cancel a backup. An earlier complete backup stays intact.', response },
-  // The routes for keys and metadata change nothing, but use POST so that the audit log records them.
+  // The next two routes only read the cluster's keys and metadata. They use POST so that the audit log records those
+  // reads.
   'POST /backup_source/keys': { summary: 'Read the keys of a cluster for a backup', response: keys },
   'POST /backup_source/metadata': {
     summary: 'Copy the metadata of a cluster for a backup',

@@ -125,7 +125,10 @@ const createRequest = object({
   archived: flag,
   init_source: shortText,
   expires_at: expiry,
-  /** Gives the branch sequence ranges that are disjoint from those of all other branches. Not in Neon's API. */
+  /**
+   * If true, the new branch's sequences generate values that no other branch generates, so IDs do not collide in a
+   * merge. Not in Neon's API.
+   */
   disjoint_sequences: flag,
   ids_apart: formerNameOf('disjoint_sequences', flag),
   /**

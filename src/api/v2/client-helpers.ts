@@ -20,9 +20,9 @@ export function countRows(counts: RowCounts): number {
 }
 
 /**
- * Returns the display name of an operation's branch. It prefers the branch's current name from `names`, which is keyed
- * by branch ID. It falls back to the label stored with the operation, and then to the branch ID, because earlier
- * releases stored no label.
+ * Returns the name to display for the branch that an operation acted on. Uses the branch's current name if `names`,
+ * which is keyed by branch ID, has it. Otherwise, uses the label stored with the operation. Operations from earlier
+ * releases have no label, so the last resort is the branch ID.
  */
 export function describeBranch(
   { branch_id: id, branch_label: label }: Operation,

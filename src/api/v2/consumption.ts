@@ -15,7 +15,10 @@ export const usageFields = {
 };
 
 const longText = { type: 'string', maxLength: 10_000 } as const;
-/** A list in a query string: one comma-separated value, or a repeated parameter. */
+/**
+ * The schema of a query parameter that holds a list. The client can send one comma-separated value, or repeat the
+ * parameter.
+ */
 const texts = anyOf(longText, list(longText, { maxItems: 1000 }));
 
 const query = object(

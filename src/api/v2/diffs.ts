@@ -119,7 +119,7 @@ const changesQuery = object({
   to_timestamp: shortText,
   /** The ID of a branch to compare with. The listed changes start where the two branches diverged. */
   compare_to: id,
-  /** Also return the ranges of changed blocks. */
+  /** If true, the response lists which blocks changed, as ranges, in addition to their number. */
   ranges: flagText,
   cursor: shortText,
 });
@@ -162,7 +162,7 @@ export const diffRoutes = {
       'With format=sql, return the SQL that turns the base rows into this branch’s rows.',
     // This route returns the contents of users' tables, so a read-only API key is not enough.
     access: { scope: 'all' },
-    /** `rows` is the number of rows to return per table. */
+    /** The query parameter `rows` limits how many differing rows are returned per table. */
     query: object({ ...comparedFields, table: shortText, rows: digits, format: enumOf('json', 'sql') }),
     response: rowDifference,
   },

@@ -43,7 +43,10 @@ export const endpoint = record(
     started_at: time,
     suspended_at: time,
     // The following fields of an endpoint are not in Neon's API.
-    /** The ID of the read-only endpoint that created this one as an additional compute. */
+    /**
+     * Present if this endpoint was created to share the load of a read-only endpoint. It is the ID of that read-only
+     * endpoint.
+     */
     replica_of: text,
     /** Present if the endpoint serves a shard other than the home shard. `branch_id` is that of the sharded branch. */
     shard: record({ name: text, branch_id: text }),

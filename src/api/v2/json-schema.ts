@@ -54,7 +54,10 @@ export function exactObject<Fields extends TProperties, Required extends keyof F
   return object(properties, required, { additionalProperties: false });
 }
 
-/** An object in a response. It has all fields of `always`, may have those of `sometimes`, and has no others. */
+/**
+ * Returns the JSON schema of an object in an API response. The fields in `always` are required, those in `sometimes`
+ * are optional, and no other fields are allowed.
+ */
 export function record<Always extends TProperties, Sometimes extends TProperties = Record<never, never>>(
   always: Always,
   sometimes?: Sometimes,
@@ -90,8 +93,8 @@ export function orNull<Schema extends TSchema>(schema: Schema): TUnion<[Schema, 
 }
 
 /**
- * Makes a request schema accept null too. An invalid value then yields one validation error that names both allowed
- * types. `orNull` would yield several errors.
+ * Makes a request schema accept null too. Use it instead of `orNull` for requests: an invalid value then yields one
+ * validation error that names both allowed types, rather than several errors.
  */
 export function nullable<Schema extends { readonly type: string }>(schema: Schema): TUnion<[Schema, TNull]> {
   return declared({ ...schema, type: [schema.type, 'null'] });
@@ -110,8 +113,8 @@ export function formerNameOf<Schema extends TSchema>(currentName: string, schema
 }
 
 /**
- * Declares a TypeScript type for a JSON schema that is more precise than the type derived from the schema. Validation
- * is unchanged.
+ * Gives a JSON schema an explicit TypeScript type, for cases where the derived type is not precise enough. This does
+ * not affect validation.
  */
 export function typed<Type>(schema: TSchema): TUnsafe<Type> {
   return declared(schema);

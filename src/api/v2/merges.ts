@@ -1,4 +1,4 @@
-/** Merging one branch into another. */
+/** API routes and schemas for merging one branch into another. */
 import type { Static } from 'typebox';
 import {
   MERGE_RULES,

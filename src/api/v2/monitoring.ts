@@ -15,7 +15,10 @@ export type Health = 'starting' | 'ready' | 'disk-full';
 
 const period = enumOf('hour', 'day', 'week');
 
-/** `from` omits the metric samples before that time, for a client that already has them. */
+/**
+ * The query of a request for metric history. A client that already has the earlier samples can set `from` to get only
+ * those from that time on.
+ */
 const metricsQuery = object({ period, from: { type: 'string', maxLength: 100 } as const });
 export type MetricsQuery = Static<typeof metricsQuery>;
 
@@ -76,7 +79,9 @@ const finding = record(
 );
 export type Finding = Static<typeof finding>;
 
-/** The report of the consistency checks. `notes` say what was not checked. */
+/**
+ * The result of `strata doctor`'s checks. `findings` are the problems found, and `notes` say which checks were not run.
+ */
 const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;
 

@@ -21,7 +21,10 @@ export type Role = Static<typeof role>;
 
 const roleList = record({ roles: list(role) });
 
-/** A password reset that names a database also returns `connection_uri`, which is not in Neon's API. */
+/**
+ * The response to a change of a Postgres role. It has `connection_uri` only after a password reset whose request named
+ * a database. That field is not in Neon's API.
+ */
 const roleChanged = record({ role, operations }, { connection_uri: text });
 
 export const roleRoutes = {

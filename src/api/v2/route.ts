@@ -22,11 +22,14 @@ export interface Route {
   readonly body?: TSchema;
   /** The body is `application/octet-stream` instead of JSON. */
   readonly hasBinaryBody?: true;
-  /** The status of a successful response; 200 by default. */
+  /** The HTTP status code of the route's successful response; 200 by default. */
   readonly status?: number;
   /** The content type of the response; `application/json` by default. */
   readonly contentType?: string;
-  /** Types and documents the response. The server does not use it to validate or serialize. */
+  /**
+   * The schema of the route's response, used only for TypeScript types and documentation. The server does not validate
+   * or serialize responses with it.
+   */
   readonly response: TSchema;
 }
 

@@ -6,8 +6,8 @@ import type { BodyOf, ParamsOf, QueryOf, ResponseOf } from './routes.ts';
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
 
-// The type check fails here if a JSON schema builder loses its TypeScript type, which would otherwise degrade to
-// `unknown` unnoticed.
+// Compile-time checks that the API's JSON schemas yield the expected TypeScript types. Without these checks, a fault in
+// a schema builder could silently turn a type into `unknown`.
 type Branch = ResponseOf<'GET /projects/:project/branches'>['branches'][number];
 type NewBranch = NonNullable<BodyOf<'POST /projects/:project/branches'>>['branch'];
 true satisfies Same<keyof ParamsOf<'GET /projects/:project/branches/:branch/point'>, 'project' | 'branch'>;

@@ -50,7 +50,7 @@ type Routes = typeof ROUTES;
 /** A route's method and path, for example `GET /projects/:project`. */
 export type RouteName = keyof Routes;
 
-/** The names of the API routes whose definition has the given part, such as a query or a body. */
+/** The names of the API routes that define the field `Part`, such as `query` or `body`. */
 export type RoutesWith<Part extends keyof Route> = {
   [Name in RouteName]: Part extends keyof Routes[Name] ? Name : never;
 }[RouteName];

@@ -28,7 +28,10 @@ const scheduleItem = object(
   {
     frequency: enumOf('hourly', 'daily', 'weekly', 'monthly', 'yearly'),
     hour: { type: 'integer', minimum: 0, maximum: 23 } as const,
-    /** The day of the month. For a weekly schedule, the day of the week, where 1 is Monday. */
+    /**
+     * The day on which a scheduled snapshot is taken. It is the day of the month or, for a weekly schedule, the day of
+     * the week, where 1 is Monday.
+     */
     day: { type: 'integer', minimum: 1, maximum: 31 } as const,
     month: { type: 'integer', minimum: 1, maximum: 12 } as const,
     /** How long scheduled snapshots are retained. By default, they never expire. */
