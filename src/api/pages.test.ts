@@ -141,7 +141,7 @@ async function serve(): Promise<{ port: number; close: () => void }> {
   return { port: (server.address() as AddressInfo).port, close: () => server.close() };
 }
 
-test('a failed page read fails one pipelined request, and a lost connection fails all', async () => {
+test('a page error rejects only its own request, but a lost connection rejects all requests', async () => {
   const server = await serve();
   const client = await PageClient.connect({ ...hello, host: '127.0.0.1', port: server.port });
   const answers = await Promise.all([1, 2, 3, 4].map((blk) => client.getPages({ ...range, blk, count: 200 })));

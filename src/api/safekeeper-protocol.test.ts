@@ -137,7 +137,7 @@ test('safekeeper frames other than consensus messages round-trip through encodin
   assert.deepEqual(decodeProgress(frame(encodeProgress(entries)).payload), entries);
 });
 
-test('frames of another protocol or version, and truncated frames, are rejected', () => {
+test('safekeeper frame decoding rejects an unknown version or type, and truncated frames', () => {
   const hello = frame(encodeHello('token')).payload;
   const other = Buffer.from(hello);
   other.writeUInt16LE(9, 4);

@@ -118,7 +118,7 @@ test('a sendWal RPC call passes the endpoint ID to the wake service', async (con
   assert.deepEqual(service.sent, ['ep-one']);
 });
 
-test('a failed wake reaches the client with its error code and message', async (context) => {
+test('the wake RPC client gets the error code and message of a failed wake', async (context) => {
   const { service, client } = await serve(context);
   const waking = client.wake(REQUEST, new AbortController().signal);
   await until(() => service.entering === 1);

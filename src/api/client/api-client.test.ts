@@ -14,7 +14,7 @@ class EchoClient extends ApiClient {
 
 const ROLE = 'DELETE /projects/:project/branches/:branch/roles/:role';
 
-test('a request has the method of its route, encoded path parameters and the body', async () => {
+test("an API request uses its route's method, encodes path parameters and carries the body", async () => {
   const api = new EchoClient();
   assert.deepEqual(await api.request(ROLE, { project: 'p', branch: 'b', role: 'a/b?c#:d é%$&' }), {
     method: 'DELETE',
