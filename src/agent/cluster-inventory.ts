@@ -14,8 +14,8 @@ interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
 
 /**
  * SQL that selects the Postgres cluster's roles and databases, with their definitions. It excludes the platform's own
- * roles, whose password is NO_PASSWORD. It omits a role's attributes if they are the defaults, because a merge creates
- * roles with the default attributes.
+ * roles, whose password is NO_PASSWORD. A role's attributes are listed only if they differ from the defaults, because
+ * only then would a merge, which creates roles with default attributes, lose them.
  */
 const CLUSTER = `WITH roles AS (SELECT * FROM pg_authid WHERE rolpassword IS DISTINCT FROM '${NO_PASSWORD}'),
   databases AS (

@@ -66,8 +66,9 @@ export interface LocalComputesOptions {
    * Connects to the storage services that hold a compute's project. Present only in a multi-host cluster, where
    * projects use different storage nodes.
    *
-   * Its presence also stops this agent from deciding when to append the WAL records that end a stopped primary's open
-   * transactions. The control plane decides instead, because other agents may run computes of the same timeline.
+   * When a primary stops, WAL records must be appended that end its open transactions. If this option is present, the
+   * control plane decides when to append them, not this agent. Other agents might be running computes of the same
+   * timeline.
    */
   readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
   readonly log: Logger;
@@ -104,8 +105,8 @@ export class LocalComputes implements ComputeLifecycle {
   /** Primaries that are starting, by timeline ID. */
   readonly #starting = new Map<string, Promise<Compute>>();
   /**
-   * Starts and stops in progress, with their endpoint IDs. Once they have finished, `#computes` has exactly the running
-   * computes.
+   * The compute starts and stops that are in progress, each with its endpoint ID. `#computes` is an exact list of the
+   * running computes only after these have finished.
    */
   readonly #changes = new Map<Promise<unknown>, string>();
   readonly #closing = new AbortController();
@@ -164,7 +165,7 @@ export class LocalComputes implements ComputeLifecycle {
     }
   }
 
-  /** Starts a compute. Calls `exited` when a compute that has started exits. */
+  /** Starts a compute. If the start succeeds, `exited` is called when the compute later exits. */
   async #launch(
     spec: ComputeSpec,
     own: Pick<ComputeEnvironment, 'access' | 'safekeepers'>,
@@ -346,8 +347,9 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async suspend(endpointId: string, timeoutMs?: number, stallMs?: number): Promise<void> {
-    // If the disk is full, give up sooner on sending the compute's last WAL. The safekeepers accept no more WAL then,
-    // and a deletion that would free space may be waiting for this suspend.
+    // A suspend sends the compute's last WAL to the safekeepers. If the disk is full, use a shorter timeout for that,
+    // because the safekeepers cannot accept the WAL. A deletion that would free disk space might also be waiting for
+    // this suspend.
     const fullDiskStallMs = this.#options.disk.level === 'exhausted' ? STOP_STALL_MS : undefined;
     await this.#end(endpointId, (compute) => compute.suspend(timeoutMs, stallMs ?? fullDiskStallMs));
   }
@@ -360,8 +362,8 @@ export class LocalComputes implements ComputeLifecycle {
     const logFile = join(directory.logsDir, `${endpointId}.log`);
     const directories = [directory.computesDir, directory.runDir].map((parent) => join(parent, endpointId));
     // Delete the endpoint's files asynchronously. This thread also sends all commits to the safekeepers, and deleting a
-    // large data directory synchronously would stall them. On a platform for tests, commits do not wait for the
-    // safekeepers, so use rmSync there, which needs much less CPU time.
+    // large data directory synchronously would stall those commits. A test platform uses rmSync instead, which needs
+    // much less CPU time. Blocking is harmless there, because its commits do not wait for the safekeepers.
     const remove: typeof rm = this.#options.environment.isForTests ? async (...args) => rmSync(...args) : rm;
     for (const path of [logFile, logFile + OLD_LINES, ...directories]) {
       await remove(path, { recursive: true, force: true, maxRetries: 20 });
@@ -410,8 +412,8 @@ export class LocalComputes implements ComputeLifecycle {
 
   /**
    * Returns an LSN that covers all acknowledged commits of the timeline, or undefined if the timeline has no primary on
-   * this host. If a primary is starting or stopping, waits for that to finish first. Otherwise, the caller might run a
-   * proposer election that disturbs the primary.
+   * this host. If a primary is starting or stopping, waits for that to finish first. Returning undefined too early
+   * could make the caller run a proposer election, which would disturb that primary.
    */
   async commitLsnOf(timelineId: string): Promise<Lsn | undefined> {
     await this.#starting.get(timelineId)?.catch(() => {});
@@ -421,8 +423,8 @@ export class LocalComputes implements ComputeLifecycle {
         return await compute.headLsn();
       } catch (error) {
         const isGone = await Promise.race([compute.exited.then(() => true), sleep(DEATH_NOTICE_MS, false)]);
-        // The query's failure is expected if the compute has exited or is being suspended. A suspend is checked
-        // separately, because it ends the sessions long before Postgres finishes its shutdown checkpoint and exits.
+        // Ignore the failed query if the compute has exited or is being suspended. Checking for an exit alone is not
+        // enough. A suspend ends the sessions long before Postgres finishes its shutdown checkpoint and exits.
         if (!isGone && !this.#ending.has(compute)) throw error;
       }
     }
@@ -453,7 +455,7 @@ export class LocalComputes implements ComputeLifecycle {
       await this.suspend(endpointId, STOP_TIMEOUT_MS, STOP_STALL_MS).finally(() => waiting.delete(endpointId));
     };
     await Promise.allSettled([...[...this.#computes.keys()].map(suspend), ...this.#changes.keys()]);
-    // Also suspend computes whose start finished before it could be cancelled.
+    // Repeat the suspend, for computes whose start completed during the shutdown before it could be cancelled.
     await Promise.allSettled([...this.#computes.keys()].map(suspend));
     clearTimeout(notice);
   }
@@ -523,6 +525,6 @@ function parentOf(processId: number): number | undefined {
     const status = readFileSync(`/proc/${processId}/stat`, 'latin1');
     return Number(status.slice(status.lastIndexOf(')') + 2).split(' ')[1]);
   } catch {
-    return undefined; // The process does not exist.
+    return undefined;
   }
 }

@@ -12,8 +12,8 @@ import type { Compute } from '../compute/compute.ts';
 import { withoutSecrets } from '../merge/diff/dumped-secrets.ts';
 
 /**
- * pg_dump emits these lines so that psql rejects meta-commands between them. They are not SQL, and their key would be
- * random unless it is specified.
+ * The `\restrict` and `\unrestrict` lines of pg_dump's output, which make psql reject meta-commands between them. They
+ * are not SQL. Their key is normally random, but these dumps fix it as `schema` with `--restrict-key`.
  */
 const RESTRICT = '\\restrict schema\n\n';
 const UNRESTRICT = '\\unrestrict schema\n\n';

@@ -5,7 +5,10 @@
 import type { DescribedTable } from '../api/control.ts';
 import type { Compute } from '../compute/compute.ts';
 
-/** Returns SQL for the names of a table's columns with the given numbers, in that order. */
+/**
+ * Returns an SQL expression that converts an array of a table's column numbers to a JSON array of the column names, in
+ * the same order.
+ */
 const namesOf = (table: string, numbers: string): string => `(
   SELECT json_agg(attname ORDER BY place) FROM unnest(${numbers}) WITH ORDINALITY AS key (number, place)
   JOIN pg_attribute ON attrelid = ${table} AND attnum = number)`;

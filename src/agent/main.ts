@@ -42,8 +42,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     tokens,
     log,
   });
-  // Send the WAL that exists only on the disks of stopped computes to the safekeepers. Skip this if the disk is full,
-  // because the safekeepers could not accept it. Each branch's WAL is then sent when its head is first needed.
+  // Stopped computes may have WAL on their disks that no safekeeper has. Send that WAL to the safekeepers now. If the
+  // disk is full, the safekeepers cannot accept it, so each branch's WAL is sent only when its head is first needed.
   if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
   const groups = new Cgroups(directory.runDir, log, config.isInPod);
   const computes = new LocalComputes({ ...config, ownWal, groups });

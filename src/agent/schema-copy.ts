@@ -26,14 +26,14 @@ import { dumpDatabase, dumpSchema } from './database-schema.ts';
 
 const BEGINNING_MAX = 200;
 /**
- * pg_dump emits this statement whatever the server's version. The copy skips it before Postgres 17, which lacks the
- * setting.
+ * pg_dump always emits this statement, but `transaction_timeout` exists only from Postgres 17. A schema copy therefore
+ * skips the statement on earlier versions.
  */
 const NO_TRANSACTION_TIMEOUT = Buffer.from('SET transaction_timeout = 0');
 /**
- * Matches the statements of a schema dump that the copy runs as the superuser. That is safe because they execute no
- * user code. It is needed because users may no longer have the privileges for them: a table's owner may have lost the
- * right to create tables in its schema.
+ * Matches the statements of a schema dump that always run as the superuser during a schema copy. They execute no user
+ * code, so that is safe. Users might no longer have the privileges to run them. For example, a table's owner might have
+ * lost the right to create tables in its schema.
  */
 const IS_FOR_SUPERUSER = new RegExp(
   '^(?:(?:RE)?SET SESSION AUTHORIZATION|GRANT|REVOKE|COMMENT|ALTER DEFAULT PRIVILEGES|' +
@@ -50,10 +50,10 @@ const MAY_NEED_SUPERUSER = new RegExp(
     'ACCESS METHOD|TEXT SEARCH|FOREIGN DATA WRAPPER|(?:TRUSTED )?PROCEDURAL LANGUAGE)) ',
 );
 /**
- * SQL that finds user-defined functions which could run as a superuser during a schema copy. The shim normally blocks
- * calls to user functions there, but cannot intercept these, because Postgres calls them directly. They are the
- * validators of foreign-data wrappers and languages, and the operator class functions that a range constant may call.
- * The copy fails if such a function exists.
+ * SQL that finds user-defined functions which would make a schema copy unsafe. The copy fails if there are any. While
+ * the copy runs as a superuser, the shim blocks calls to user functions. But Postgres calls some functions directly,
+ * and the shim cannot intercept those calls. These are the validators of foreign-data wrappers and languages, and the
+ * operator class functions that a range constant can call.
  */
 const UNGUARDED_FUNCTIONS = `SELECT p.oid::regprocedure::text AS name FROM pg_proc AS p
   WHERE p.oid >= ${FIRST_NORMAL_OID} AND p.oid IN (
@@ -123,8 +123,8 @@ async function copyRoles(there: Client, here: Client): Promise<void> {
     if (verifier !== null) await here.query(`ALTER ${role} PASSWORD ${escapeLiteral(verifier)}`);
     if (comment !== null) await here.query(`COMMENT ON ${role} IS ${escapeLiteral(comment)}`);
   }
-  // Copy the SQL comment on the project owners' group role. That comment records that an imported Postgres cluster has
-  // completed adoption.
+  // Copy the COMMENT ON ROLE of the project owners' group role. Strata uses that comment as a marker that the first
+  // start of an imported Postgres cluster (adoption) has completed.
   const group = await there.query<{ sql: string }>(
     `SELECT format('COMMENT ON ROLE %I IS %L', rolname, shobj_description(oid, 'pg_authid')) AS sql
        FROM pg_roles WHERE rolname = $1`,
@@ -212,9 +212,9 @@ async function rejectUnguardedFunctions(client: Client, database: string): Promi
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {
   const text = sql.toString('latin1').trim();
-  // Statements of the dump normally run under the user's Postgres role, but two cases need no role switch. A statement
-  // that matches IS_FOR_SUPERUSER runs as the superuser. A statement inside the dump's own transaction, which loads
-  // large objects, already has the user's role from that transaction's BEGIN.
+  // Statements of the dump normally run after a switch to the user's Postgres role. Skip the switch in two cases.
+  // First, a statement that matches IS_FOR_SUPERUSER runs as the superuser. Second, the dump loads large objects in a
+  // transaction of its own, and the role was already switched when that transaction began.
   if (client.getTransactionStatus() === 'T' || IS_FOR_SUPERUSER.test(text)) {
     await runRaw(client, sql, data);
     return;
@@ -227,8 +227,8 @@ async function make(client: Client, sql: Buffer, role: string, data?: AsyncItera
   } catch (error) {
     if (!(error instanceof DatabaseError && MAY_NEED_SUPERUSER.test(text))) throw error;
     await client.query('ROLLBACK; BEGIN');
-    // The statement failed with the user's privileges. Retry it as the superuser, but make the shim reject calls to
-    // user-defined functions. Otherwise, a constant of a domain type in the statement could run user code as the
+    // The statement failed with the user's privileges, so retry it as the superuser. Make the shim reject calls to
+    // user-defined functions during the retry. Without that, a constant of a domain type could run user code as the
     // superuser, through the domain's CHECK constraints.
     await actAs(client, 'NONE', KEEP_ALONE);
     await runRaw(client, sql);

@@ -9,8 +9,8 @@ import type { Logger } from '../base/log.ts';
 import { within } from '../base/time-limit.ts';
 
 /**
- * How long a compute's start waits for its timeline's WAL to be sealed, which appends the records that end the last
- * primary's transactions. A replica that starts earlier receives those records later.
+ * The longest time that a starting compute waits for sealing, which appends the WAL records that end the previous
+ * primary's open transactions. A replica that stops waiting receives those records after its start.
  */
 const START_WAIT_MS = 5_000;
 const RETRY_MIN_MS = 20;
@@ -30,8 +30,8 @@ export class WalSealer {
   /** The timelines that have computes, with their numbers of primaries and replicas. */
   readonly #timelines = new Map<string, Timeline>();
   /**
-   * Timelines whose WAL is known to be sealed: it has the records that end the last primary's open transactions.
-   * Sealing requires a proposer election, so this set avoids repeating it at each replica start.
+   * The timelines that need no sealing, because their WAL already has the records that end the last primary's open
+   * transactions. Sealing requires a proposer election, so it should not be repeated each time a replica starts.
    */
   readonly #sealed = new Set<string>();
 
@@ -42,9 +42,10 @@ export class WalSealer {
   }
 
   /**
-   * Registers a compute of the timeline, and resolves when it may start. If the records that end the last primary's
-   * transactions are being appended to the WAL (sealing), waits for that first. Pass `isRunning` for a compute that has
-   * already started, to skip that wait. Call `leave` when the compute has exited or failed to start.
+   * Registers a compute of the timeline, and resolves when the compute is allowed to start. It first waits for any
+   * sealing in progress. Sealing appends the WAL records that end the previous primary's open transactions. Pass
+   * `isRunning` to skip that wait for a compute that has already started. Call `leave` when the compute has exited or
+   * failed to start.
    */
   async enter(timelineId: string, role: ComputeRole, isRunning = false): Promise<void> {
     const timeline = this.#timelines.get(timelineId) ?? { primary: 0, replica: 0 };
@@ -66,8 +67,9 @@ export class WalSealer {
   }
 
   /**
-   * Marks the timeline's WAL as unsealed, so that it is sealed again when replicas run without a primary. Call when the
-   * end of that WAL has changed.
+   * Forgets that the timeline's WAL was sealed, that is, given the records that end the last primary's open
+   * transactions. The WAL is then sealed again when replicas next run without a primary. Call this when the end of the
+   * WAL has changed.
    */
   unseal(timelineId: string): void {
     this.#sealed.delete(timelineId);

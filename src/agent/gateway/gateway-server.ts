@@ -76,9 +76,9 @@ export class GatewayServer {
   }
 
   /**
-   * Reads the opening bytes of a connection, which identify its ticket. If too many connections have not presented a
-   * ticket yet, closes the oldest one of the peer address that has the most. One peer therefore cannot lock out the
-   * proxies.
+   * Reads the first bytes of a new gateway connection, which identify its ticket. Also limits the number of connections
+   * that have not presented a ticket, so that one peer cannot lock out the proxies. Above the limit, it finds the peer
+   * address with the most such connections, and closes that peer's oldest one.
    */
   async #readOpening(socket: Socket): Promise<Buffer | undefined> {
     const address = socket.remoteAddress ?? '';

@@ -9,15 +9,15 @@ import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 
 /**
- * How often the gateway checks for changes to a compute's `PoolSignals`, while a proxy waits to learn which databases
- * its pool must disconnect from. A statement such as DROP DATABASE uses the same interval to check whether other
+ * How often the gateway checks whether a compute's `PoolSignals` have changed. These signals tell a proxy's pool which
+ * databases to disconnect from. The interval matches how often a statement such as DROP DATABASE checks whether other
  * sessions have left.
  */
 const POLL_MS = 100;
 const POLLS_MAX = 30;
 /**
- * How long a proxy is still counted among those whose connection pools use the compute, after its last long poll for
- * `PoolSignals` has returned.
+ * A proxy counts as using a compute while it polls for that compute's `PoolSignals`. This is how long it still counts
+ * after its last poll has returned.
  */
 const GRACE_MS = 2000;
 
@@ -29,8 +29,8 @@ export class PoolWatchers {
   readonly #proxies = new Map<string, Map<AbortSignal, number>>();
 
   /**
-   * A proxy's long poll for a compute's `PoolSignals`, such as the databases that its connection pool must vacate.
-   * Resolves when they differ from `known`, or after a few seconds.
+   * Serves a proxy's long poll for changes that affect its connection pool on a compute, such as a database from which
+   * the pool must disconnect. Resolves when the compute's `PoolSignals` differ from `known`, or after a few seconds.
    */
   async watch(
     { endpointId, socketPath }: RunningCompute,

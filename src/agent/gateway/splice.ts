@@ -1,6 +1,7 @@
 /**
- * The gateway's end of a spliced connection, over which a proxy forwards a client's TLS without decrypting it. The
- * gateway hands the proxy's socket off to Postgres, together with the client's address.
+ * Lets a remote client's TLS end in Postgres instead of the proxy. The proxy forwards the encrypted bytes to the
+ * gateway over a *spliced* connection. The gateway hands that connection's socket off to Postgres, together with the
+ * client's address.
  */
 import { Socket } from 'node:net';
 import type { HandoffOutcome } from '../../api/gateway/gateway-protocol.ts';
@@ -10,7 +11,10 @@ import { handleOf } from '../../base/net/socket-handle.ts';
 import { encodeSslRequest } from '../../postgres/wire.ts';
 import type { Ticket } from './tickets.ts';
 
-/** Resolves when Postgres has the socket. Throws if Postgres does not accept it, or the client has not begun TLS. */
+/**
+ * Hands a proxy's socket, which carries a client's TLS, off to Postgres. Resolves when Postgres has the socket. Throws
+ * if Postgres does not accept it, or if the client has not begun TLS.
+ */
 export async function serveSplice(socket: Socket, ticket: Ticket, sockets: SocketHandoff): Promise<void> {
   const { admission, clientAddress } = ticket;
   if (admission.tlsClients !== 'all') throw new Error('this build of Postgres must not serve TLS on a network');
@@ -23,7 +27,8 @@ export async function serveSplice(socket: Socket, ticket: Ticket, sockets: Socke
   if (handle === null) throw new Error('the proxy closed the connection');
   const message = withOrigin(request.length, read, clientAddress, header!.readUInt16BE(0));
   const fd = sockets.handOver(admission.socketPath, handle.fd, ...message);
-  socket.destroy(); // Closes only this process's descriptor of the socket. Postgres keeps its own.
+  // Destroying the socket closes only this process's descriptor. After a handoff, Postgres has its own descriptor.
+  socket.destroy();
   if (fd < 0) throw new Error(`the handoff failed with error number ${-fd}`);
   const handoff = (ticket.handoff = new Socket({ fd, readable: true, writable: true }));
   handoff.on('error', () => handoff.destroy());

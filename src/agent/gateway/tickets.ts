@@ -17,7 +17,10 @@ export class Tickets {
   readonly #tickets = new Map<string, Ticket>();
   readonly #proxies = new WeakMap<AbortSignal, ProxyState>();
 
-  /** Issues a ticket, and returns it in hex. `proxySignal` is aborted when the proxy's connection is lost. */
+  /**
+   * Issues a ticket that lets a proxy open one connection through the gateway, and returns its secret in hex.
+   * `proxySignal` must abort when the proxy's RPC connection is lost, which ends the ticket.
+   */
   begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
     const secret = randomBytes(TICKET_BYTES);
     const id = ticketIdOf(secret);
@@ -62,8 +65,8 @@ export class Ticket {
    */
   handoff: Socket | undefined;
   /**
-   * True if Postgres accepted the client's socket in a handoff, and then found that the proxy must serve the client.
-   * Postgres keeps terminating the client's TLS, and relays the decrypted bytes over the `handoff` connection.
+   * True if Postgres has passed the client back after a socket handoff, because the proxy must serve this client.
+   * Postgres still terminates the client's TLS, and relays the decrypted bytes over the `handoff` connection.
    */
   isReturned = false;
   readonly #sockets: Set<Socket>;
@@ -81,8 +84,8 @@ export class Ticket {
   }
 
   /**
-   * Marks the ticket as used by this socket. Returns false if the ticket is no longer valid. The socket is closed if
-   * the RPC connection of the proxy that obtained the ticket is lost.
+   * Uses up the ticket for this socket, or returns false if the ticket is no longer valid. From then on, the socket is
+   * closed if the proxy that obtained the ticket loses its RPC connection.
    */
   redeem(socket: Socket): boolean {
     if (this.#expiry === undefined) return false;
@@ -94,9 +97,9 @@ export class Ticket {
   }
 
   /**
-   * Records that Postgres, after a socket handoff, has passed the client back because the proxy must serve it. Postgres
-   * keeps the socket, and relays the client's bytes over the `handoff` connection. The ticket becomes valid again, so
-   * that the proxy can reach that connection through the gateway.
+   * Makes the ticket valid again, so that the proxy can reconnect to its client through the gateway. Call it when
+   * Postgres has passed the client back after a socket handoff, because the proxy must serve that client. Postgres
+   * keeps the socket, and relays the client's bytes over the `handoff` connection.
    */
   noteReturned(): void {
     this.isReturned = true;

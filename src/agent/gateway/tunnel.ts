@@ -29,8 +29,9 @@ export async function serveTunnel(socket: Socket, ticket: Ticket, identity: Iden
   if (marker.length === 0) tunnel.unshift(first);
   const header = await read(tunnel, 4);
   const packet = Buffer.concat([header, await read(tunnel, startupPacketLength(header)! - header.length)]);
-  // Reject logins as the platform's role here, because Postgres would accept them on its Unix socket. Also reject any
-  // first packet other than a startup message, because Postgres would then read a second packet that was not checked.
+  // Check the client's startup packet before forwarding it. Reject logins as Strata's own Postgres role, because
+  // Postgres would accept them on its Unix socket. Also reject a first packet that is not a startup message, because
+  // the startup message would then follow unchecked.
   const startup = decodeStartupPacket(packet);
   if (startup.kind !== 'startup') throw new Error(`a tunnel cannot begin with a packet of kind ${startup.kind}`);
   if (startup.parameters.get('user') === ADMIN_ROLE) {

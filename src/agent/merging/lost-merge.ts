@@ -17,8 +17,9 @@ export interface MergeProgress {
 }
 
 /**
- * SQL that selects the Postgres sessions of a merge worker that has died, by their process IDs. An ID may have been
- * reused since. The query therefore excludes users' sessions, and sessions that started after the one running it.
+ * SQL that selects the Postgres sessions of a merge worker that has died, by their process IDs. Another session might
+ * have reused such an ID. To avoid matching it, the query excludes users' sessions, and sessions that are newer than
+ * the querying session.
  */
 const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesysid = 10
   AND backend_start < (SELECT backend_start FROM pg_stat_get_activity(pg_backend_pid()))`;
@@ -35,9 +36,9 @@ export async function endLostMerge(
 ): Promise<readonly MergeOutcome[] | undefined> {
   const admin = await open('template1');
   try {
-    // Wait for the lost merge worker's sessions to end. Terminate them only if the worker was never allowed to commit.
-    // Otherwise, a commit may be waiting to become durable and must not be interrupted, and its session ends by itself
-    // afterwards.
+    // Wait for the sessions of the dead merge worker to end. If the worker never got permission to commit, terminate
+    // them. If it did, leave them alone: a commit might be waiting to become durable, and must not be interrupted. That
+    // session ends by itself after the commit.
     const text = `SELECT ${commit === undefined ? 'pg_terminate_backend(pid)' : 'pid'} ${SESSIONS}`;
     for (let count = 0; count < POLLS_MAX && (await admin.query(text, [pids])).rowCount !== 0; count++)
       await sleep(POLL_MS);

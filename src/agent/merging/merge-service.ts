@@ -1,4 +1,7 @@
-/** The service of a merge worker: comparisons and merges, in sessions that the worker opens itself. */
+/**
+ * The methods that a merge worker process serves: diffs and merges. The worker opens its own Postgres sessions to run
+ * them.
+ */
 import type { Client } from 'pg';
 import type { MergeEnd, RowMerge } from '../../api/row-comparison.ts';
 import { type AdminAddress, NO_PASSWORD, OWNER_GROUP } from '../../compute/admin/admin.ts';

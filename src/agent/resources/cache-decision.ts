@@ -14,9 +14,9 @@ export interface CacheState {
    */
   readonly pageBytes: number;
   /**
-   * The part of `bytes` that is an unconfirmed estimate and may be too high. It does not count when deciding which
-   * caches to remove. Removing a cache loses the contents of its unlogged tables, so an overestimate must not cause
-   * that.
+   * The part of the cache's size (`bytes`) that is only an estimate, and may be too high. It is ignored when deciding
+   * which caches to remove. An overestimate must not cause a removal, because removing a cache loses the contents of
+   * its unlogged tables.
    */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;
@@ -39,7 +39,10 @@ export interface DiskState {
 
 export interface CacheDecision<Cache> {
   readonly removed: readonly Cache[];
-  /** For each cache in use, the maximum number of bytes that its evictable pages (`pageBytes`) may take. */
+  /**
+   * The size limit in bytes of each cache that is in use. The limit applies only to the cache's evictable pages
+   * (`pageBytes`).
+   */
   readonly limits: ReadonlyMap<Cache, number>;
 }
 
@@ -78,9 +81,9 @@ function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: n
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
   const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
-  // If the disk is nearly full only because of files other than caches, do not remove the most recently used compute
-  // cache or the most recently used base (shared page cache). Those two are removed only if the caches exceed their
-  // budget or the disk is completely full.
+  // Try to keep the most recently used compute cache and the most recently used base (shared page cache). Remove these
+  // two only if the caches exceed their budget or the disk is completely full. A disk that other files have nearly
+  // filled is not reason enough.
   const newest = [unused.findLast(({ isBase }) => !isBase), unused.findLast(({ isBase }) => isBase)];
   let freedBytes = 0;
   return unused.filter((cache) => {

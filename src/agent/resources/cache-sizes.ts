@@ -26,8 +26,9 @@ interface Measurement {
   readonly bytes: number;
   readonly atMs: number;
   /**
-   * The compute's page counts, from its page map, at the time when the directory's size was measured. Later growth is
-   * estimated from the difference. Undefined if no compute was running.
+   * The compute's page counts, from its page map, at the time when the directory's size was measured. Comparing them
+   * with the current counts gives an estimate of the directory's growth since then. Undefined if no compute was
+   * running.
    */
   readonly counted: CacheUse | undefined;
   /**
@@ -78,7 +79,8 @@ export class CacheSizes {
       if (signal.aborted) return;
       if (this.#computes.all.has(endpointId)) {
         this.#changed.delete(endpointId);
-        // Discard the last measurement of disk usage, which may be that of the compute's previous data directory.
+        // Discard the endpoint's last disk usage measurement. It might describe an earlier data directory, not the one
+        // that the running compute uses.
         this.#measurements.delete(endpointId);
       } else {
         await this.#measure(endpointId);
@@ -106,9 +108,9 @@ export class CacheSizes {
       const pageBytes = use.pages * BLOCK_SIZE;
       const isMeasured = counted !== undefined && !this.#changed.has(endpointId);
       const knownBytes = Math.max(pageBytes, isMeasured ? bytes + (use.pages - counted.pages) * BLOCK_SIZE : 0);
-      // A block that is too new to have an entry in the page map cannot be counted exactly. For such blocks, the shim
-      // counts writes instead. Several writes may be to the same block, so the size computed from this count is only an
-      // upper bound.
+      // Estimate the cache's growth from blocks that are too new to have an entry in the page map. The shim cannot
+      // count such blocks, and counts the writes to them instead. One block can be written several times, so the
+      // estimate is only an upper bound.
       const unconfirmedBytes = isMeasured ? Math.max(0, use.writtenBeyond - counted.writtenBeyond) * BLOCK_SIZE : 0;
       const usedAtMs = this.#usedAtMs(endpointId, use);
       return {
@@ -145,8 +147,8 @@ export class CacheSizes {
 }
 
 /**
- * Sums a directory's allocated blocks, because relation files are sparse. Skips data directories that are being
- * removed.
+ * Returns the disk space that a directory uses. Counts allocated blocks rather than file sizes, because relation files
+ * are sparse. Skips data directories that are being removed.
  */
 async function allocatedBytes(directory: string): Promise<{ bytes: number; busyMs: number }> {
   const pending = listIfExists(directory).flatMap((name) =>

@@ -6,8 +6,9 @@ import { test } from 'node:test';
 import { type MemoryReading, SystemMemory } from './system-memory.ts';
 
 /**
- * Takes a memory reading from a fake /proc that has `files`, on a simulated machine with 8,192,000 bytes of memory,
- * half of it available. `ROOT` in a file's text is replaced by the fake directory's path.
+ * Returns what `SystemMemory` reads from a fake /proc directory that contains `files`. The simulated machine has
+ * 8,192,000 bytes of memory, and half of it is available. `ROOT` in a file's text is replaced by the fake directory's
+ * path.
  */
 function readFrom(files: Readonly<Record<string, string>>): MemoryReading {
   const root = mkdtempSync(join(tmpdir(), 'strata-memory-'));

@@ -175,8 +175,8 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, this.#shard(endpointId).fence.spec.database.name, async (client) => {
       await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(${DECISION_LOCK})`);
       await work();
-      // The advisory lock belongs to this transaction. If the session ended during `work`, the lock was released early.
-      // This COMMIT then fails, so the caller learns of that.
+      // Commit to release the advisory lock. This also verifies that the lock was held throughout `work`. If the
+      // session ended early and lost the lock, the COMMIT fails and the caller gets an error.
       await client.query('COMMIT');
     });
   }
@@ -224,8 +224,8 @@ export class LocalComputeShards implements ComputeShards {
 }
 
 /**
- * Returns a getter for a long-lived session, which is opened on first use and again after it was lost. Postgres ends it
- * at shutdown.
+ * Returns a function that provides one long-lived Postgres session on the shard. The session is opened on first use,
+ * and reopened if it was lost. Callers need not close it, because Postgres ends it at shutdown.
  */
 function persistentSession(compute: AnyCompute, fence: ShardFence): () => Promise<Client> {
   let kept: Promise<Client> | undefined;

@@ -1,7 +1,7 @@
 /**
  * Lets a test pause a shard layout change at a chosen step. The environment variable STRATA_TEST_SHARD_PAUSE names a
- * file with a space-separated list of step names. Whenever the change reaches the first step in the list, that step is
- * removed from the file. When this empties the file, the change pauses until the test deletes the file.
+ * file with a space-separated list of step names. The change must pass these steps in order, and each is removed from
+ * the file when reached. At the last listed step, the change pauses until the test deletes the file.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

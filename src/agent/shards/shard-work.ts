@@ -100,9 +100,10 @@ export class ShardWork implements Asynchronous<ShardSteps> {
     for (const { oid } of (await client.query<{ oid: number }>(sharded)).rows) {
       await this.#repeatWithShortLocks(`SELECT strata_shards.record_changes(${oid}, 'strata_move')`);
     }
-    // Take the transaction snapshot from which the rows are copied to the target shard. Triggers already record each
-    // row change for the target. Delete the recorded changes that the snapshot sees, because the copy includes their
-    // effect. The copy proceeds page by page, so also lock the tables to keep their rows from moving to other pages.
+    // Take the transaction snapshot from which existing rows are copied to the target shard. Triggers are already
+    // recording row changes, to be applied on the target after the copy. Delete the recorded changes that are visible
+    // in the snapshot, because the copied rows include them. Also lock the tables: the copy proceeds page by page, so
+    // rows must not move to other pages.
     const move: Move = { client, schemaId, hasSnapshot: true, tables: [], page: 0, batchPages: 8 };
     this.#move = move;
     await client.query("BEGIN ISOLATION LEVEL REPEATABLE READ; SET LOCAL lock_timeout = '2s'");
@@ -182,8 +183,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   async listUnfinished(): Promise<ReturnType<ShardSteps['listUnfinished']>> {
-    // `flushCommits` needs a transaction of its own. So first end the snapshot transaction that an unfinished bucket
-    // move may have left open in this session.
+    // An unfinished bucket move may have left its snapshot transaction open in this session. End that transaction,
+    // because `flushCommits` below needs a transaction of its own.
     await this.endSnapshot();
     const client = await this.#session();
     const names = await prepared(client, 0);
@@ -193,9 +194,11 @@ export class ShardWork implements Asynchronous<ShardSteps> {
 
   /**
    * Deletes the recorded outcomes of the two-phase commits `names`, which all other shards had finished by the time
-   * `afterUs`. First waits until this server's clock is past that time, so that the deletion has a later timestamp. A
-   * copy of the branch from an earlier time may have these transactions still prepared on a shard, and then needs the
-   * outcomes to finish them.
+   * `afterUs`.
+   *
+   * A copy of the branch as of an earlier time can still have these transactions prepared on a shard, and needs the
+   * outcomes to finish them. The deletion must therefore have a timestamp after `afterUs`, so this first waits for the
+   * server's clock to pass that time.
    */
   async deleteDecisions(names: readonly string[], afterUs: number): Promise<void> {
     await clockAfter(await this.#session(), afterUs);
@@ -207,8 +210,8 @@ export class ShardWork implements Asynchronous<ShardSteps> {
   }
 
   /**
-   * Cancels the move of rows between shards if it is still copying the existing rows from its transaction snapshot.
-   * Does nothing at a later stage.
+   * Ends the snapshot transaction of a move of rows between shards, which cancels the move. Does nothing if the move
+   * has already copied all existing rows and released its snapshot.
    */
   async endSnapshot(): Promise<void> {
     const move = this.#move;
