@@ -23,9 +23,9 @@ export function childrenOf(pid: number): readonly number[] {
 }
 
 /**
- * Returns a check for a time limit's `isProgressing` option. The check is true while the process's main thread is
- * runnable or waiting for a disk, and has used less than `cpuMs` of CPU time since `isStarved` was called. A process on
- * an overloaded machine therefore gets more time, but one in an endless loop soon does not.
+ * Returns an `isProgressing` check that extends a time limit for a process on an overloaded machine. The check is true
+ * while the process's main thread is runnable or waiting for a disk. It turns false once the thread has used `cpuMs` of
+ * CPU time since this call, so that an endless loop still times out.
  */
 export function isStarved(pid: number | undefined, cpuMs: number): () => boolean {
   const read = (): { readonly state: string | undefined; readonly usedMs: number } => {

@@ -1,6 +1,6 @@
 /**
- * The errors that callers act on. One table maps each code to an HTTP status, an SQLSTATE, and whether a retry can
- * help. A code exists only if some caller treats it differently from the others. SQLSTATEs:
+ * The error codes, each with its HTTP status, its SQLSTATE, and whether a retry can help. Add a code only if some
+ * caller must handle it differently from the existing codes. SQLSTATEs:
  * https://www.postgresql.org/docs/17/errcodes-appendix.html
  */
 export const errorTable = {

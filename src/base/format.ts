@@ -30,8 +30,8 @@ export function formatFields(fields: readonly (readonly [name: string, value: st
 }
 
 /**
- * Returns a name and value for `formatFields` that list the logical replication subscriptions disabled in a copied
- * database. Returns an empty list if there are none.
+ * Builds the output line that tells the user which logical replication subscriptions were disabled in a copied
+ * database. The line is a name and value pair for `formatFields`. Returns an empty list if none were disabled.
  */
 export function subscriptionFields(
   names: readonly string[] | undefined,

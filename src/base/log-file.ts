@@ -53,8 +53,9 @@ async function lookAtAll(): Promise<void> {
 }
 
 /**
- * Rotates a log file that exceeds `largestBytes`: copies its last bytes, at most twice that amount, to the file for old
- * lines, and truncates it. If the disk is too full for the copy, all lines are discarded.
+ * Rotates a log file if it exceeds `largestBytes`. Copies up to the last 2 × `largestBytes` bytes to a second file,
+ * whose name ends in OLD_LINES, and then empties the log file. If the disk is too full for the copy, all lines are
+ * discarded.
  */
 export async function rotateIfLarge(path: string, largestBytes = LARGEST_BYTES): Promise<void> {
   const { size } = await stat(path);

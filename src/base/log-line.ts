@@ -8,8 +8,8 @@ const LEVELS: Readonly<Record<number, string>> = {
   60: 'FATAL',
 };
 /**
- * Fields of a JSON log line that are not printed separately: they are already shown, implied by the log file's name, or
- * of no use to a reader.
+ * Fields of a JSON log line that the readable format does not print as `name=value`. Each is either shown at the start
+ * of the line, implied by the log file's name, or of no use to a reader.
  */
 const LEFT_OUT = new Set(['level', 'time', 'pid', 'hostname', 'name', 'msg']);
 

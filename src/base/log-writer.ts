@@ -40,7 +40,7 @@ export class LogWriter {
     if (!this.#isWriting) this.#writePending();
   }
 
-  /** Makes one attempt to write the pending lines. */
+  /** Writes the queued log lines synchronously, before the process exits. A failed write is not retried. */
   flushSync(): void {
     try {
       writeSync(this.#file, this.#takePending());

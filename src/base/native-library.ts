@@ -102,14 +102,20 @@ export async function loadAddon<Exports>(sources: NativeSources, directories: re
   throw refusal ?? new TypeError('no directory was given');
 }
 
-/** Returns the path of a library in `directory` whose bytes match the hash in its name. */
+/**
+ * Finds an uncorrupted build of a native library in `directory`, and returns its path. A build is uncorrupted if its
+ * contents match the hash in its file name.
+ */
 function findIntact(directory: string, prefix: string): string | undefined {
   if (!existsSync(directory)) return undefined;
   const names = readdirSync(directory).filter((name) => name.startsWith(prefix));
   return names.map((name) => join(directory, name)).find((path) => basename(path) === nameOf(prefix, path));
 }
 
-/** Calls `make` to write a library, and moves it into `directory` atomically. */
+/**
+ * Adds a native library to `directory` atomically, and returns its path. `make` writes the library to a temporary path,
+ * from which it is renamed.
+ */
 async function add(directory: string, prefix: string, make: (output: string) => Promise<void> | void): Promise<string> {
   mkdirSync(directory, { recursive: true });
   const output = join(directory, `${prefix}.${randomUUID()}.partial`);
@@ -128,7 +134,10 @@ function nameOf(prefix: string, path: string): string {
   return `${prefix}-${shortened(createHash('sha256').update(readFileSync(path)))}.so`;
 }
 
-/** Removes the builds of other versions, and interrupted builds. No other process may be using the directory. */
+/**
+ * Deletes all builds of a native library from its directory, except the build at `path`. That removes other versions
+ * and the leftovers of interrupted builds. Call it only while no other process uses the directory.
+ */
 export function removeOtherBuilds(sources: NativeSources, path: string): void {
   const directory = dirname(path);
   for (const name of readdirSync(directory)) {
@@ -141,8 +150,8 @@ function shortened(hash: Hash): string {
 }
 
 /**
- * The libc version is part of a library's hash, because a build may not load with an older libc, and data directories
- * move between machines.
+ * Returns the libc version, which is included in the hash that names a native library build. A data directory can move
+ * to a machine with an older libc, where a build from the previous machine might not load.
  */
 function libcVersion(): string {
   // Node's diagnostic report has the glibc version. Set `excludeNetwork` so that generating the report makes no DNS

@@ -2,8 +2,9 @@
 export type Range = readonly [start: number, end: number];
 
 /**
- * Sorts the ranges, and merges those that are at most `gap` apart. While more than `most` ranges remain, repeats that
- * with a larger gap. A merged range also covers the numbers between its parts.
+ * Reduces a list of ranges to at most `most` sorted ranges, by merging neighbours. First merges ranges that are at most
+ * `gap` apart, and then repeats with larger gaps as needed. A merged range also covers the gaps between its original
+ * ranges.
  */
 export function joinRanges(ranges: readonly Range[], most = Infinity, gap = 0): Range[] {
   let joined = joinNear(

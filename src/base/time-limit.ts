@@ -14,7 +14,10 @@ export interface TimeLimit {
    */
   readonly step: string;
   readonly limitMs: number;
-  /** The end of the error message: whether the operation continues, and what the user should do. */
+  /**
+   * Text to append to the timeout error's message. It says whether the operation continues, and what the user should
+   * do.
+   */
   readonly outcome: string;
   /**
    * Called periodically to check whether the step is making progress. A result of true restarts the time limit. If it
@@ -53,14 +56,17 @@ export async function withTimeLimit<T>(limit: TimeLimit, work: (signal: AbortSig
   }
 }
 
-/** Like `AbortSignal.timeout`, with the `timeout` error as its reason. */
+/** Returns a signal that aborts when the time limit expires. The abort reason is a `timeout` error. */
 export function timeLimitSignal(limit: TimeLimit): AbortSignal {
   const expiry = new AbortController();
   startChecks(limit, (error) => expiry.abort(error)).unref();
   return expiry.signal;
 }
 
-/** Returns an `isProgressing` function that reports whether `read` returns a different value than last time. */
+/**
+ * Builds a progress check for a time limit's `isProgressing` option. The check reports progress if `read` returns a
+ * different value than at the previous check.
+ */
 export function hasChanged(read: () => unknown): () => boolean {
   let last = read();
   return () => last !== (last = read());

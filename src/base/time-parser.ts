@@ -78,9 +78,9 @@ const AMOUNT = `${COUNT} ?${UNIT}`;
 type Groups = readonly (string | undefined)[];
 
 /**
- * The patterns for the words of a time text, each with a function that converts a match to time components. The first
- * matching pattern is used, unless its match ends inside a word or number. The function returns undefined for an
- * invalid time of day.
+ * The vocabulary of the time parser. Each entry has a pattern for one token, and a function that converts a match to
+ * date and time components. The first matching pattern is used, unless its match ends inside a word or number. A
+ * function returns undefined for an invalid time of day.
  */
 const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => Parts | undefined])[] = [
   ['now', () => ({ agoUs: 0 })],
@@ -108,8 +108,9 @@ const WORDS: readonly (readonly [pattern: string, meaning: (groups: Groups) => P
   ['midnight', () => ({ clocksUs: [0, DAY_US] })],
   ['(\\d{4})(?!:)', ([, year]) => ({ year: year! })],
   [WEEKDAY, ([name]) => ({ weekday: WEEKDAYS.indexOf(name!.slice(0, 3)) })],
-  // `GMT+hhmm`, which browsers print, always means east of UTC. Other forms such as `UTC+1` get both signs, because
-  // people mean east of UTC by them, but Postgres and POSIX mean west.
+  // Matches `GMT+hhmm`, which browsers print and which always means east of UTC. Other forms such as `UTC+1` are
+  // ambiguous: people mean east of UTC, but Postgres and POSIX mean west. The next pattern therefore returns both
+  // offsets for them.
   ['gmt([+-])(\\d\\d)(\\d\\d)', ([, ...offset]) => ({ zones: offsetZone(offset) })],
   [
     '(?:utc|gmt)[+-](\\d\\d?)(?::?(\\d\\d))?',
@@ -224,8 +225,8 @@ function isOneTime({ days, monthDay, year, daysAgo, agoUs, clocksUs, weekday, zo
   const dates = [days, monthDay, daysAgo ?? agoUs].filter((date) => date !== undefined).length;
   if (agoUs !== undefined && weekday !== undefined) return false;
   if (dates > 1 || (dates === 0 && clocksUs === undefined && weekday === undefined)) return false;
-  // Reject a leftover year. A year next to a month and day has already been combined with them, so this one belongs to
-  // no date.
+  // Reject a year that belongs to no date. If the text had a month and day, the year would already have been combined
+  // with them.
   if (year !== undefined) return false;
   // Reject a numeric UTC offset without a time of day, so that the `-05` in `2026-12-18-05` is not taken for an offset.
   if (clocksUs === undefined) return zones?.some(({ name }) => name === '') !== true;
@@ -273,7 +274,10 @@ function momentsIn(zone: TimeZone, parts: Parts, reader: Reader | undefined): re
   return found.find((moments) => moments.length > 0) ?? [];
 }
 
-/** Returns a list with one element, the date as days since 1970. The list is empty if the date does not exist. */
+/**
+ * Converts a date to the number of days since 1970, and returns it as a one-element list. Returns an empty list if the
+ * date does not exist.
+ */
 function dayOf(year: string, month: string, day: string): readonly number[] {
   const text = `${year}-${month.padStart(2, '0')}-${day.padStart(2, '0')}`;
   const timeMs = Date.parse(`${text}T00:00:00Z`);

@@ -15,9 +15,9 @@ import { constants, createZstdCompress, createZstdDecompress, zstdCompressSync, 
 
 const ZSTD_E_END = constants.ZSTD_e_end;
 /**
- * The minimum match length is raised, because Postgres aligns its data to four and eight bytes. zstd would search for
- * shorter matches in pieces of up to 16 KiB, but those are mostly coincidental, save nothing, and slow down compression
- * and decompression.
+ * Compression options. They raise zstd's minimum match length, because short matches in Postgres' four- and eight-byte
+ * aligned data are mostly coincidental. By default, zstd searches for shorter matches in inputs of up to 16 KiB. That
+ * saves no space here, and slows down compression and decompression.
  */
 const OPTIONS = { params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_minMatch]: 6 } };
 
@@ -35,7 +35,9 @@ interface Handle {
 
 interface Context {
   readonly handle: Handle;
-  /** The number of bytes that remain in zstd's output buffer and input buffer. */
+  /**
+   * The state after the last zstd call: the free bytes in the output buffer, and the unread bytes in the input buffer.
+   */
   readonly left: Uint32Array;
   readonly hasFailed: () => boolean;
 }
@@ -144,8 +146,8 @@ function isHandle(handle: unknown): handle is Handle {
 }
 
 /**
- * Creates reusable zstd contexts for compression and decompression, and keeps them only if they behave like Node's
- * documented zstd functions.
+ * Creates reusable zstd contexts for compression and decompression. They rely on undocumented Node internals, so they
+ * are tested on sample data, and are discarded if a result is wrong.
  */
 function start(): void {
   compressor = makeContext(createZstdCompress(OPTIONS));

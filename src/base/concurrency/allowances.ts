@@ -4,7 +4,7 @@
  */
 interface Account {
   used: number;
-  /** The owner's requests that are waiting for the resource, in order of arrival. */
+  /** One owner's queued requests for more of the limited resource, in order of arrival. */
   readonly waiting: Set<{ readonly amount: number; readonly grant: () => void }>;
 }
 
@@ -17,8 +17,9 @@ export class Allowances {
   }
 
   /**
-   * Waits until `owner` can hold `amount` more of the resource without exceeding its limit, and then holds that amount
-   * until `until` is aborted. `amount` must not exceed the limit. Rejects if `until` is aborted during the wait.
+   * Reserves `amount` of the resource for `owner`, first waiting until that fits within the owner's limit. Aborting the
+   * signal `until` releases the reservation, or rejects this call if it is still waiting. `amount` must not exceed the
+   * limit.
    */
   take(owner: string, amount: number, until: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {

@@ -4,8 +4,9 @@ import { allDone } from './all-done.ts';
 export type Holder<Held, T> = (use: (held: Held) => Promise<T>) => Promise<T>;
 
 /**
- * Acquires one resource with each of `holders`, concurrently, and runs `use` while all are held. The effect is that of
- * nesting the holders' calls. Settles when all resources have been released.
+ * Runs `use` while holding several resources. Each function in `holders` acquires one of them. This is like nesting
+ * calls of those functions, except that the resources are acquired concurrently. Settles when all resources have been
+ * released.
  */
 export async function holdAll<const Held extends readonly unknown[], T>(
   holders: { readonly [At in keyof Held]: Holder<Held[At], T> },

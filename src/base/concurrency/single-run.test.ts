@@ -4,8 +4,8 @@ import { setImmediate as laterTurn } from 'node:timers/promises';
 import { SingleRun } from './single-run.ts';
 
 test('SingleRun processes all work, even work that arrives just as its background task ends', async () => {
-  // `turns` is the number of microtask turns between the first and the second work item. The range makes the second
-  // item arrive before, during and after the end of the background task.
+  // Submit the second work item before, during and after the end of the background task. To do so, vary `turns`, the
+  // number of microtask turns between the first and the second item.
   for (let turns = 0; turns < 12; turns++) {
     const waiting: string[] = [];
     const done: string[] = [];

@@ -1,4 +1,7 @@
-/** Recursive directory creation that does not hang on unusual paths, for paths that users supply. */
+/**
+ * Creates directories recursively, at paths that users supply. Node's own recursive mkdir can hang on some paths, such
+ * as those below /proc.
+ */
 import { mkdirSync, statSync } from 'node:fs';
 import { mkdir, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';

@@ -42,8 +42,8 @@ export class DiskMonitor {
    */
   error(cause?: unknown): StrataError {
     const shortage = this.shortage();
-    // If no monitored disk is short of space, the write hit a quota (EDQUOT) or another disk is full (ENOSPC). Put that
-    // code in the message, so that the user can tell which.
+    // A write can fail although no monitored disk is short of space: it hit a quota (EDQUOT), or an unmonitored disk is
+    // full (ENOSPC). Put the error code in the message, so that the user can tell these cases apart.
     const code = /\b(?:ENOSPC|EDQUOT)\b/.exec(String(cause))?.[0];
     const failure = code === undefined ? 'the disk is full' : `the disk is full (${code})`;
     const problem = shortage === undefined ? failure : describeShortage(shortage);

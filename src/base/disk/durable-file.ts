@@ -98,7 +98,10 @@ export async function readDecoded<T>(path: string, decode: (bytes: Buffer) => T)
   }
 }
 
-/** Lists `root` and everything below it. Symbolic links are omitted, because they are flushed with their directory. */
+/**
+ * Lists the paths to fsync: `root` and everything below it. Symbolic links are omitted, because an fsync of their
+ * directory makes them durable.
+ */
 function pathsIn(root: string): string[] {
   const status = lstatSync(root);
   if (status.isSymbolicLink()) return [];

@@ -3,7 +3,7 @@ import { appendFileSync, existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 export const GIT_IGNORE_FILE_NAME = '.gitignore';
-/** The rule that ignores all files, including the .gitignore itself. */
+/** The .gitignore pattern that matches all files, including the .gitignore itself. */
 export const EVERYTHING = '*';
 
 /** Describes the files and subdirectories that Strata writes into a directory that the user has chosen. */
@@ -25,9 +25,9 @@ export function addIgnoreRules(directory: string, rules: readonly string[]): voi
 }
 
 /**
- * Makes git ignore the whole directory. If the user also has files there, as with `--data-dir .`, git ignores only
- * Strata's entries. Returns the error instead of throwing it, because a full disk or a read-only file must not prevent
- * a start.
+ * Writes a .gitignore that keeps Strata's files out of git. It normally covers the whole directory. If the user also
+ * has files there, as with `--data-dir .`, it covers only Strata's files. Any error is returned instead of thrown,
+ * because a full disk or a read-only file must not prevent a start.
  */
 export function ignoreOwnEntries(directory: string, { marker, patterns }: OwnEntries): Error | undefined {
   try {

@@ -1,6 +1,6 @@
 /*
- * A Node-API addon that calls malloc_trim. Otherwise, libc keeps freed memory for as long as any memory above it is in
- * use.
+ * A Node-API addon that returns freed heap memory to the operating system, by calling malloc_trim. Without that call,
+ * libc keeps freed memory for as long as any memory at a higher address is in use.
  */
 #include <malloc.h>
 #include <stddef.h>

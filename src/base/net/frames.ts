@@ -59,7 +59,10 @@ export class FrameReader {
     if (this.#bufferedBytes > 0) this.#chunks = [Buffer.concat(this.#chunks)];
   }
 
-  /** Returns the next complete frame, or undefined if more bytes are needed. Throws if a frame exceeds the limit. */
+  /**
+   * Returns the next complete frame, or undefined if more bytes are needed. Throws if the frame's payload exceeds
+   * `maxPayloadBytes`.
+   */
   next(): Frame | undefined {
     if (this.#bufferedBytes < FRAME_HEADER_BYTES) return undefined;
     const header = this.#first(FRAME_HEADER_BYTES);
@@ -81,9 +84,9 @@ export class FrameReader {
   }
 
   /**
-   * Returns the received part of an incomplete frame, if the frame has the given `type` and at least `leastBytes` of
-   * its payload have arrived. This avoids copying a large frame's chunks into one buffer. The caller must read the
-   * remaining payload with `rest` before the next frame.
+   * Lets the caller read a large frame in pieces, which avoids copying its chunks into one buffer. Returns the received
+   * part of an incomplete frame, if the frame has the given `type` and at least `leastBytes` of its payload have
+   * arrived. The caller must read the remaining payload with the method `rest` before the next frame.
    */
   nextPartial(type: number, leastBytes: number): { readonly payload: Buffer; readonly leftBytes: number } | undefined {
     if (this.#bufferedBytes < FRAME_HEADER_BYTES + leastBytes) return undefined;

@@ -1,5 +1,6 @@
 /**
- * Node's HTTP module, loaded without `import`. An import evaluates all its exports, which loads the implementation of
- * `fetch`. That costs 5 MB in each process, and takes longer than most commands do otherwise.
+ * Loads Node's HTTP module without `import`, to save memory and startup time. An import would evaluate all the module's
+ * exports, which loads the implementation of `fetch`. That costs 5 MB per process, and more than doubles the run time
+ * of most CLI commands.
  */
 export const { Agent, createServer, request, STATUS_CODES } = process.getBuiltinModule('node:http');

@@ -91,7 +91,8 @@ export class Invocations {
       handle.throwIfAborted();
       const abort = (): void => {
         invocation.thrown ??= { error: handle.reason };
-        // A failed `abort` call is ignored, because losing the connection also aborts the invocation.
+        // Ignore a failure to send `abort` to the peer. If the connection is lost, the peer aborts the remote call
+        // anyway.
         peer.call('abort', { id, index }).catch(() => {});
       };
       handle.addEventListener('abort', abort, { signal: ended.signal });
@@ -116,8 +117,9 @@ export function invocationHandlers(
   services: Readonly<Record<string, object>>,
 ): Record<'invoke' | 'abort', InvocationHandler> {
   /**
-   * The abort controllers that stand in for the AbortSignal arguments of running remote calls. The outer key is the RPC
-   * connection. The inner key combines the call's ID with the signal's index in that call.
+   * Lets a caller abort the remote calls that are running here. Each AbortSignal argument of a call is represented by
+   * one local abort controller. The outer key is the RPC connection. The inner key combines the call's ID with the
+   * signal's index in that call.
    */
   const aborters = new WeakMap<object, Map<string, AbortController>>();
   type Request = { id: number; service: string; method: string; args: unknown };

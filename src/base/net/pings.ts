@@ -18,8 +18,8 @@ export interface PingOptions {
 export const DEFAULT_PINGS: PingOptions = { intervalMs: 5_000, missesMax: 8 };
 
 /**
- * Writes the bytes `ping` after each interval in which the peer has sent nothing, until the socket closes. After too
- * many such intervals in a row, calls `onSilent`, which must close the socket.
+ * Detects an unresponsive peer. Sends `ping` after each interval in which the peer has sent nothing, until the socket
+ * closes. After more than `missesMax` such intervals in a row, calls `onSilent`, which must close the socket.
  */
 export function keepPinging(
   socket: Socket,
@@ -30,7 +30,8 @@ export function keepPinging(
   let bytesRead = socket.bytesRead;
   let misses = 0;
   const timer = setInterval(() => {
-    // A paused socket cannot receive a response, so its pings do not count as missed.
+    // Reset the count of missed pings if data has arrived. Also reset it while the socket is paused, because a paused
+    // socket cannot receive the peer's response.
     misses = socket.bytesRead !== bytesRead || socket.isPaused() ? 0 : misses + 1;
     bytesRead = socket.bytesRead;
     if (misses > missesMax) onSilent(`did not answer ${missesMax} pings in a row`);

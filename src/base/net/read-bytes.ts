@@ -2,9 +2,11 @@
 import type { Duplex } from 'node:stream';
 
 /**
- * Resolves to exactly `count` bytes, or to undefined if the stream ends first. One listener stays attached for the
- * whole wait. A new 'readable' listener fires immediately while any data is buffered, so re-adding it would starve the
- * event loop and the rest would never be read.
+ * Resolves to exactly `count` bytes from the stream, or to undefined if the stream ends first.
+ *
+ * The 'readable' listener must stay attached for the whole wait. A newly added listener fires immediately while any
+ * data is buffered. Re-adding it after each attempt would therefore starve the event loop, and the missing bytes would
+ * never arrive.
  */
 export function readBytes(socket: Duplex, count: number): Promise<Buffer | undefined> {
   if (count === 0) return Promise.resolve(Buffer.alloc(0));

@@ -37,8 +37,9 @@ const HELLO_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 10_000;
 const HELLO_BYTES_MAX = 8 * 1024;
 /**
- * The RPC frame size limit for peers that have no reason to send large frames. A peer is exempt only if it is one of
- * Strata's services or a node joining the cluster, and its token may call at least one of this server's methods.
+ * The default limit on the size of a peer's RPC frames. A peer can send larger frames only if two conditions hold. It
+ * must be one of Strata's services or a node joining the cluster, and its token must permit at least one of this
+ * server's methods.
  */
 const SMALL_FRAME_BYTES_MAX = 64 * 1024;
 const FRAME_BYTES_MAX = 1 << 30;
@@ -72,12 +73,15 @@ export interface CallOptions {
   readonly attachment?: Uint8Array;
   readonly timeoutMs?: number;
   /**
-   * True if the method has its own time limit, so that `timeoutMs` limits only connecting. Pings detect a callee that
-   * hangs.
+   * True if the called method enforces its own time limit. `timeoutMs` then applies only to connecting, and the
+   * connection's pings detect a peer that hangs.
    */
   readonly hasOwnLimit?: boolean;
   readonly signal?: AbortSignal;
-  /** Authorizes this call in place of the connection's token. Only for calls from the client to the server. */
+  /**
+   * A token that authorizes this one call, instead of the connection's token. Only calls from the client to the server
+   * can have one.
+   */
   readonly token?: Token;
 }
 
@@ -180,12 +184,12 @@ export class RpcConnection {
     return this.#greeted.promise;
   }
 
-  /** Resolves to the reason when the connection has ended. */
+  /** Resolves when the RPC connection has ended, to an error that says why it ended. */
   get closed(): Promise<StrataError> {
     return this.#closed.promise;
   }
 
-  /** Aborted when the connection has ended. */
+  /** A signal that aborts when the RPC connection ends. */
   get signal(): AbortSignal {
     return this.#gone.signal;
   }

@@ -33,7 +33,7 @@ export interface RpcServer {
   close(): Promise<void>;
 }
 
-/** A method that only tokens with one of these scopes may call. */
+/** Defines an RPC method that can be called only with a token that has one of `scopes`. */
 export function allow(scopes: Scopes, handle: RpcHandler): RpcMethod {
   return { scopes, handle };
 }

@@ -1,4 +1,4 @@
-/** Access to the file descriptor of a Node socket, which the native code needs. */
+/** Gives access to the file descriptor of a Node socket, so that native code can hand the socket off to Postgres. */
 import { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 

@@ -61,7 +61,7 @@ export class TlsServer {
     } finally {
       clearTimeout(timer);
     }
-    // Node's types declare `servername` only for a client's socket.
+    // The cast is needed because Node's types declare `servername` only for a client's socket.
     const { servername } = socket as TLSSocket & { servername?: string | false };
     return { socket, serverName: typeof servername === 'string' ? servername : undefined };
   }

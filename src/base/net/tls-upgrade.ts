@@ -14,7 +14,9 @@ const MIN_VERSION = 'TLSv1.3';
 let server: { readonly cert: string; readonly context: SecureContext } | undefined;
 let client: { readonly roots: string; readonly context: SecureContext } | undefined;
 
-/** Starts the server's side of TLS. The caller must handle 'error'. */
+/**
+ * Starts the server's side of a TLS handshake on `socket`. The caller must handle the returned socket's 'error' event.
+ */
 export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket {
   if (certificate === undefined) throw new StrataError('internal', 'this role has no certificate');
   if (server?.cert !== certificate.cert) {

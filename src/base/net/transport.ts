@@ -56,8 +56,8 @@ export function createRoleServer(identity: Identity, onSocket: (socket: Socket) 
 }
 
 /**
- * Connects to a role, with TLS if the token has root certificates. The caller may write at once, and must handle
- * 'error'.
+ * Connects to one of Strata's services. Uses TLS if `token` comes with root certificates. The caller can write without
+ * waiting for the connection, and must handle the socket's 'error' event.
  */
 export function dial(
   { host, port, node }: RoleAddress,

@@ -1,11 +1,14 @@
 /**
  * On machines with few CPUs, pins the processes on the commit path to one CPU: the supervisor with its proposers, the
- * safekeepers, and the walsender of each Postgres.
+ * safekeepers, and the walsender of each Postgres. Other Postgres processes, the pageserver and the proxy are not
+ * pinned.
  *
- * Each of these processes works for tens of microseconds and then sleeps. Waking a process on another CPU costs several
- * times as much as on the same CPU, especially in a virtual machine, and the scheduler prefers an idle CPU to a near
- * one. The rest of Postgres, the pageserver and the proxy are not pinned. On a machine with many CPUs, a single one
- * would be too little for bulk writes. See docs/internals/decisions/commit-path.md.
+ * Pinning lowers commit latency. Each of these processes works for tens of microseconds, wakes the next one, and
+ * sleeps. Waking a process on another CPU costs several times as much as on the same CPU, especially in a virtual
+ * machine. Yet the scheduler prefers an idle CPU to a near one.
+ *
+ * Nothing is pinned on a machine with many CPUs, where a single CPU would limit bulk writes. See
+ * docs/internals/decisions/commit-path.md.
  */
 import { type ChildProcess, execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
@@ -81,8 +84,8 @@ export class SharedCpu implements Cpus {
 }
 
 /**
- * Returns the CPUs that this process may use, and the one to which the processes that handle commits are pinned.
- * Returns undefined if nothing should be pinned. Must be called before this process is pinned.
+ * Returns the CPUs that this process is allowed to use, and the one CPU chosen for the processes that handle commits.
+ * Returns undefined if no process should be pinned. Must be called before this process is pinned.
  */
 export function findCpus(): Cpus | undefined {
   try {

@@ -22,7 +22,10 @@ export interface IdleHooks {
   collected?(): Promise<void>;
 }
 
-/** Frees memory whenever the process is idle and has grown, for as long as it runs. */
+/**
+ * Starts a periodic check that runs for the life of the process. Whenever the process is idle and its memory use has
+ * grown, the check drops caches and collects garbage.
+ */
 export function freeMemoryWhenIdle(resting?: IdleHooks, lookMs = LOOK_MS): void {
   let restedBytes = 0;
   let usage = process.cpuUsage();
@@ -34,8 +37,8 @@ export function freeMemoryWhenIdle(resting?: IdleHooks, lookMs = LOOK_MS): void 
       await resting?.collected?.();
       restedBytes = process.memoryUsage.rss();
     }
-    // Collected memory is returned to the operating system with a delay, so keep lowering the baseline from which
-    // growth is measured.
+    // `restedBytes` is the baseline from which the process's memory growth is measured. Keep lowering it, because
+    // garbage-collected memory returns to the operating system only after a delay.
     restedBytes = Math.min(restedBytes, process.memoryUsage.rss());
     usage = process.cpuUsage();
     timer.refresh();

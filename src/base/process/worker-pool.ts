@@ -17,7 +17,7 @@ import type { RpcReply } from '../net/rpc-connection.ts';
 export interface WorkerPoolOptions {
   /** The worker's name in messages, for example `merge worker`. */
   readonly name: string;
-  /** The path of a script that calls `serveParent`. */
+  /** The script that each worker process runs. It must call `serveParent`. */
   readonly script: string;
   readonly nodeFlags: readonly string[];
   readonly env: NodeJS.ProcessEnv;

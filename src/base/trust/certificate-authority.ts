@@ -97,7 +97,8 @@ export class CertificateAuthority {
 export async function makeRoot(name: string): Promise<Certificate> {
   const keys = await newKeys();
   const root = await X509CertificateGenerator.createSelfSigned({
-    // Each root gets a unique name, because clients may trust the roots of several platforms.
+    // Give each root certificate a unique name, because a client might trust the root certificates of several platforms
+    // at once.
     name: [{ CN: [`${name} ${webcrypto.randomUUID().slice(0, 8)}`] }],
     ...lifeOf(ROOT_LIFE_MS),
     signingAlgorithm: ALGORITHM,

@@ -1,5 +1,5 @@
 /**
- * What the control plane gives to the other roles. All of it is plain JSON.
+ * The credentials that the control plane issues to Strata's other services. They consist of plain JSON.
  *
  * A token is a JSON Web Token, signed with Ed25519 (RFC 8037):
  *
@@ -47,7 +47,10 @@ export interface TimelineTokens {
  */
 export interface TokenHolder {
   readonly token: string;
-  /** When set, the token is sent only over TLS, to a peer that these roots certify. */
+  /**
+   * Trusted root certificates. If set, the token is sent only over TLS, and only to a peer whose certificate chains to
+   * one of these roots.
+   */
   readonly roots?: string | undefined;
 }
 
@@ -61,7 +64,10 @@ export function currentToken(token: Token): string {
   return typeof token === 'string' ? token : token.token;
 }
 
-/** The name in the certificate of a role, or of one of its nodes. It is never looked up in DNS. */
+/**
+ * Returns the host name that identifies a service role, or one node of that role, in TLS certificates. The name is
+ * never looked up in DNS.
+ */
 export function certifiedName(role: Role, node?: string): string {
   const name = `${role}.strata.internal`;
   return node === undefined ? name : `${createHash('sha256').update(node).digest('hex').slice(0, 32)}.${name}`;

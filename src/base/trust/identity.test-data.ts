@@ -1,4 +1,4 @@
-/** Tokens and credentials of the installation that has a given secret. */
+/** Test helpers that issue tokens and credentials for a Strata installation, given its secret. */
 import type { Credentials } from './credentials.ts';
 import { Identity } from './identity.ts';
 import { Issuer } from './issuer.ts';

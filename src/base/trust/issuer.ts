@@ -77,7 +77,7 @@ export class Issuer {
 
   /**
    * Issues the token and certificate of a service role, such as the pageserver. Call it again to renew them. `node`
-   * names one process of the role. Without it, all processes of the role get a certificate with the same key.
+   * names one process of the role. If `node` is omitted, all processes of the role get a certificate with the same key.
    */
   async credentials(role: Role, node?: string): Promise<Credentials> {
     const names = [certifiedName(role), ...(node === undefined ? [] : [certifiedName(role, node)])];
@@ -88,7 +88,10 @@ export class Issuer {
     return { trust: this.trust, token, ...(certificate === undefined ? {} : { certificate }) };
   }
 
-  /** Returns a timeline's cached access tokens until they are due for renewal. */
+  /**
+   * Returns a timeline's read and write tokens. They are cached, and are issued anew only when they are due for
+   * renewal.
+   */
   async timelineTokens(timelineId: string): Promise<TimelineTokens> {
     const cached = this.#timelines.get(timelineId);
     if (cached !== undefined && !isDue(cached.lifetime)) return cached.tokens;

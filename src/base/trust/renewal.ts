@@ -12,8 +12,8 @@ import { CLOCK_SKEW_MS_MAX } from './credentials.ts';
 const CHECK_MS = 1_000;
 const DUE_FRACTION = 1 / 7;
 /**
- * Limits the backoff after failed token renewals. The backoff is counted in skipped runs of the periodic expiry check,
- * and doubles with each failure.
+ * The maximum backoff after failed token renewals, as the number of periodic expiry checks to skip. The backoff doubles
+ * with each failure, up to this limit.
  */
 const SKIPPED_CHECKS_MAX = 32;
 
@@ -27,7 +27,10 @@ export interface Lifetime {
 const checks = new Set<() => void>();
 let timer: NodeJS.Timeout | undefined;
 
-/** Calls `renew`, which resolves to the next token, whenever the current one is due. Returns a function that stops. */
+/**
+ * Keeps a token valid by calling `renew` whenever the token is due for renewal. `renew` must resolve to the new token.
+ * Returns a function that stops the renewals.
+ */
 export function keepFresh(token: string, renew: () => Promise<string>, log: Logger): () => void {
   let lifetime = lifetimeOf(token);
   let failures = 0;

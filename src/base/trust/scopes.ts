@@ -1,4 +1,7 @@
-/** What a token permits. Each operation lists the scopes that it accepts, and no scope implies another. */
+/**
+ * Token scopes, which define what a token permits. Each operation lists the scopes that it accepts, and no scope
+ * implies another.
+ */
 import { StrataError } from '../errors.ts';
 
 export const ROLES = ['control', 'proxy', 'agent', 'pageserver', 'safekeeper'] as const;

@@ -53,8 +53,8 @@ export class Verifier {
   async #verifySignature(token: string): Promise<Verified> {
     try {
       const payload = decodeJwt(token);
-      // The token is not verified yet, so the error message quotes its audience claim only if that looks like an
-      // installation ID.
+      // Reject a token that was issued for another installation. Its signature has not been verified yet, so its
+      // audience claim is untrusted text. Quote that claim in the error only if it looks like an installation ID.
       if (payload.aud !== this.#installation) {
         const other = /^[0-9a-f]{16}$/.exec(String(payload.aud))?.[0];
         const reason = `: it belongs to installation ${other}, and this is installation ${this.#installation}`;
