@@ -18,7 +18,7 @@ test('isBusy is true while a child process runs, and false once it is stopped or
   assert.equal(isBusy(ended.pid), false);
 });
 
-test('isStarved reports a runnable process as starved until it has used the given CPU time', async (t) => {
+test('isStarved is true for a runnable process until it has used up its CPU time allowance', async (t) => {
   const { pid, stdout } = spawn('sh', ['-c', 'echo; while :; do :; done']);
   t.after(() => process.kill(pid!, 'SIGKILL'));
   await once(stdout, 'data');

@@ -49,7 +49,7 @@ test('two concurrent builds of a library do not interfere', async () => {
   assert.equal(first, second);
 });
 
-test('building a native library copies it from the shared compile cache if it is intact there', async () => {
+test('a native library build reuses an intact copy from the shared compile cache', async () => {
   const shared = join(root, 'shared');
   const { PATH } = process.env;
   process.env['NODE_COMPILE_CACHE'] = shared;

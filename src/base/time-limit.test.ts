@@ -27,7 +27,7 @@ for (const [kind, answer] of [
   });
 }
 
-test('a progress check that hangs or fails does not count as progress', async () => {
+test('a time limit still expires if its progress check hangs or fails', async () => {
   for (const isProgressing of [() => new Promise<boolean>(() => {}), () => Promise.reject(new Error('refused'))]) {
     await assert.rejects(withTimeLimit({ ...LIMIT, isProgressing }, forever), { code: 'timeout' });
   }

@@ -77,7 +77,7 @@ test('a time without a full date means its most recent occurrence', () => {
   });
 });
 
-test('timestamps printed by programs parse the same in any time zone, to the microsecond', () => {
+test("timestamp formats of common programs parse exactly, whatever the user's time zone", () => {
   const printed = {
     '2026-12-18T00:10:33.123456789Z': '2026-12-18 00:10:33.123456+00:00 (UTC)',
     '2026-12-18 00:10:33.123456+00': '2026-12-18 00:10:33.123456+00:00',

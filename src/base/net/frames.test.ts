@@ -5,7 +5,7 @@ import { encodeFrame, FrameReader } from './frames.ts';
 
 const STREAMED = 7;
 
-test('message frames round-trip however the stream is chunked, read whole or in parts', () => {
+test('FrameReader decodes frames, whole or in parts, however the byte stream is split', () => {
   const frames = fc.array(
     fc.record({ type: fc.constantFrom(1, STREAMED), payload: fc.uint8Array({ maxLength: 300 }) }),
   );

@@ -127,7 +127,7 @@ test('an RPC call fails when its peer goes silent, but not while the peer is onl
   await assert.rejects(call, { code: 'unavailable', message: /did not answer 200 pings/ });
 });
 
-test('keepPinging counts only consecutive missed pings, and none while the socket is paused', (context) => {
+test('keepPinging resets its missed ping count when data arrives or the socket is paused', (context) => {
   context.mock.timers.enable({ apis: ['setInterval'] });
   const socket = { bytesRead: 0, writable: true, isPaused: () => isPaused, write: () => {}, once: () => {} };
   let isPaused = false;

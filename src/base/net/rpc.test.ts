@@ -84,7 +84,7 @@ test('a malformed RPC request closes its connection, and the server keeps servin
   assert.deepEqual((await (await client(context, port)).call('echo', [1])).result, [1]);
 });
 
-test('an RPC call times out after timeoutMs, unless hasOwnLimit leaves that to the server', async (context) => {
+test('an RPC call times out after timeoutMs, unless it sets hasOwnLimit', async (context) => {
   const caller = await client(context, await serve(context));
   await caller.call('echo', {});
   assert.equal((await caller.call('slow', {}, { timeoutMs: 10, hasOwnLimit: true })).result, 'done');

@@ -8,7 +8,7 @@ import { findCpus, pinToCpus, shareOf, SharedCpu } from './cpu-affinity.ts';
 
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('shareOf picks the last CPU for commit processes only if there are two to four CPUs', () => {
+test('shareOf pins the commit path to the last CPU only on machines with 2 to 4 CPUs', () => {
   for (const [all, shared] of [
     ['0-1', '1'],
     ['0,2', '2'],

@@ -21,7 +21,7 @@ test('the signing key and installation ID derived from a secret never change', (
   });
 });
 
-test('errors distinguish a foreign token, expiry and clock skew, even for a cached token', async (context) => {
+test('token errors tell a wrong installation, expiry and clock skew apart, even if cached', async (context) => {
   context.mock.timers.enable({ apis: ['Date'], now: START_MS });
   const verifier = new Verifier(issuer.trust);
   const other = new Issuer({ secret: Buffer.alloc(32, 8) });
