@@ -59,8 +59,8 @@ export function fullName(command: Command): string {
 }
 
 /**
- * Returns a hidden copy of an option under its former name. Both write to the same parsed value, so a repeatable option
- * can be given under a mix of the two names.
+ * Keeps a renamed command-line option working under its former name, by returning a copy that is hidden from help. Both
+ * options store their value in the same field, so a repeatable option can be given under both names in one command.
  */
 function formerOption(current: Option, former: string): Option {
   const option = new Option(current.flags.replace(current.long!, former)).hideHelp();

@@ -70,8 +70,8 @@ async function findLog(context: CliContext, wanted: string, options: LogsOptions
 }
 
 /**
- * Returns the ID of the endpoint that the user named as `wanted`. If there is none, the error lists `names`, the
- * available logs.
+ * Resolves `wanted`, the user's argument to `strata logs`, to an endpoint ID. If no endpoint matches, throws an error
+ * that lists the available logs (`names`).
  */
 async function endpointIdOf(
   context: CliContext,

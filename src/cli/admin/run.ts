@@ -60,7 +60,10 @@ interface NodeOptions extends RoleOptions {
   readonly cacheSize?: number;
 }
 
-/** A cluster role also listens on up to two ports after its configured port. */
+/**
+ * The highest port that a cluster node can be given. It leaves room for the next two ports, on which a node can also
+ * listen.
+ */
 const PORT_MAX = 65_533;
 /** Default delay before an unreachable safekeeper is replaced. It is longer than a host reboot takes. */
 const DEFAULT_REPLACE_AFTER_SECONDS = 600;

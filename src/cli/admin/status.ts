@@ -180,7 +180,10 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   );
 }
 
-/** Returns null while the platform is starting, and for releases before 0.4.0, which lack this API route. */
+/**
+ * Returns the platform's Strata version. Returns null while the platform is starting, and for releases before 0.4.0,
+ * which lack the `GET /version` route.
+ */
 async function readVersion(api: PlatformClient): Promise<string | null> {
   try {
     return (await api.request('GET /version')).version;
@@ -193,7 +196,8 @@ async function readVersion(api: PlatformClient): Promise<string | null> {
 type WalState = 'ok' | 'slowed' | 'stopped' | 'not offloaded' | 'refused' | 'damaged';
 
 /**
- * The labels with which `strata status` shows the state of a branch's WAL in tables. JSON output uses the keys instead.
+ * Maps each state of a branch's WAL to the label that `strata status` prints in tables. JSON output has the state's
+ * name, not the label.
  */
 const WAL_STATE_LABELS: Readonly<Record<WalState, string>> = {
   ok: 'ok',

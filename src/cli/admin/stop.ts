@@ -73,8 +73,8 @@ async function stopPlatform(directory: string, timeoutSeconds: number): Promise<
         { code: 'FORBIDDEN' },
       );
     }
-    // The lock is held, but there is no process to signal. The platform is either starting and has not written its
-    // process ID yet, or is already stopping. Wait and check again.
+    // The data directory is locked, but there is no platform process to signal. The platform is either starting and has
+    // not written its process ID yet, or is already stopping. Wait and check again.
     await pause();
   }
   return wasRunning;

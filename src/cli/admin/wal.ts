@@ -42,7 +42,7 @@ export interface WalMismatch {
   readonly block?: { id: number; spc: number; db: number; rel: number; fork: number; blk: number };
   readonly reason: string;
   /**
-   * Offset of the mismatch within the page, in bytes. The next two fields have the expected and the actual bytes, in
+   * The byte offset of the mismatch within the page. `expected` and `found` hold the expected and the actual bytes, in
    * hex.
    */
   readonly offset?: number;
@@ -251,8 +251,8 @@ async function findPlace(context: CliContext, place: string | undefined, options
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
   const { params, ...found } = await findBranchPlace(context, place, options);
-  // Request the branch's head, because that flushes all its committed WAL to the safekeepers. If the request fails,
-  // only print a warning, because this command must also read WAL when the platform is broken.
+  // Make sure that the safekeepers have the branch's latest commits: requesting the branch's head flushes its WAL to
+  // them. If the request fails, only print a warning, because this command must also work when the platform is broken.
   await found.platform.api.request('GET /projects/:project/branches/:branch/point', params).catch((error: Error) => {
     context.printError(`the latest commits of the branch may be missing: ${error.message}`);
   });

@@ -19,7 +19,10 @@ export function withExpiry(command: Command): Command {
     .option('--expires-in <time>', 'delete automatically after this duration, such as 90m, 36h or 7d', timeMs);
 }
 
-/** Returns the expiration time in the API's format, or undefined if neither option was given. */
+/**
+ * Converts `--expires-at` or `--expires-in` to a branch expiration time in the API's format. Returns undefined if
+ * neither option was given.
+ */
 export function expiresAt(options: ExpiryOptions, context: CliContext): string | undefined {
   const { expiresAt: at, expiresIn: inMs } = options;
   if (at !== undefined && inMs !== undefined) {

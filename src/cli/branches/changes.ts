@@ -1,7 +1,8 @@
 /**
- * `strata branches changes`: shows which tables changed and by how many pages. The range is since the branch was
- * created, between two points, or on both sides since two branches diverged. The API reports changes by file number,
- * and the branch's catalogs map the files to tables.
+ * `strata branches changes`: shows which tables changed and by how many pages. It can list the changes since the branch
+ * was created, the changes between two points in history, or the changes that each of two branches made since they
+ * diverged. The API identifies relations only by file number, so the command looks up the table names in the branch's
+ * catalogs.
  */
 import type { Command } from 'commander';
 import {
@@ -155,8 +156,8 @@ async function namesFor(
   const own = await namesOf(context, scope, branch, files, mayWake);
   const gone = goneFiles(files, own);
   // Dropped relation files have no names in the branch's current catalogs, so look the names up elsewhere. If this
-  // command is allowed to wake computes (`mayWake`), use the branch's catalogs as of `fromLsn`. Otherwise, use those of
-  // the branch that it is compared with, if that branch's compute is running.
+  // command is allowed to wake computes (`mayWake`), use the branch's earlier catalogs at `fromLsn`. Otherwise, use the
+  // catalogs of the other branch in the comparison, if its compute is running.
   const others =
     own !== undefined && mayWake
       ? await namesOf(context, scope, branch, gone, true, fromLsn)

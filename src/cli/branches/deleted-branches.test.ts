@@ -26,7 +26,7 @@ test('a branch deleted after confirmation can be recovered, unless --now was giv
   assert.match(await run('recover dev'), /^recovered branch dev/);
   await run('delete dev --yes', () => assert.fail('it asked'));
   await run('create --name dev');
-  await run('delete dev'); // Without a terminal, the command asks for no confirmation.
+  await run('delete dev'); // The `delete` above ran without a terminal, so it asked for no confirmation.
   await assert.rejects(run('recover dev'), /several deleted branches were named "dev".*br-.*br-/);
   await assert.rejects(run('recover main'), /no deleted branch "main" \(deleted branches: dev/);
   const [one] = JSON.parse(await run('list --deleted -o json')) as { id: string }[];
