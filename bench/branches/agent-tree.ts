@@ -80,7 +80,9 @@ export async function growTree<Branch>(
   return { stepCount, seconds: (performance.now() - startMs) / 1000, depth, left };
 }
 
-/** The Lehmer generator of Park and Miller. */
+/**
+ * Returns a repeatable generator of pseudo-random numbers between 0 and 1. It uses the Park-Miller (Lehmer) algorithm.
+ */
 function seededRandom(seed: number): () => number {
   let state = (seed * 1_000_003) % 2_147_483_647;
   return () => (state = (state * 48_271) % 2_147_483_647) / 2_147_483_647;

@@ -61,8 +61,9 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
       await onBoth(`VACUUM of_${size}`);
     }
     /**
-     * Times `ask` on new branches, alternating between the table sizes. The branch `main` gets a write before and after
-     * each new branch is created. That keeps a diff or merge from reusing a compute that an earlier one started.
+     * Times `ask`, a diff or merge, on newly created branches, alternating between the table sizes. No run should reuse
+     * a compute that an earlier run started. To prevent that, `main` gets a write before and after each branch is
+     * created.
      */
     const ofNewBranches = async (question: string, ask: (source: string) => Promise<number>): Promise<void> => {
       const ofSize = (size: number) => async (): Promise<number> => {
@@ -93,7 +94,10 @@ async function measure(vanilla: Vanilla, quick: boolean): Promise<Row[]> {
       return elapsedMs(() => merge(id, true));
     });
     const [table, count] = quick ? ['of_2000000', 20_000] : ['of_10000000', 100_000];
-    /** Writes from another session until `work` is done, and returns the latency of each write. */
+    /**
+     * Measures how `work` delays a concurrent writer. Repeatedly updates rows from another session until `work` is
+     * done, and returns the latency of each update.
+     */
     const whileWriting = async (idOf: (turn: number) => number, pauseMs: number, work: () => Promise<unknown>) => {
       const other = await platform.connect();
       const waits: number[] = [];

@@ -40,7 +40,7 @@ export class OrderEntry {
     this.#customers = Math.ceil(this.#orders / ORDERS_PER_CUSTOMER);
   }
 
-  /** Creates and fills the tables, and resolves to the database's size in bytes. */
+  /** Creates and fills the tables of the order-entry benchmark, and resolves to the database's size in bytes. */
   async load(client: Client): Promise<number> {
     const [orders, customers] = [this.#orders, this.#customers];
     await client.query(`

@@ -11,8 +11,8 @@ export interface PeakUsage {
 }
 
 /**
- * The pause after a sample is this multiple of the time that the sample took. Sampling therefore uses at most a
- * twentieth of the time.
+ * Limits the overhead of sampling memory and disk usage to a twentieth of the time. After each sample, the sampler
+ * pauses for this multiple of the time that the sample took.
  */
 const PAUSE_FACTOR = 20;
 const PAUSE_MS_MIN = 2_000;

@@ -25,8 +25,8 @@ const SCALE = 10;
 const CLIENTS = ['-c', '8', '-j', '2'];
 const COLD_PAGES = 10_000;
 
-// Use conda-forge's Postgres, which has a current OpenSSL. The proxies then forward clients' TLS to Postgres without
-// decrypting it.
+// Use conda-forge's Postgres, because its OpenSSL is current. With a current OpenSSL, Postgres terminates clients' TLS
+// itself, and the proxies only forward the encrypted bytes.
 process.env['STRATA_PG_BIN_DIR'] = CONDA_BIN_DIR;
 const cluster = await TestCluster.start({ pageservers: 2, agents: 2 });
 const created = await cluster.api<ProjectCreated>('POST', '/projects', { project: { pg_version: 18 } });
@@ -154,7 +154,10 @@ async function losses(): Promise<Row[]> {
   ];
 }
 
-/** Calls `use` with a session on a new branch, and a function that reads a page that no compute has fetched yet. */
+/**
+ * Sets up a measurement of uncached page reads. `use` receives a session on a new branch, and a function that reads one
+ * page that no compute has fetched yet.
+ */
 async function withColdPages<T>(use: (readPage: () => Promise<void>, client: Client) => Promise<T>): Promise<T> {
   const table = `cold_${++tableCount}`;
   await cluster.sql(

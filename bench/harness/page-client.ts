@@ -1,6 +1,6 @@
 /**
- * Runs page-client.c, the client of get-page.ts and nested-branches.ts, as a separate process. The server runs in this
- * process, and so has its main thread to itself, as the pageserver does.
+ * Runs page-client.c, the page-reading client of the benchmarks get-page.ts and nested-branches.ts. The client is a
+ * separate process, so that the page server in this process has its main thread to itself, as in production.
  */
 import { execFile, execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';

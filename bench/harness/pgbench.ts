@@ -30,7 +30,10 @@ export function tpsOf(connectionString: string, args: readonly string[], transac
   return measured(WITHOUT_CONNECTING, connectionString, ['-t', String(transactions), ...args]);
 }
 
-/** Returns transactions per second including connection time, for `-C`, which reconnects for each transaction. */
+/**
+ * Runs pgbench and returns transactions per second, including the time to connect. Use it with pgbench's `-C` option,
+ * which reconnects for each transaction.
+ */
 export function tpsWithConnecting(connectionString: string, args: readonly string[], seconds: number): Promise<number> {
   return measured(/tps = ([\d.]+) \(including reconnection times\)/, connectionString, [
     '-T',

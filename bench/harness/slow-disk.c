@@ -50,9 +50,9 @@ static ssize_t written(int file, ssize_t result)
 	real = (typeof(name) *)dlsym(RTLD_NEXT, #name)
 
 /*
- * Intercepts execvp to append this library to the LD_PRELOAD of every program that Node starts, after the shim. The
- * library must be loaded into each compute's Postgres, which does the flushing. Postgres would not inherit it, because
- * the platform gives each compute a fresh environment.
+ * Loads this library into each compute's Postgres, whose disk flushes it must delay. Postgres would not inherit
+ * LD_PRELOAD, because the platform gives each compute a fresh environment. This execvp wrapper therefore appends the
+ * library to the LD_PRELOAD of every program that Node starts, after the shim.
  */
 int execvp(const char *file, char *const arguments[])
 {

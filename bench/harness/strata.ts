@@ -14,8 +14,8 @@ import { TestPlatform, withoutVerification } from '../../test/harness/platform.t
 import { elapsedMs } from './measure.ts';
 
 /**
- * How long storage must stay idle to count as caught up. Compaction starts after a pause, which is detected within ten
- * seconds.
+ * How long storage must stay idle before the benchmark assumes that its background work is done. Compaction can start
+ * up to ten seconds after writes pause, so this must be longer.
  */
 const IDLE_CHECK_MS = 12_000;
 /** Storage counts as idle if all its processes together use less than this fraction of a core. */

@@ -27,7 +27,7 @@ const SMALL_MB = 10;
  * delete the database of the previous sample.
  */
 const PAUSE_MS = 250;
-/** Time after which Strata's idle processes have returned their free memory. */
+/** How long the benchmark waits for Strata's idle processes to return their free memory to the operating system. */
 const REST_MS = 23_000;
 
 interface Setting {

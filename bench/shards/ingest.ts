@@ -1,7 +1,7 @@
 /**
- * Measures the total write rate at which a project's single pageserver limits its shards. On a few cores, the computes
- * cannot write that fast. The pageserver is therefore paused while they write, and then ingests the WAL of all shards
- * at once.
+ * Measures the highest total write rate that a sharded project's single pageserver can ingest. On a few cores, the
+ * computes cannot write that fast. The benchmark therefore pauses the pageserver while they write, and then lets it
+ * ingest the WAL of all shards at once.
  */
 import { TestPlatform } from '../../test/harness/platform.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';

@@ -68,7 +68,8 @@ function toRows({ bytes, records, speed, floor }: Measured, what: string): Row[]
 }
 
 function measure(wal: BenchedWal, rounds: number): Measured {
-  const { bytes, records } = readAll(wal); // Warm up, and find the end of the WAL.
+  // The untimed `readAll` above has warmed up the JIT and found the end of the WAL.
+  const { bytes, records } = readAll(wal);
   const speeds: number[] = [];
   const floors: number[] = [];
   for (let round = 0; round < rounds; round++) {
@@ -88,7 +89,9 @@ function readAll({ startLsn, version, bytes }: BenchedWal): { bytes: number; rec
       while (reader.next() !== undefined) records++;
     }
   } catch (error) {
-    if (!(error instanceof WalError)) throw error; // The zeroes after the last record end the WAL.
+    // The reader throws WalError at the zeroes after the last record. That marks the end of the WAL, so the error is
+    // ignored.
+    if (!(error instanceof WalError)) throw error;
   }
   return { bytes: reader.position - startLsn, records };
 }

@@ -53,7 +53,10 @@ function direct(server: Vanilla | BenchedPlatform): Contender {
   return { pid: server.pid, connectionString: server.directConnectionString() };
 }
 
-/** Compares commit rates. CPU time is summed over all rounds, and excludes pgbench. */
+/**
+ * Compares the commit rates of plain Postgres and Strata under pgbench. The reported CPU time is summed over all
+ * rounds, and excludes pgbench's own.
+ */
 async function compare(
   question: string,
   rounds: number,

@@ -1,6 +1,7 @@
 /**
  * Measures reconstructing a page from an image and later WAL records. Each record is decoded from its stored form and
- * replayed. The chains come from real pages, and are reused if there are too few of a given length.
+ * replayed. The record sequences come from real pages. If too few pages have the required number of records, the same
+ * pages are used repeatedly.
  */
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import { recordTypeName } from '../../src/pageserver/redo/record-type.ts';

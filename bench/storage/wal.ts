@@ -11,7 +11,7 @@ import { recordWal } from '../../test/redo/recorded-wal.ts';
 export interface BenchedWal {
   readonly version: PgVersion;
   readonly startLsn: Lsn;
-  /** The WAL from `startLsn` on. */
+  /** The recorded WAL that the benchmark uses. Its first byte is at `startLsn`. */
   readonly bytes: Buffer;
 }
 
