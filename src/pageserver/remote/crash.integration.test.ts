@@ -179,7 +179,7 @@ describe(`uploaded data survives a pageserver crash or the loss of its disk (see
     });
   }
 
-  test('the crash tests made real progress, writing over 400 WAL records in total', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
+  test('crash tests wrote over 400 WAL records', () => assert(model.lastRecordLsn > START_LSN + 400 * RECORD_BYTES));
 });
 
 /** Omits blocks beyond the end of their fork, which are unreadable and which garbage collection may drop. */
