@@ -45,7 +45,8 @@ let shim: string;
 let full: Cluster;
 let server: TestPageServer;
 /**
- * A digest of each table, including catalogs, in the ordinary Postgres cluster whose pages the test pageserver serves.
+ * The expected digest of each table, including catalogs. The digests come from the ordinary Postgres cluster from which
+ * the test pageserver takes its pages.
  */
 let digests: ReadonlyMap<string, string>;
 

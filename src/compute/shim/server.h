@@ -104,7 +104,7 @@ static inline void *list_nth(const List *list, int index) { return list->element
  */
 static inline void *parse_example(const char *query) { return ((RawStmt *)list_nth(pg_parse_query(query), 0))->stmt; }
 
-/* Returns the table entry of a built-in function, or NULL if Postgres has no such function. */
+/* Looks up a function's OID in Postgres' table of built-in functions. Returns NULL if it is not there. */
 static inline const FmgrBuiltin *find_builtin(Oid function)
 {
 	for (int i = 0; i < fmgr_nbuiltins; i++)

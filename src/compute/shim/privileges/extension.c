@@ -29,7 +29,10 @@ void extension_load(void)
 	take("STRATA_EXTENSION_REFUSALS", refusals, sizeof refusals);
 }
 
-/* Looks up why an extension is rejected. The first quoted name in `message` is taken as the extension's name. */
+/*
+ * Looks up the reason why an extension is not allowed, and writes it to `reason`. The extension's name is taken to be
+ * the first quoted name in the error `message`.
+ */
 bool extension_refusal(const char *message, char *reason, size_t size)
 {
 	char line[300] = "\n=";

@@ -21,8 +21,8 @@
 
 #define MAX_PACKAGES 16
 /*
- * The extension directory's path within a package. Postgres has at most two listings of the directory open at once,
- * which is below MAX_LISTINGS.
+ * MAX_LISTINGS is the number of listings of the extension directory that can be open at once. Postgres needs at most
+ * two. CONTROL_DIRECTORY is the path of the extension directory within a package.
  */
 #define MAX_LISTINGS 8
 #define CONTROL_DIRECTORY "share/extension"
@@ -51,7 +51,10 @@ void installed_load(void)
 	}
 }
 
-/* Returns false until Postgres has located its installation directories. */
+/*
+ * Returns true if there are extension packages and Postgres has located its installation directories. The first time
+ * that this holds, it also sets `extension_directory`.
+ */
 static bool knows_directories(void)
 {
 	if (package_count == 0 || pkglib_path[0] == '\0')
@@ -120,9 +123,9 @@ bool installed_is_main_control(const char *path)
 }
 
 /*
- * Wraps dlopen to find the libraries of installed extension packages. The call of the real dlopen must remain a tail
- * call. For a name without a slash, glibc searches the run path of the calling object, and that must be the original
- * caller, not the shim.
+ * Wraps dlopen to find the libraries of installed extension packages. The real dlopen must be reached by a tail call,
+ * so that glibc sees the original caller and not the shim. For a name without a slash, glibc searches the run path of
+ * the calling library.
  */
 EXPORT void *dlopen(const char *path, int flags)
 {
@@ -212,8 +215,9 @@ static int package_named_in(const char *message)
 }
 
 /*
- * Returns the extension package whose name is misspelled by the first quoted name in an error message, such as
- * "pgvector" or "PostGIS".
+ * Suggests the extension package that the user probably meant. It takes the first quoted name in an error message, and
+ * compares it with the package names, ignoring case and a prefix "pg" or "pg_". For example, "pgvector" gives "vector",
+ * and "PostGIS" gives "postgis".
  */
 static const char *package_meant_in(const char *message)
 {

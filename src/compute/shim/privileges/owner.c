@@ -35,8 +35,8 @@ static struct {
 } tags;
 
 /*
- * Returns whether the statement is ALTER … OWNER TO. That statement has its own node type, whose number differs between
- * majors.
+ * Returns whether the statement is ALTER … OWNER TO. The number of that statement's node type differs between Postgres
+ * versions, so it is found by parsing an example.
  */
 static bool is_change_of_owner(const Node *statement)
 {
@@ -84,8 +84,8 @@ static void execute(const char *query)
 }
 
 /*
- * Changes the owner of a publication or event trigger. The caller is temporarily a superuser, so the query must not
- * depend on the search path.
+ * Changes the owner of a publication or event trigger. This runs as a superuser, so the query qualifies every name.
+ * Otherwise a user's objects in the search path could be used.
  */
 static void give(Oid catalog, Oid object, Oid owner)
 {
@@ -407,9 +407,9 @@ static uintptr_t pass_over(void *call)
 }
 
 /*
- * Returns true if the session belongs to Strata's own superuser, or if a normal user's session is temporarily running
- * as a superuser. Event triggers are skipped in such sessions. A session of any other superuser does not count, so its
- * event triggers fire as in stock Postgres. Only test installations have such a role.
+ * Returns true if event triggers must be skipped because the session has superuser rights. That applies to a session of
+ * Strata's own superuser, and to a normal user's session that is temporarily running as a superuser. In a session of
+ * any other superuser, event triggers fire as in stock Postgres. Only test installations have another superuser.
  */
 static bool has_platform_rights(void)
 {
@@ -440,8 +440,9 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	(void)part;
 	ObjectAccessNamespaceSearch *search = argument;
 	/*
-	 * While a library's code runs as the superuser, skip users' schemas and `public` when Postgres resolves an
-	 * unqualified name. Such a lookup is recognized by `ereport_on_violation` being false.
+	 * Prevent a database's owner from hijacking the queries that a preloaded library runs as the superuser. When
+	 * Postgres resolves an unqualified name for such a query, hide `public` and users' schemas. Postgres passes
+	 * `ereport_on_violation` as false for exactly these search path lookups.
 	 */
 	if (access == OAT_NAMESPACE_SEARCH && !search->ereport_on_violation &&
 	    (object >= FirstNormalObjectId || object == PG_PUBLIC_NAMESPACE) && is_librarys_superuser())

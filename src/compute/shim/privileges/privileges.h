@@ -23,7 +23,10 @@ void role_load(void);
 /* --- outgoing.c --- */
 
 void outgoing_load(void);
-/* Calls libc's connect without the restrictions, for the shim's own connections. */
+/*
+ * Opens one of the shim's own connections. It calls libc's connect directly, which bypasses the shim's restrictions on
+ * where Postgres is allowed to connect.
+ */
 int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length);
 bool outgoing_may_open(const char *path, int flags);
 
@@ -50,7 +53,9 @@ void installed_load(void);
  * Returns `path` itself if no redirection applies. The result is valid until the next call.
  */
 const char *installed_path(const char *path);
-/* Whether `path` is the control file of the extension that a package is named after. */
+/*
+ * Returns whether `path` is the control file of an extension package's main extension, the one with the package's name.
+ */
 bool installed_is_main_control(const char *path);
 DIR *installed_opendir(const char *path);
 /* Builds the hint for an error about a missing extension or library. Returns false for other errors. */
@@ -60,8 +65,8 @@ bool installed_hint(const char *source_file, const char *message_id, const char 
 
 void question_load(void);
 /*
- * `question_is` tests whether the path is a request to the platform. `question_open` returns a stream with the
- * response, or NULL with errno set.
+ * SQL functions send a request to the platform by reading a virtual file. `question_is` tests whether `path` names such
+ * a file. `question_open` sends the request, and returns a stream with the response, or NULL with errno set.
  */
 bool question_is(const char *path);
 FILE *question_open(const char *path);

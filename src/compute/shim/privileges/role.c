@@ -51,8 +51,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 }
 
 /*
- * Restricts the functions that `role` may run; 0 lifts the restriction. The object access hook is installed only while
- * needed, because it makes Postgres recompute the search path every time.
+ * Restricts which functions `role` is allowed to run. Passing 0 lifts the restriction. The object access hook that
+ * enforces it is installed only meanwhile, because any such hook makes Postgres recompute the search path on every use.
  */
 static void keep_functions_from(Oid role)
 {
@@ -66,9 +66,9 @@ static void keep_functions_from(Oid role)
 }
 
 /*
- * Transaction callback that unlocks the session's role when the transaction ends. This is safe at the commit event,
- * which fires after the commit. It is also safe at the pre-prepare event, which fires after all user code, and before
- * Postgres records the prepared transaction's owner.
+ * Transaction callback that allows role changes again when the transaction ends. No user code must run after that
+ * point. The commit event is safe, because it fires after the commit. The pre-prepare event is safe too: it fires after
+ * all user code, and before Postgres records the prepared transaction's owner.
  */
 static void on_transaction(int event, void *argument)
 {

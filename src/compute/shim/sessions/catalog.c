@@ -139,9 +139,9 @@ static void on_start(void)
 	if (next_start != NULL)
 		next_start();
 	/*
-	 * Clear the list of databases on which a statement such as DROP DATABASE is waiting for other sessions to leave.
-	 * The list is in a file shared with the connection pool. That file stays mapped when Postgres reinitializes after a
-	 * backend crash, although the crash has ended those statements.
+	 * After a backend crash, clear stale entries from the file that is shared with the connection pool. The entries
+	 * name the databases that a statement such as DROP DATABASE is waiting to have to itself. The crash has ended those
+	 * statements, but the file stays mapped when Postgres reinitializes.
 	 */
 	if (signals != NULL)
 		memset(signals->claims, 0, sizeof signals->claims);

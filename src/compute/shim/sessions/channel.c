@@ -122,8 +122,8 @@ static ssize_t fill_input(int fd, int flags)
 }
 
 /*
- * Copies buffered socket input to Postgres. A message from the connection pool to the shim is executed only when
- * Postgres asks for the bytes that follow it.
+ * Copies buffered socket input to Postgres, and handles the pool's private messages on the way. A private message is
+ * handled only once Postgres has consumed all input before it and asks for more.
  */
 static size_t drain_input(char *to, size_t room)
 {

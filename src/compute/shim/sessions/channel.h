@@ -24,14 +24,18 @@ bool channel_is_open(void);
  */
 void channel_send(char kind, const void *payload, size_t length);
 void channel_flush(void);
-/* Discards the client's further input until the connection pool sends its next message to the shim. */
+/*
+ * Makes the shim drop the client's messages instead of passing them to Postgres. This lasts until the next private
+ * message from the connection pool arrives.
+ */
 void channel_discard(void);
 /* Sends `question` to the connection pool, and waits for a response of the same kind. The wait can be canceled. */
 void channel_ask(char kind, const char *question, struct bytes *answer);
 
 /*
- * Helpers of the recv() wrapper. `channel_reads` tests whether `fd` is this backend's connection to the pool.
- * `channel_read` reads from that connection, and hides the pool's messages to the shim from Postgres.
+ * The shim's recv() wrapper uses these functions to intercept the pool's private messages. `channel_reads` tests
+ * whether `fd` is this backend's connection to the pool. `channel_read` reads from that connection, and removes the
+ * private messages before Postgres sees the data.
  */
 bool channel_reads(int fd, bool is_handed_off);
 ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
@@ -40,7 +44,10 @@ ssize_t channel_read(int fd, void *bytes, size_t length, int flags);
 
 /* Sets up a pooled session. Called once, before the first ReadyForQuery. */
 void session_open(void);
-/* Called before each message that Postgres sends after `session_open`. */
+/*
+ * Lets the shim inspect each protocol message just before Postgres sends it to the connection pool. Called only once
+ * `session_open` has run.
+ */
 void session_before_message(char type, const char *body);
 /* Handles a message from the connection pool to the shim, after Postgres has processed all input before it. */
 void session_receive(char kind, const char *payload, size_t length);

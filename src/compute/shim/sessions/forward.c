@@ -44,35 +44,45 @@ static struct {
 } tags;
 
 /*
- * The last error that only a standby raises, such as for a write, if it has not reached the client yet. `code` is 0 if
- * there is none.
+ * An error that Postgres raised only because it is a standby, such as the rejection of a write. It is stored here until
+ * it has been sent to the client. `code` is 0 if no such error is pending.
  */
 static struct {
 	int code;
 	char message[256];
 } refusal;
-/* True if the next error that Postgres raises is one that only a standby raises. */
+/*
+ * Set when the shim knows that Postgres is about to raise an error only because it is a standby. That error is then
+ * treated as a reason to forward the statement to the primary.
+ */
 static bool expects_refusal;
 static bool has_outside_effects;
 
 /*
- * The current transaction's state for write forwarding. The shim tracks whether the user asked for READ ONLY, because
- * on a standby Postgres marks every transaction read-only. The mode is unknown once a function has set it, because a
- * function's SET clause reverts it without calling a hook.
+ * The state of the current transaction that write forwarding needs. On a standby, Postgres marks every transaction
+ * read-only, so the shim itself tracks whether the user asked for READ ONLY. If a function sets that mode, the shim
+ * treats it as unknown from then on. The reason is that a function's SET clause can revert the mode without calling any
+ * hook.
  */
 struct transaction {
 	bool is_started, is_immovable, is_mode_unknown;
-	/* The nesting level at which the user made the transaction read-only, or 0. */
+	/*
+	 * The transaction nesting level at which the user set READ ONLY, where 1 is the top level. 0 if the user has not
+	 * set it.
+	 */
 	int read_only_level;
 };
 static struct transaction transaction;
 static struct bytes statements;
-/* The transaction that COMMIT AND CHAIN or ROLLBACK AND CHAIN is about to start, and an equivalent BEGIN statement. */
+/*
+ * Carries a transaction's characteristics across COMMIT AND CHAIN or ROLLBACK AND CHAIN. `chained` is the state of the
+ * transaction that is about to start. `chained_begin` is a BEGIN statement that would start an equivalent transaction.
+ */
 static struct transaction chained;
 static char chained_begin[96];
 /*
- * True while a BEGIN or SET statement is running. If the read-only mode is set at any other time, a function has set
- * it.
+ * True while a BEGIN or SET statement is running. This tells the shim who changed the transaction's read-only mode: a
+ * change at any other time comes from a function.
  */
 static bool is_setting;
 /* True if a transaction has ended since the pool last received the session's state. */
@@ -105,8 +115,8 @@ static bool is_refusal(const ErrorData *error)
 	static const char *const phrases[] = {"during recovery", "recovery is in progress", "while in recovery",
 	                                      "in a hot standby"};
 	/*
-	 * Normally, search the error's untranslated format string. For an error from a setting's check hook, search the
-	 * formatted message, because the hook's text is only an argument of the format.
+	 * Choose the text in which to search for `phrases`. Normally that is the error's untranslated format string. For an
+	 * error from a setting's check hook it is the formatted message, because the format string lacks the hook's text.
 	 */
 	bool is_of_setting = error->funcname != NULL && strstr(error->funcname, "_check_hook") != NULL;
 	const char *text = is_of_setting ? error->message : error->message_id;
@@ -143,8 +153,9 @@ static void on_message(void *argument)
 	}
 	expects_refusal = false;
 	/*
-	 * Request a query cancel, so that no exception handler can recover from an error that only a standby raises. If no
-	 * handler catches the error, Postgres drops the cancel.
+	 * An error that only a standby raises must reach the pool, so that it can forward the statement to the primary.
+	 * Request a query cancel, which aborts any exception handler that catches the error. If no handler catches it,
+	 * Postgres drops the cancel.
 	 */
 	if (refusal.code != 0 && geterrcode() == refusal.code)
 		InterruptPending = QueryCancelPending = true;
@@ -185,7 +196,10 @@ static void on_transaction(int event, void *argument)
 		end_transaction();
 }
 
-/* The end of a subtransaction restores the read-only mode that its parent had. */
+/*
+ * When the subtransaction that set READ ONLY ends, clear the shim's record of that mode. Postgres restores the mode of
+ * the parent transaction at that point.
+ */
 static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
 {
 	(void)id, (void)parent, (void)argument;
@@ -233,8 +247,9 @@ static void add_statement(void *planned, const char *query, bool begins)
 		return;
 	}
 	/*
-	 * The pool replays the recorded statements on the primary, so they must start with BEGIN. Add one if the first
-	 * statement is something else: in "SET ...; BEGIN", the SET is part of the transaction too.
+	 * The pool replays the recorded statements on the primary, so the list must start with BEGIN. Add one if the
+	 * transaction's first statement is not BEGIN. That happens with the query "SET ...; BEGIN", in which the SET is
+	 * already part of the transaction.
 	 */
 	if (statements.length == 0 && !begins)
 		bytes_add(&statements, "BEGIN", sizeof "BEGIN");
@@ -291,8 +306,8 @@ static void report_position(void)
 static void report_begun(bool is_failed)
 {
 	/*
-	 * The transaction cannot be restarted on the primary if an earlier transaction left session state that the pool
-	 * does not know, because the primary would lack that state.
+	 * Do not let the pool restart this transaction on the primary if it has failed, or if an earlier transaction left
+	 * session state that the pool does not know. The primary would lack that state.
 	 */
 	transaction.is_immovable |= is_failed || (has_ended && session_has_unreported_state());
 	has_ended &= transaction.is_immovable;

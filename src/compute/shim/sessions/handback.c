@@ -51,15 +51,15 @@ struct buffer {
 };
 
 /*
- * Holds a TLS client's first packet until it is complete. If this process relays the client back to the proxy, it
- * buffers everything that the client sends.
+ * The buffer for a TLS client's decrypted input. It first collects the client's first packet. If this process then
+ * becomes a tunnel to the proxy, all further input passes through it too.
  */
 static struct buffer from_client;
 static bool is_inspected;
 
 /*
- * An extension can link a different OpenSSL version than Postgres does, so the shim forwards each call to the version
- * that its caller links.
+ * Returns the real SSL_read of the OpenSSL version that `caller` is linked with. The lookup is per caller because an
+ * extension can link a different version than Postgres does.
  */
 static ssl_read_function *ssl_read_of(void *caller)
 {
@@ -136,7 +136,10 @@ static bool announce(void *ssl, int proxy)
 	       send_whole(proxy, der, (size_t)length);
 }
 
-/* The poll events after which a failed TLS call can be repeated; 0 if the connection has ended. */
+/*
+ * After a failed TLS call, returns the poll event to wait for before retrying the call. Returns 0 if the connection has
+ * ended.
+ */
 static short awaited_events(void *ssl, int result)
 {
 	int error = SSL_get_error(ssl, result);

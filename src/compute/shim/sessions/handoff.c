@@ -76,8 +76,8 @@ static struct {
 } handed = {.client = -1, .proxy = -1};
 
 /*
- * The comma-separated endpoint IDs under which clients reach this compute. A replica also serves the clients of its
- * load-balanced endpoint.
+ * The comma-separated endpoint IDs under which clients reach this compute. An extra read replica has two: its own, and
+ * that of the read-only endpoint whose load it shares.
  */
 static char endpoint[2 * MOST_NAME];
 
@@ -178,7 +178,10 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		return proxy;
 	int client = take_client(proxy);
 	*address_length = room;
-	/* Getting the client's address fails if the client has already disconnected. */
+	/*
+	 * Report an aborted connection if the proxy sent no socket, or if the client's address cannot be read because the
+	 * client has already disconnected.
+	 */
 	if (client < 0 || client_address(client, address, address_length) != 0) {
 		if (client >= 0)
 			real.close(client);

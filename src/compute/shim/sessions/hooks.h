@@ -15,8 +15,8 @@ ssize_t handoff_read(int fd, void *bytes, size_t length, int flags);
  */
 bool handoff_is_sent(int fd, size_t length);
 /*
- * Returns true if this backend's client uses TLS and is not authenticated yet. It then stores the client's socket in
- * `*client`, and the connection to the proxy in `*proxy`.
+ * Gets the sockets of a handed-off client that uses TLS and has not authenticated yet. Stores the client's socket in
+ * `*client` and the connection to the proxy in `*proxy`, and returns true. Returns false for any other client.
  */
 bool handoff_is_tls(int *client, int *proxy);
 /*
@@ -41,8 +41,9 @@ bool forward_is_open(void);
 /* Whether the current statement must fail on this replica, so that the pool can run it on the primary. */
 bool forward_is_refusing(void);
 /*
- * Call when Postgres or one of its libraries, but not the shim, connects a socket or sends on it. On a standby, use of
- * any socket except the client's is recorded as an effect outside the database.
+ * Records that a statement on a standby has contacted another server, which a rollback cannot undo. Call it when
+ * Postgres or one of its libraries connects a socket or sends on it. Do not call it for the shim's own sockets. The
+ * client's socket is ignored.
  */
 void forward_note_socket_use(int fd);
 

@@ -19,26 +19,29 @@ static enum {
 	 */
 	OWN,
 	/*
-	 * Earlier clients left some of the backend's cached plans and compiled functions. All were made under the same
-	 * settings, which the shim has recorded.
+	 * Some of the backend's cached plans and compiled functions were made for earlier clients. All of them were made
+	 * under one set of settings, which the shim has recorded.
 	 */
 	INHERITED,
 	/*
-	 * The current client has changed its settings between making one cached plan or compiled function and another. No
-	 * other client may use these caches.
+	 * The backend's cached plans and compiled functions were not all made under the same settings, because the current
+	 * client changed its settings in between. They must not be used for any other client.
 	 */
 	MIXED
 } state;
-/* True if the planner has replaced a call of a user's function with its result, which can depend on any setting. */
+/*
+ * True if the planner has evaluated a call of a user's function and put the result into a plan as a constant. That
+ * result can depend on any setting.
+ */
 static bool has_folded_function;
 /*
- * True if a user's immutable function has run. Postgres may then have cached its result in the expression of an index
- * or a domain.
+ * True if a user's immutable function has run. Postgres might then have stored the function's result as a constant in a
+ * cached index expression or domain constraint.
  */
 static bool may_have_folded_expression;
 /*
- * How many planner calls are in progress. After an error that a function catches, the count is too high until the next
- * ReadyForQuery. That only causes cached plans to be discarded more often.
+ * How many planner calls are in progress. If a function catches an error from the planner, the count stays too high
+ * until the next ReadyForQuery. That is harmless: it only makes the shim discard cached plans more often.
  */
 static int planner_depth;
 
@@ -47,8 +50,9 @@ static planner_hook_type next_planner;
 static object_access_hook_type next_access;
 
 /*
- * Each `describe_…` function below appends one input of query planning, such as the settings or the search path, to
- * `to`. It returns false if that input should not be compared now. `is_making` is true while Postgres makes a plan.
+ * The `describe_…` functions below let the shim detect changes that would invalidate cached plans. Each appends the
+ * current value of one planner input, such as the settings or the search path, to `to`. It returns false if that input
+ * should not be compared now. `is_making` is true while Postgres makes a plan.
  */
 static bool describe_settings(struct bytes *to, bool is_making)
 {
@@ -75,8 +79,9 @@ static bool describe_search_path(struct bytes *to, bool is_making)
 }
 
 /*
- * Appends the schemas that the search path resolves to, which also depend on the current role. They are compared only
- * while a plan is made, because Postgres itself reanalyzes cached statements when they change.
+ * Appends to `to` the schemas that the search path resolves to. The list also depends on the current role. It is
+ * compared only while Postgres makes a plan. At other times there is no need, because Postgres itself reanalyzes a
+ * cached statement if the list has changed.
  */
 static bool describe_schemas(struct bytes *to, bool is_making)
 {
@@ -89,9 +94,9 @@ static bool describe_schemas(struct bytes *to, bool is_making)
 }
 
 /*
- * Appends the time of the last configuration reload to `to`, because a reload can change settings that affect query
- * plans. While a reload is pending, appends 0 so that it already counts as a change. Postgres applies that reload only
- * after the pooled backend has switched clients.
+ * Lets a configuration reload invalidate cached plans, because a reload can change settings that affect them. Appends
+ * the time of the last reload to `to`. If a reload is pending, appends 0 instead, so that it already counts as a
+ * change. Postgres would apply a pending reload only after the pooled backend has switched clients.
  */
 static bool describe_reload(struct bytes *to, bool is_making)
 {
@@ -113,8 +118,9 @@ static struct condition {
 #define CONDITIONS_END (conditions + sizeof conditions / sizeof *conditions)
 
 /*
- * Returns true if the settings or other planning inputs differ from those recorded when the cached plans were made.
- * With `is_making`, also records any input that has not been recorded yet.
+ * Returns true if the settings or other planner inputs have changed since the cached plans were made. `is_making` is
+ * true while Postgres makes a plan. In that case, this also records the current value of any input that has not been
+ * recorded yet.
  */
 static bool have_conditions_changed(bool is_making)
 {

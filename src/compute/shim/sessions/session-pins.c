@@ -155,8 +155,8 @@ static void check(void)
 	if (stale & BIT(PIN_LISTEN))
 		pins_set(PIN_LISTEN, has_rows("SELECT FROM pg_catalog.pg_listening_channels()"));
 	/*
-	 * If temporary replication slots tie the client to this backend, always check them again, because any error drops
-	 * them without calling a hook.
+	 * If the client is pinned because of temporary replication slots, always check whether the slots still exist. Any
+	 * error makes Postgres drop them, without calling a hook.
 	 */
 	if ((stale | pins) & BIT(PIN_SLOTS))
 		pins_set(PIN_SLOTS, has_rows("SELECT FROM pg_catalog.pg_get_replication_slots() WHERE temporary"

@@ -25,8 +25,8 @@ enum entry_kind { DEFINED, PLACEHOLDER, NAME_ONLY };
 #define ENTRY_HEADER_BYTES 6
 
 /*
- * A pooled backend is retired after it has removed the placeholders of custom settings this many times. This applies to
- * Postgres 15, where each removal adds to a list that never shrinks.
+ * On Postgres 15, each removal of custom settings from a backend leaks an entry in one of Postgres' lists. After this
+ * many removals, a pooled backend serves no further clients.
  */
 #define REMOVALS_MAX 1000
 
@@ -116,8 +116,8 @@ static void add(config_generic *setting)
 }
 
 /*
- * Collects the custom settings (placeholders) whose names are cached in `placeholder_names`. Returns false if that
- * cache is stale, for example because a loaded library has since defined one of the settings.
+ * Adds the session's custom settings to the collected settings, using the names cached in `placeholder_names`. Returns
+ * false if that cache is stale. That happens, for example, when a newly loaded library defines one of these settings.
  */
 static bool add_listed_placeholders(void)
 {
@@ -195,9 +195,9 @@ bool settings_save(struct bytes *to)
 			value = setting->vartype == PGC_REAL ? number : GetConfigOption(setting->name, false, false);
 		}
 		/*
-		 * If the session has set a superuser-only setting of a library, report that the settings cannot be saved. The
-		 * client is then pinned to this backend. Restoring the value in a backend that has not loaded the library would
-		 * create a custom setting, which every role can read.
+		 * Refuse to save the settings if the session has set a library's superuser-only setting. The client is then
+		 * pinned to this backend. Restoring the value elsewhere could expose it: in a backend that has not loaded the
+		 * library, it would become a custom setting, which every role can read.
 		 */
 		if ((setting->flags & GUC_SUPERUSER_ONLY()) != 0 && strchr(setting->name, '.') != NULL)
 			return false;
@@ -232,8 +232,9 @@ static void apply(const char *entry)
 	Oid role;
 	memcpy(&role, entry + 2, sizeof role);
 	/*
-	 * Only warn if a saved custom setting is invalid. This backend may have loaded a library that defines the setting
-	 * and rejects the value. The value is then dropped, as when a library loads.
+	 * An invalid value for a custom setting causes only a warning, and the value is dropped. This can happen if this
+	 * backend has loaded a library that defines the setting and rejects the saved value. Postgres reacts the same way
+	 * when such a library is loaded after the SET.
 	 */
 	int level = entry[0] == DEFINED ? ERROR : WARNING;
 	if (entry[0] == NAME_ONLY)
@@ -279,7 +280,10 @@ static void remove_placeholders(config_generic **settings, size_t count)
 		pins_retire();
 }
 
-/* Resets all settings of the pooled session, and removes the custom settings that the next client does not have. */
+/*
+ * Clears the previous client's settings from a pooled backend. Resets every setting that the session has changed, and
+ * removes the custom settings that the next client does not have.
+ */
 static void reset_all(const char *first, const char *end)
 {
 	size_t unwanted_count = 0;
@@ -384,8 +388,9 @@ static bool on_seed(double *value, void **extra, int source)
 }
 
 /*
- * Finds the head of Postgres' list of non-default settings, which Postgres does not export. It walks the list until it
- * reaches the only link that is not part of a setting.
+ * Finds the head of Postgres' linked list of non-default settings, which Postgres does not export. Every other node of
+ * the list is embedded in a setting. So this walks the list from a known setting until it reaches a node that belongs
+ * to none.
  */
 static dlist_node *find_changed_head(void)
 {

@@ -133,8 +133,8 @@ struct protection {
 };
 
 /*
- * Finds the memory protection that the dynamic linker set for an address in the first loaded object, which is the
- * executable.
+ * Callback for dl_iterate_phdr. Finds the memory protection flags that the dynamic linker set for an address in the
+ * Postgres executable, which is the first loaded object.
  */
 static int find_protection(struct dl_phdr_info *object, size_t size, void *argument)
 {

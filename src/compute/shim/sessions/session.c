@@ -40,8 +40,9 @@ void *create_oid_table(const char *name, size_t entry_size)
 }
 
 /*
- * Returns the identifier of the memory context of Postgres' hash table `name`, searching `depth` levels below `parent`.
- * Each local hash table has a context whose identifier is the table's name (hash_create in dynahash.c).
+ * Searches for the memory context of Postgres' hash table `name`, up to `depth` levels below `parent`. Returns the
+ * context's `ident` pointer, or NULL. This works because each backend-local hash table has its own context, whose
+ * `ident` is the table's name (hash_create in dynahash.c).
  */
 static const char *find_identifier(const MemoryContextData *parent, const char *name, int depth)
 {
@@ -196,9 +197,9 @@ void session_open(void)
 }
 
 /*
- * Sends ENDS_IDLE to the pool when an idle backend is about to exit with an error. The pool then knows that none of its
- * unanswered messages was executed. This holds because Postgres responds to each executed message before it reads the
- * next, and any error during a read is fatal.
+ * Tells the pool, with the message ENDS_IDLE, that an idle backend is about to exit with an error. The pool then knows
+ * that Postgres has executed none of the messages that are still unanswered. This holds because Postgres responds to
+ * each executed message before it reads the next, and any error during a read is fatal.
  */
 static void report_idle_end(char type, const char *body)
 {
@@ -214,9 +215,9 @@ static void report_idle_end(char type, const char *body)
 }
 
 /*
- * Ends the session if Postgres reports that it is idle while a transaction is still open. Postgres 18 and 19 do that
- * after the messages Execute, Query and Sync, in this order. The next statement, which may be another client's, would
- * fail and roll the transaction back.
+ * Ends the session if Postgres reports ReadyForQuery as idle although a transaction is still open. Postgres 18 and 19
+ * do that if a client sends Execute, Query and Sync, in this order. If the session continued, the next statement would
+ * fail and roll the transaction back. In a pool, that statement could belong to another client.
  */
 static void require_no_transaction(void)
 {

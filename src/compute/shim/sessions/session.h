@@ -30,17 +30,20 @@ void *create_oid_table(const char *name, size_t entry_size);
 /* Returns Postgres' hash table of this name in TopMemoryContext, or NULL if it does not exist yet. */
 void *find_table(const char *name);
 /*
- * Returns Postgres' hash table of this name, which every backend should have, and ends the session if it is missing.
- * Searches one level of memory contexts deeper than `find_table`.
+ * Returns the hash table called `name`, for a table that Postgres creates in every backend. Ends the session if the
+ * table is missing. The search goes one level deeper into the memory contexts than `find_table` does.
  */
 void *require_table(const char *name);
 /*
- * Begin and commit a transaction that the shim runs for itself, between the client's transactions. The caller must
- * ensure that an error in it ends the backend.
+ * These two functions begin and commit a transaction for the shim's own work, between the client's transactions. The
+ * caller must ensure that an error in that transaction ends the backend.
  */
 void begin_own_transaction(void);
 void commit_own_transaction(void);
-/* Inside a transaction: whether the session may have state that the pool does not know yet. */
+/*
+ * Returns true if the session might have state that has not been reported to the pool yet. Meant to be called inside a
+ * transaction.
+ */
 bool session_has_unreported_state(void);
 
 /* --- session-settings.c --- */
@@ -55,8 +58,9 @@ void settings_restore(const char *saved, size_t length);
 /* Whether the current transaction has changed a setting that affects how statements are parsed. */
 bool settings_affect_parsing(void);
 /*
- * Appends the names and values of the session's settings to `to`, except for the search path. Unless `is_all` is set,
- * it omits custom settings and others that affect a plan only if a user's function reads them.
+ * Appends the names and values of the session's settings to `to`, so that the shim can tell whether cached plans were
+ * made under the same settings. The search path is always omitted. Some settings, including custom ones, affect a plan
+ * only if a user's function reads them. Those are included only if `is_all` is set.
  */
 void settings_describe(struct bytes *to, bool is_all);
 /* Returns the search path that the client set, or NULL while a function's SET clause overrides it. */
@@ -101,8 +105,8 @@ enum pin {
 	PIN_SETTINGS,
 	PIN_SEQUENCES,
 	/*
-	 * PIN_LOAD and the reasons after it are state that cannot be cleared. A backend that has been pinned to a client
-	 * for one of them never serves another client.
+	 * The reasons from PIN_LOAD on stand for session state that cannot be cleared. Once a backend has been pinned to a
+	 * client for one of these reasons, it never serves another client.
 	 */
 	PIN_LOAD,
 	PIN_LIBRARY,
@@ -119,8 +123,8 @@ void pins_retire(void);
 /* Returns whether the client has session state that ties it to this pooled backend. */
 bool pins_report(void);
 /*
- * Returns whether the state that ties a pooled client to its backend may have changed. Unlike pins_report(), this runs
- * no query, so it works inside a transaction.
+ * Returns true if the session state that pins a pooled client to its backend might have changed. Unlike pins_report(),
+ * this runs no query, so it works inside a transaction.
  */
 bool pins_may_have_changed(void);
 /*
@@ -149,8 +153,9 @@ void statements_filter_view(void);
 void shard_receive(char kind, const char *payload);
 void shard_before_message(char type, const char *body);
 /*
- * Checks whether the database's schema has changed since the router chose the shards for the current statement. If it
- * has, asks the router whether that choice is still right, and raises a serialization failure if not.
+ * Guards against routing that was based on an outdated schema. If the schema has changed since the router chose the
+ * shards for the current statement, this asks the router whether it would still choose them. If not, it raises a
+ * serialization failure.
  */
 void shard_check_schema(void);
 
@@ -168,16 +173,18 @@ void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
 void guard_end_exchange(void);
 bool guard_is_open(void);
-/* The bucket of a shard key that is NULL or missing. */
+/* A sentinel bucket number, used when a shard key is NULL or missing. Real buckets are 0 to 4095. */
 #define NO_BUCKET 4096
-/* Returns the number of the table's shard key column, or 0 for anything but a sharded table that stores rows. */
+/*
+ * Returns the column number of the table's shard key. Returns 0 if the table is not sharded or stores no rows itself.
+ */
 int guard_key_column(Oid relation);
 /* Raises an error unless a query inside a user's function may access this bucket's rows on this shard. */
 void guard_check_scan(Oid relation, int bucket);
 bool guard_has_several_keys(void);
 /*
- * Restricts the queries of a running trigger on `relation`. If that table is sharded, they may access only the rows of
- * `bucket`. Otherwise they may access no sharded table.
+ * Restricts what a running trigger of the table `relation` can access. If the table is sharded, the trigger's queries
+ * are limited to the rows of `bucket`. Otherwise they are denied access to all sharded tables.
  */
 void guard_confine(Oid relation, int bucket);
 void guard_end_confinement(void);

@@ -44,15 +44,14 @@ static bool is_foreign_key_query;
 /* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
 /*
- * The data that queries were allowed to access before guard_confine() restricted them for the running trigger.
- * guard_end_confinement() restores this value. ONE_KEY is used here as a sentinel, and means that no trigger is being
- * restricted.
+ * The saved access level, which guard_end_confinement() restores. guard_confine() sets it when it restricts a running
+ * trigger. The value ONE_KEY is a sentinel here, and means that no trigger is being restricted.
  */
 static enum access unconfined = ONE_KEY;
 /*
- * Tracks whether a parallel worker is running a query inside a function. The first query plan that a worker checks is
- * the statement of its leader process, whose shard key the worker does not know. Any later query plan in the worker
- * belongs to a function.
+ * These flags tell whether a parallel worker's current query comes from a function. The first plan that a worker checks
+ * is the statement of its leader process, whose shard key the worker does not know. `has_checked_plan` is set after
+ * that, and any later plan sets `is_in_worker_function`.
  */
 static bool has_checked_plan, is_in_worker_function;
 static void *classes;
@@ -180,8 +179,8 @@ static bool has_home_data(void)
 static void reject(const char *format, Oid relation, const char *hint)
 {
 	/*
-	 * Check the schema version before rejecting the statement, because the router may have restricted its access based
-	 * on an outdated schema. The executor hook does this check too, but COPY bypasses that hook.
+	 * First check whether the schema has changed. If the router used an outdated schema, it might have restricted the
+	 * statement wrongly. The executor hook does the same check, but COPY bypasses that hook.
 	 */
 	shard_check_schema();
 	const char *schema = get_namespace_name(get_rel_namespace(relation)), *name = get_rel_name(relation);
@@ -208,16 +207,17 @@ static void check_table(Oid relation, bool writes, bool is_of_foreign_key)
 	if (is_of_foreign_key || has_home_data())
 		return;
 	/*
-	 * Reject unsharded tables, and writes to an extension's table. Reading an extension's table is allowed, because the
-	 * extension's script has inserted the same rows on each shard.
+	 * The home shard's data is not available to this statement. So reject any use of an unsharded table, and writes to
+	 * an extension's table. Reading an extension's table is allowed, because the extension's script has inserted the
+	 * same rows on each shard.
 	 */
 	if (class == UNSHARDED || (class == OF_EXTENSION && writes))
 		reject("ST-S006: a function uses table %s.%s, which belongs to the home shard, in a statement on sharded rows",
 		       relation, "Shard the table, or use it in a statement of its own.");
 	/*
-	 * Reject a function's write to a reference table if it may reach only this shard's copy: inside a trigger, or in a
-	 * statement for one shard key. Any other write may be the client's own statement, which the router repeats on each
-	 * shard.
+	 * Reject a function's write to a reference table if the write might reach only this shard's copy. That is the case
+	 * inside a trigger, and in a statement for one shard key. Allow other writes, because they can come from the
+	 * client's own statement, which the router repeats on each shard.
 	 */
 	if (class == REFERENCE && writes && (allowed == ONE_KEY || (int)pg_trigger_depth(NULL) > 0))
 		reject("ST-S007: a function writes reference table %s.%s on only one shard", relation,
@@ -233,8 +233,8 @@ static bool on_permission_check(List *range_table, uintptr_t second, uintptr_t t
 	bool is_of_foreign_key = is_foreign_key_query, reports = (uint8_t)(server_major() >= 16 ? third : second) != 0;
 	is_foreign_key_query = false;
 	/*
-	 * Check parallel workers too. The router's ACCESS message, which further restricts the data that a statement may
-	 * use on this shard, does not reach a worker. A worker therefore applies only the default restrictions.
+	 * Check the tables of parallel workers too. A worker gets only the shard's default restrictions. The tighter ones
+	 * that the router sets for one statement (the ACCESS message) reach only the leader process.
 	 */
 	bool is_guarded = (is_open || ParallelWorkerNumber >= 0) && is_guarding();
 	is_in_worker_function = ParallelWorkerNumber >= 0 && has_checked_plan;
@@ -261,8 +261,9 @@ static void on_executor(void *query, int flags)
 }
 
 /*
- * Rejects DDL inside a function, unless the client's statement is itself DDL and so runs on all shards. A top-level
- * CALL counts as DDL, because the only procedure that the router accepts is strata_shards.declare.
+ * Rejects DDL inside a function, because it would run on only one shard. It is allowed if the client's own statement is
+ * DDL, which runs on all shards. A top-level CALL counts as DDL, because the only procedure that the router accepts is
+ * strata_shards.declare.
  */
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
@@ -341,8 +342,8 @@ void guard_confine(Oid relation, int bucket)
 {
 	bool is_sharded = classify(relation).class == SHARDED;
 	/*
-	 * Do not restrict the triggers of unsharded and reference tables during DDL, such as an extension's script. DDL
-	 * fires them on every shard.
+	 * During DDL, such as an extension's script, leave the triggers of unsharded and reference tables unrestricted. DDL
+	 * runs on every shard, so those triggers fire on every shard too.
 	 */
 	if (!is_sharded && is_defining)
 		return;

@@ -13,8 +13,8 @@
 #include "session.h"
 
 /*
- * True while Postgres plans a query inside a function. Only those need shard key checks, because the router has checked
- * the client's top-level statement.
+ * True while Postgres plans a query inside a function. Only such queries need shard key checks, because the router has
+ * already checked the client's top-level statement.
  */
 static bool is_planning_for_function;
 /* The real trigger function that the shim's wrapper call_trigger() is about to run. */
@@ -136,8 +136,8 @@ static void *on_planner(void *query, const char *text, int options, void *parame
 }
 
 /*
- * Implements strata_shards.check_key(table, key), which raises an error unless the query may access that shard key's
- * rows. For a scan without a condition on the key, a boolean is passed instead of a key.
+ * Implements strata_shards.check_key(table, key). It raises an error unless the query is allowed to access the rows
+ * with that shard key. A boolean in place of `key` means that the scan has no condition on the shard key.
  */
 static Datum check_key(void *call)
 {
@@ -165,8 +165,8 @@ static Datum call_trigger(void *call)
 	PGFunction function = trigger_function;
 	const TriggerData *trigger = ((FunctionCallInfoBaseData *)call)->context;
 	/*
-	 * Do not restrict a statement trigger that has transition tables to one shard key, because those tables can have
-	 * rows with several keys.
+	 * Call the trigger without restricting it to one shard key if it is a statement trigger with transition tables.
+	 * Those tables can have rows with several keys.
 	 */
 	if (trigger == NULL || !guard_has_several_keys() ||
 	    (trigger->tg_trigtuple == NULL && (trigger->tg_oldtable != NULL || trigger->tg_newtable != NULL)))
@@ -190,9 +190,9 @@ static bool is_check_key(Oid function)
 }
 
 /*
- * Tells Postgres which functions must be called through the function manager hook: trigger functions,
- * strata_shards.check_key and set-returning functions. The last are included because Postgres then does not inline
- * them. An inlined function's query would be mistaken for the client's own, and escape the shard key check.
+ * Tells Postgres which functions to call through the function manager hook: trigger functions, strata_shards.check_key
+ * and set-returning functions. Set-returning functions are listed only to stop Postgres from inlining them. The shim
+ * would mistake an inlined function's query for the client's own, and skip its shard key check.
  */
 static bool needs_call(Oid function)
 {
@@ -204,8 +204,8 @@ static bool needs_call(Oid function)
 
 /*
  * Function manager hook that redirects trigger functions to call_trigger(), and strata_shards.check_key to check_key().
- * It saves the function's real address in `*original`. That is Postgres' private storage for the hook: it starts as 0,
- * and lives as long as the FmgrInfo `called`.
+ * The function's real address is saved in `*original`, a slot that Postgres reserves for this hook. The slot starts as
+ * 0, and lives as long as the FmgrInfo that `called` points to.
  */
 static void on_call(int event, void *called, Datum *original)
 {

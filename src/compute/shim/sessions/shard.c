@@ -73,8 +73,8 @@ static _Atomic uint64_t *slot;
 static struct entry entry;
 static bool is_entered, is_privileged, fires_as_client;
 /*
- * The end of this shard's bucket range when the transaction began. Undoing a split can add buckets to the shard later,
- * and the transaction's snapshot may lack their rows.
+ * Used to detect that this shard has gained buckets during the transaction: the end of its bucket range when the
+ * transaction began. Undoing a split adds buckets, and the transaction's snapshot might lack their rows.
  */
 static uint32_t first_owned_end;
 static bool has_old_snapshot;
@@ -112,9 +112,9 @@ static void enter(const char *payload)
 	bool is_same = is_entered && wanted.first == entry.first && wanted.end == entry.end;
 	uint64_t holder = (uint32_t)MyProcPid | (wanted.flags & IS_READ ? 1u << 31 : 0);
 	/*
-	 * Write the range of shard key buckets that the router requested to this backend's entry in the fence file, where
-	 * the compute agent can see which buckets are in use. Overwriting the entry's earlier range is safe: once a
-	 * transaction has accessed rows, the router only ever widens its range.
+	 * Tell the compute agent which shard key buckets this backend is using, by writing the range that the router
+	 * requested to the backend's entry in the fence file. Overwriting the previous range is safe: once a transaction
+	 * has accessed rows, the router only ever widens its range.
 	 */
 	uint64_t before = atomic_exchange(slot, wanted.first | (uint64_t)wanted.end << 16 | holder << 32);
 	bool is_admitted = is_same || admits(&wanted);
@@ -225,8 +225,9 @@ static void on_executor(void *query, int flags)
 }
 
 /*
- * A DELETE on a reference table is repeated on each shard. Before the repeated DELETE fires its AFTER triggers, this
- * hook switches back to the client's role, because the triggers ran as that role on the home shard too.
+ * Makes the AFTER triggers of a DELETE on a reference table run as the same role on every shard. On the home shard they
+ * ran as the client's role. When the DELETE is repeated on another shard, this hook switches back to that role before
+ * they fire.
  */
 static void on_finish(void *query)
 {
@@ -319,8 +320,8 @@ static void become(const char *arguments)
 	if (!superuser() || superuser_arg(role))
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "cannot maintain a table of a superuser on shards");
 	/*
-	 * If the session belongs to a superuser, mark this as a security-restricted operation. Otherwise deferred triggers
-	 * would later run as the superuser.
+	 * If the session belongs to a superuser, set SECURITY_RESTRICTED_OPERATION, under which Postgres refuses to queue
+	 * deferred triggers. They would otherwise run later, as the superuser.
 	 */
 	int restriction = superuser_arg(GetSessionUserId()) ? SECURITY_RESTRICTED_OPERATION : 0;
 	SetUserIdAndSecContext(role, security | SECURITY_LOCAL_USERID_CHANGE | SECURITY_NOFORCE_RLS | restriction);

@@ -34,7 +34,7 @@ ssize_t pread(int fd, void *to, size_t length, off_t offset)
 	if (reads < 1u << 31 && ++reads % 400 == 0) {
 		pid_t child = fork();
 		if (child == 0) {
-			reads = 1u << 31; /* setting the counter to its limit turns off read delays in the child process */
+			reads = 1u << 31; /* turn off read delays in the child process, by setting the counter to its limit */
 			read_all();
 			_exit(0);
 		}

@@ -183,7 +183,10 @@ static void write_some(uint32_t first, uint32_t count)
 	unlock_pages(first, count);
 }
 
-/* Rewrites part of a page with the bytes that it already has. The rest of the page must be preserved. */
+/*
+ * Tests a write of less than a page, by rewriting a random part of the page with the bytes that it already has. The
+ * page's contents must be unchanged afterwards.
+ */
 static void write_part(uint32_t block)
 {
 	lock_pages(block, 1);

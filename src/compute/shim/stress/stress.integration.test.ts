@@ -88,8 +88,8 @@ function originalPages(range: PageRange): Buffer {
 const isChanged = (block: number): boolean => block % 41 < 2 || block % 1000 > 500;
 
 /**
- * Wraps the function that supplies the test pageserver's pages. For requests at `BASE_LSN`, the blocks that `isChanged`
- * selects get different bytes than at the compute's start LSN.
+ * Makes the test pageserver serve two versions of the file. A request at `BASE_LSN` gets an older version, which
+ * differs in the blocks that `isChanged` selects. Any other request is passed to `atStart`.
  */
 function withBasePages(atStart: (range: PageRange) => Buffer): (range: PageRange) => Buffer {
   return (range) => {
@@ -113,8 +113,8 @@ interface TestBase {
 }
 
 /**
- * Creates a base (a shared page cache) for the test. It stores another relation ahead of the test's relation file, and
- * its copy of that file is ten blocks shorter.
+ * Creates a base (a shared page cache) for the test. The base contains a small unrelated relation, followed by the
+ * test's relation file. Its copy of that file is ten blocks shorter than `blocks`.
  */
 function createBase(blocks: number): TestBase {
   const directory = join(root, randomBytes(16).toString('hex'));
@@ -144,7 +144,10 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
   return { dataDir, pageMap, env: { PATH: '/usr/bin:/bin', ...env } };
 }
 
-/** Starts a separate compute that copies the file to its standard output. */
+/**
+ * Reads the test's relation file through the shim in a child process, which stands in for a separate compute. `output`
+ * resolves to the bytes that were read.
+ */
 function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
   const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
   // dd's block size is not a multiple of the page size, so that reads begin and end in the middle of pages.

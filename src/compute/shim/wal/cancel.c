@@ -41,8 +41,9 @@ static int timer;
 static pid_t timer_owner;
 
 /*
- * Returns whether a query cancel must be deferred. One cancel never is: the one that the shim itself sends after a
- * standby has rejected a write (forward.c). No commit waits for a quorum on a standby.
+ * Returns whether a query cancel that arrives now must be deferred, because a commit might be waiting for the quorum.
+ * The cancel that the shim itself sends after a standby has rejected a write (forward.c) is never deferred. That is
+ * safe because no commit waits for a quorum on a standby.
  */
 static bool is_held_off(void)
 {

@@ -46,14 +46,14 @@ static struct {
 } segment = {.fd = -1};
 
 /*
- * Returns true if this process may run logical decoding. Only sessions and walsenders that are connected to a database
- * do; auxiliary processes have no database.
+ * Returns true if this is a kind of process that can run logical decoding: a session or a walsender that is connected
+ * to a database. Auxiliary processes have no database.
  */
 static bool is_decoder(void) { return config.wal_socket[0] != '\0' && &MyDatabaseId != NULL && MyDatabaseId != 0; }
 
 /*
- * Returns whether this process may write WAL now. The checkpointer may not once it has begun the shutdown checkpoint,
- * which the shim detects by ExitOnAnyError being set.
+ * Returns whether this process is allowed to write WAL now. The checkpointer must not write any once it has begun the
+ * shutdown checkpoint. The shim detects that phase because Postgres sets ExitOnAnyError for it.
  */
 static bool may_log(void)
 {

@@ -38,7 +38,10 @@ static uint64_t wal_end(void)
 	return next % XLOG_BLCKSZ == SizeOfXLogShortPHD ? next - SizeOfXLogShortPHD : next;
 }
 
-/* Returns the LSN that a quorum has. The proposer reports it as the synchronous standby's flush position. */
+/*
+ * Returns the LSN up to which a quorum of safekeepers has stored the WAL. Postgres knows it as the flush position of
+ * its synchronous standby, which is the proposer.
+ */
 static uint64_t quorum_lsn(void) { return (*WalSndCtlData_lsn(WalSndCtl))[SYNC_REP_WAIT_FLUSH]; }
 
 int quorum_await(uint64_t end)

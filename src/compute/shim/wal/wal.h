@@ -7,8 +7,8 @@
 /* --- wal.c --- */
 
 /*
- * Call before opening a file. If it is a WAL segment opened for writing, waits until the agent's limit on unreplicated
- * WAL allows the segment.
+ * Applies backpressure to WAL writes. Call it before opening any file. If a WAL segment is being opened for writing, it
+ * waits until that segment is within the limit that the compute agent sets on unreplicated WAL.
  */
 void wal_await_room(const char *path, int flags);
 /*

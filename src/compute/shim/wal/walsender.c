@@ -55,8 +55,9 @@
 
 static int client_fd = -1;
 /*
- * `sent_lsn` is the end of the walsender's last WAL message. The client has acknowledged the WAL up to `answered_lsn`,
- * or the wait for that has timed out.
+ * `sent_lsn` is the end of the last WAL message that the walsender sent. `answered_lsn` is the LSN up to which the
+ * replication client has acknowledged WAL. If the wait for an acknowledgement times out, `answered_lsn` advances to
+ * `sent_lsn` anyway.
  */
 static uint64_t sent_lsn, answered_lsn;
 static size_t recent_bytes;
@@ -92,14 +93,15 @@ static bool wait_for_client(void)
 }
 
 /*
- * Sets `answered_lsn` to the flushed LSN in the replication client's last status message. `rest` is the received data
- * without its first byte, which Postgres reads separately.
+ * Reads how much WAL the replication client has acknowledged, and stores that LSN in `answered_lsn`. It is the flush
+ * position in the client's last status message. `rest` is the data received from the client, except for the first byte,
+ * which Postgres reads separately.
  */
 static void read_answer(const unsigned char *rest, size_t length)
 {
 	/*
-	 * The offset of the replication client's last status message in the received data, if the data ends with one. The
-	 * offset is counted from the first received byte, which `rest` omits.
+	 * Compute where the last status message starts, assuming that the received data ends with one. The offset counts
+	 * from the first received byte, so it is one more than the index into `rest`.
 	 */
 	size_t last = length + 1 - STATUS_BYTES;
 	bool is_status =
