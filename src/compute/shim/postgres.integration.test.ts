@@ -458,7 +458,7 @@ test("programs that the server starts inherit neither the shim nor the token's p
   await stop(running);
 });
 
-test("a corrupt page map, or another timeline's, stops Postgres but not other programs", async () => {
+test('an invalid or mismatched page map stops Postgres from starting, but not other programs', async () => {
   const cluster = makeColdCluster(full, join(root, 'refused'));
   const env = environmentOf(cluster);
   await assert.rejects(
