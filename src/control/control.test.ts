@@ -459,7 +459,8 @@ test('a client is routed by endpoint ID, by address, or to the default branch', 
 
   const { branch, endpoint } = await newBranch(world, first);
   assert.equal(await idOf({}), one);
-  // Debian maps a machine's own host name to 127.0.1.1.
+  // The system's own loopback addresses name no endpoint, so they reach the default one. 127.0.1.1 is the address that
+  // Debian gives to a machine's own host name.
   for (const serverAddress of ['127.0.1.1', '::1']) assert.equal(await idOf({ serverAddress }), one);
   assert.equal(await idOf({ endpointId: branch.id }), endpoint.id);
   assert.equal(await idOf({ serverAddress: endpoint.address! }), endpoint.id);

@@ -109,9 +109,9 @@ export class Control implements WakeService {
   readonly apiKeys: ApiKeys;
   readonly context: ControlContext;
   readonly dueWork: ScheduledJobs;
-  /** Serializes merges, keyed by target branch. */
+  /** Makes each project's merges run one at a time. Keyed by project. */
   readonly merges = new KeyedMutex();
-  /** Serializes the requests of the SQL diff functions, keyed by project. */
+  /** Makes each project's calls of the SQL diff functions run one at a time. Keyed by project. */
   readonly questions = new KeyedMutex();
   readonly pastBranches: PastBranches;
   readonly #idleMonitor: IdleMonitor;
@@ -211,8 +211,8 @@ export class Control implements WakeService {
   }
 
   /**
-   * Sends the project's retention period to storage. If the period has changed by the time the call returns, sends it
-   * again. Otherwise a concurrent call with the newer value could have arrived first, and been overwritten.
+   * Sends the project's retention period to storage, and repeats until the value sent is still current. The repetition
+   * fixes a race: a concurrent call with a newer value can reach storage first, and then be overwritten by this call.
    */
   async sendRetention(projectId: string): Promise<void> {
     const { metadata, storage } = this.context;
@@ -430,8 +430,8 @@ export class Control implements WakeService {
       // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
       // start applies them.
       case 'apply_config':
-      // For an interrupted branch deletion, only mark the operation as finished. The deletion is resumed separately, as
-      // a new operation.
+      // Mark the operation of an interrupted branch deletion as finished, without doing its work here. A new operation
+      // resumes the deletion.
       case 'delete_timeline':
         operations.finish(operation.id);
         break;

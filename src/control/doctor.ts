@@ -74,8 +74,8 @@ export async function examine(parts: DoctorParts, repair: boolean): Promise<read
 }
 
 /**
- * Returns a description of each check that `strata doctor` cannot run at the moment. These checks compare the copies of
- * a reference table on different shards.
+ * Describes the checks that `strata doctor` has to skip at the moment. The only checks that can be skipped are the
+ * comparisons of a reference table's copies across shards.
  */
 export function unexamined(parts: DoctorParts): string[] {
   const { metadata } = parts.context;

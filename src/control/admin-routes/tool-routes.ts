@@ -8,7 +8,10 @@ import { parsedLsn } from '../branches/branch-points.ts';
 import { serve } from '../routes/serve.ts';
 
 const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
-/** Progress is sent again even if it has not changed, so that no load balancer closes the connection as idle. */
+/**
+ * The interval between progress reports. A report is sent even if nothing has changed, so that no load balancer closes
+ * the connection as idle.
+ */
 const PROGRESS_MS = 1_000;
 
 /**

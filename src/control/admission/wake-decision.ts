@@ -26,7 +26,9 @@ export interface WakeInput<Wake extends WaitingWake> {
   readonly startingIds: readonly string[];
   /** The queued wakes, in order of arrival. */
   readonly waiting: readonly Wake[];
-  /** Projects that recently had a wake admitted, with the most recent last. */
+  /**
+   * The round-robin order of projects: the IDs of those that recently had a wake admitted, with the most recent last.
+   */
   readonly turns: readonly string[];
 }
 

@@ -27,8 +27,8 @@ const SLOW_SUSPEND_MS = 3_000;
 /** Maximum number of endpoints that are suspended concurrently to free memory. Each suspend writes a checkpoint. */
 const SUSPENDS_MAX = 8;
 /**
- * For this long after a restore or a crash has stopped an endpoint's compute, a wake of that endpoint has priority in
- * the queue of wakes that wait for memory.
+ * After a restore or a crash stops an endpoint's compute, the endpoint has priority for this long among the wakes that
+ * are waiting for memory.
  */
 const RESTART_MS = 60_000;
 
@@ -46,7 +46,9 @@ export interface WakeRequest {
 
 /** The interface through which the wake queue finds and suspends idle endpoints to free memory. */
 export interface IdleEndpoints {
-  /** Returns the endpoints that may be suspended if they turn out to be idle. */
+  /**
+   * Returns the IDs of the endpoints that are eligible for an early suspend. Whether they are idle is checked later.
+   */
   candidateIds(): readonly string[];
   /** Suspends the endpoint if it is idle. Resolves to false if it is in use. */
   suspendIfIdle(endpointId: string): Promise<boolean>;
@@ -152,9 +154,9 @@ export class WakeQueue {
   }
 
   /**
-   * If the caller runs inside an operation that needs several computes at once, such as a merge, records that the
-   * operation needs this endpoint. The endpoint's wake then counts as part of the operation, even if another caller has
-   * already queued it.
+   * Records that the current operation, such as a merge, needs this endpoint's compute. The endpoint's wake then counts
+   * as part of that operation, even if another caller queued the wake first. Does nothing outside an operation that
+   * needs several computes at once.
    */
   noteNeed(endpointId: string): void {
     this.#currentOperation.getStore()?.add(endpointId);
@@ -230,9 +232,9 @@ export class WakeQueue {
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
     }
-    // In a multi-host cluster, each host's own memory shortage was handled above. Suspend further computes for the
-    // shortage of the cluster as a whole only if a wake is waiting, because a suspend on one host frees no memory on
-    // another.
+    // In a multi-host cluster, the loop above has freed memory on each host that is short of it. Free more for the
+    // cluster as a whole only if a wake is waiting. Otherwise it would not help, because a suspend on one host frees no
+    // memory on another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 

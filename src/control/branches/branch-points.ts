@@ -24,8 +24,9 @@ import { isShard } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
 /**
- * Postgres can report an LSN before it is flushed. These constants limit how many bytes past the branch's head such an
- * LSN may be, and how long to wait for the flush. The WAL writer runs every 200 ms (`wal_writer_delay`).
+ * A client can ask for an LSN that Postgres has reported but not flushed yet, so the request waits for the flush. These
+ * constants limit how far past the branch's head the LSN can be, in bytes, and how long the request waits. Postgres'
+ * WAL writer flushes every 200 ms (`wal_writer_delay`).
  */
 const UNFLUSHED_MAX = 64 * 1024 * 1024;
 const UNFLUSHED_WAIT_MS = 2000;
@@ -37,7 +38,10 @@ export interface PointOptions {
 }
 
 export interface PointInHistory {
-  /** The branch whose own timeline contains the point: the requested branch or an ancestor, which may be deleted. */
+  /**
+   * The branch whose own timeline contains the point. It is the requested branch or one of its ancestors, possibly a
+   * deleted one.
+   */
   readonly branch: BranchRow;
   /**
    * The branch whose history was searched: the requested branch or, if it was restored since the requested time, the
@@ -82,8 +86,8 @@ export class BranchPoints {
    */
   async timestampUs({ branch, lsn }: PointInHistory): Promise<number | undefined> {
     const root = this.#rootOf(branch);
-    // At or before the start of the project's root branch, there is only the history of the project template. It has no
-    // commits by users, so there is no time to return.
+    // Return no time for a point at or before the start of the project's root branch. Such a point lies in the history
+    // of the project template, which has no commits by users.
     if (branch.id === root.id && lsn <= root.ancestor_lsn) return undefined;
     const timestampUs = await this.#context.storage.timestampOfLsn(branch.timeline_id, lsn);
     return timestampUs === undefined || timestampUs < this.#beginningUs(root) ? undefined : timestampUs;
@@ -106,7 +110,10 @@ export class BranchPoints {
     }
   }
 
-  /** Returns the error for an LSN outside the branch's history. `retained` describes the retained range. */
+  /**
+   * Builds the error for an LSN that is outside the branch's history. `retained` has the oldest and newest LSNs that
+   * storage can serve.
+   */
   outside(branch: BranchRow, lsn: Lsn, retained: TimelineStatus): StrataError {
     const where = lsn < retained.oldestLsn ? 'before the beginning' : 'in the future';
     const backup = this.#context.metadata.get(
@@ -221,8 +228,9 @@ export class BranchPoints {
   }
 
   /**
-   * Returns the branch or ancestor whose own timeline contains the LSN. An LSN from before the project was created
-   * resolves to the start of the project's root branch.
+   * Finds which timeline contains an LSN of the branch's history. Returns the branch or ancestor that owns that
+   * timeline, and the LSN in it. An LSN from before the project was created is raised to the start of the project's
+   * root branch.
    */
   #owned(branch: BranchRow, lsn: Lsn): { branch: BranchRow; lsn: Lsn } {
     let [owner, ownLsn] = [branch, lsn];
@@ -238,8 +246,8 @@ export class BranchPoints {
   }
 
   /**
-   * Searches the branch and then its ancestors, and returns the first whose timeline was created by a major version
-   * upgrade.
+   * Finds the most recent major version upgrade in the branch's history. Returns the branch or ancestor whose timeline
+   * that upgrade created, or undefined if there was no upgrade.
    */
   lastUpgrade(branch: BranchRow): BranchRow | undefined {
     let each: BranchRow | undefined = branch;

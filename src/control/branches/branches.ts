@@ -259,8 +259,8 @@ export class Branches {
   }
 
   /**
-   * Creates an internal branch at a point that the caller knows to be retained. The timeline may belong to a deleted
-   * branch.
+   * Creates an internal branch at a timeline and LSN. The caller must know that storage still has that point. The
+   * timeline can be that of a deleted branch.
    */
   async createAt(
     { timelineId, lsn }: BranchPoint,
@@ -384,7 +384,7 @@ export class Branches {
 
   /**
    * Deletes a branch permanently. Users stop seeing it at once, and its computes and timeline are removed in the
-   * background. deleted-branches.ts has the recoverable deletion that the API uses.
+   * background. The API instead uses the recoverable deletion in deleted-branches.ts.
    */
   delete(projectId: string, branchId: string): BranchChange {
     const { metadata, operations } = this.#context;
@@ -506,7 +506,10 @@ export class Branches {
     });
   }
 
-  /** Removes the timeline's branch if it is deleted and its last child timeline is gone. */
+  /**
+   * Resumes the removal of a deleted branch that had to wait for its child timelines. Does nothing unless the branch
+   * that owns `timelineId` is deleted and has no child timeline left.
+   */
   #removeWaiting(timelineId: string): void {
     const branch = this.#context.metadata.get(
       removable()
@@ -587,8 +590,8 @@ export class Branches {
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
     this.#refuseUnready(branch);
     const children = this.#context.metadata.all(
-      // Find the child branches that block this branch's deletion. Internal branches do not. Neither does the default
-      // branch, because a user cannot delete it first.
+      // Find the child branches that the user must delete before this branch. Internal branches do not count. Neither
+      // does the default branch, because it cannot be deleted.
       db
         .selectFrom('branches')
         .select('name')

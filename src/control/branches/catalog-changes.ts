@@ -166,7 +166,10 @@ function belongsToPlatform(what: string, name: string): StrataError {
   );
 }
 
-/** Returns undefined on `not-found`: a SQL client may have dropped the role or database first. */
+/**
+ * Awaits a change to a role or database, and returns its operation ID. Returns undefined if the change fails with
+ * `not-found`, which happens if a SQL client has already dropped the role or database.
+ */
 async function unlessGone(operationId: Promise<string>): Promise<string | undefined> {
   try {
     return await operationId;

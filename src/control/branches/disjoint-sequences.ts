@@ -17,7 +17,10 @@ const nextMove = prepared((timelineId: Parameter<string>, lsn: Parameter<number>
     .limit(lit(1)),
 );
 
-/** Allocates a sequence offset that no branch of the project has used. */
+/**
+ * Allocates a new offset for a branch's sequences, so that its IDs cannot collide with those of the project's other
+ * branches. No offset is returned twice within a project.
+ */
 export function allocateSequenceOffset(metadata: Metadata, projectId: string): number {
   const take = db
     .updateTable('projects')
@@ -27,7 +30,10 @@ export function allocateSequenceOffset(metadata: Metadata, projectId: string): n
   return metadata.get(take)!.ids_taken;
 }
 
-/** Returns how many steps ahead the disjoint sequences option had moved the branch's sequences at the given LSN. */
+/**
+ * Returns the sequence offset that the branch had at the given LSN. The offset is the number of fixed steps by which
+ * the branch's sequences were advanced to keep its IDs apart from those of other branches.
+ */
 export function sequenceOffsetAt(
   metadata: Metadata,
   { timeline_id: timelineId, ids_ahead: current }: BranchRow,

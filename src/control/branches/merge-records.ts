@@ -12,7 +12,7 @@ import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, MergeRow, StartedMergeRow, Metadata } from '../metadata/metadata.ts';
 import type { Tables } from '../metadata/tables.ts';
 
-/** The source branch and the target branch (the field `branch`) of a past or planned merge. */
+/** The two branches of a past or planned merge. `source` provides the changes, and `branch` is the target. */
 export interface MergedPair {
   readonly source: BranchRow;
   readonly branch: BranchRow;
@@ -24,7 +24,10 @@ export interface MergedPair {
  */
 export const UNKNOWN_LSN = 0;
 
-/** Condition on `merges`: the merge renumbered rows. Evaluates to NULL if `remembered` is NULL. */
+/**
+ * Condition on `merges`: the merge gave some rows new IDs. Evaluates to NULL if the merge's record stores no row data
+ * (the column `remembered` is NULL).
+ */
 export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
   'remembered',
   'like',
@@ -32,9 +35,11 @@ export const HAS_RENUMBERED: Condition = expressionBuilder<Tables, 'merges'>()(
 );
 
 /**
- * Returns true if the merge record describes a fast-forward. Such a record has an `after_lsn` but no database name. Its
- * `after_lsn` is the LSN at which the target's new timeline was fully prepared. A fast-forward also merges the target's
- * previous timeline into the new one, which separate records with the same `merged_at` describe.
+ * Returns true if the merge record describes a fast-forward. Such a record has no database name, and its `after_lsn` is
+ * the LSN at which the target's new timeline was ready.
+ *
+ * A fast-forward also runs an ordinary merge, from the target's previous timeline into the new one. That merge has
+ * separate records with the same `merged_at`.
  */
 export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boolean {
   return row.db_name === null && row.after_lsn !== null;
@@ -47,8 +52,8 @@ export function isFastForward(row: Pick<MergeRow, 'db_name' | 'after_lsn'>): boo
 const COUNTERPARTS_RETAINED = 20;
 
 /**
- * Returns the mapping that a past merge stored, from each schema object of its source branch to the same object in its
- * target branch. Returns undefined if none is stored.
+ * Returns which schema objects of a past merge's source branch corresponded to which objects of its target branch.
+ * Returns undefined if the merge's record has no such mapping.
  */
 export function counterpartsOf(metadata: Metadata, sequence: number): Counterparts | undefined {
   const { counterparts } =
@@ -104,8 +109,8 @@ export interface FastForward {
 }
 
 /**
- * Returns the fast-forward that gave the target branch its current timeline. Returns undefined if there is none, or if
- * a later merge from the same source must be undone first.
+ * Finds a fast-forward that can be undone: the one that gave the target branch its current timeline. Returns undefined
+ * if there is none, or if a later merge from the same source must be undone first.
  */
 export function undoableFastForward(metadata: Metadata, pair: MergedPair): FastForward | undefined {
   const { timeline_id: timelineId } = pair.branch;
@@ -160,8 +165,9 @@ export function recordFastForward(metadata: Metadata, record: FastForwardRecord)
 }
 
 /**
- * Records in the metadata that a fast-forward was undone. The undo does not change the timeline that the fast-forward
- * created: that timeline still has the source's changes, but now belongs to a backup branch.
+ * Records in the metadata that a fast-forward was undone. Only the time of the undo is stored, because the undo writes
+ * nothing to the timeline that the fast-forward created. That timeline still has the source's changes, but now belongs
+ * to a backup branch.
  */
 export function markUndone(metadata: Metadata, sequence: number, atMs: number): void {
   metadata.run(db.updateTable('merges').set({ undone_at: atMs }).where('sequence', '=', sequence));
@@ -181,17 +187,20 @@ export interface MergeRecord {
    * branch.
    */
   readonly counterparts?: readonly (readonly [string, Counterparts | null])[];
-  /** For each entry of `databases`, the rows that the merge cherry-picked or gave new IDs. */
+  /** For each entry of `databases`, the rows that the merge cherry-picked, and the rows to which it gave new IDs. */
   readonly remembered?: readonly (readonly RememberedTable[])[];
   /**
    * The ID of the transaction that changes each database, in the order of `databases`. Null for an unchanged database.
    */
   readonly xids?: readonly (string | null)[];
-  /** The commit records of the transactions in `xids` come after this LSN. */
+  /** Where to start searching the WAL for the commit records of the transactions in `xids`. */
   readonly commitsLsn?: Lsn;
   /** True if the merge is a cherry-pick, which merges only some tables or rows. */
   readonly isPartial: boolean;
-  /** For an undo: the end LSNs of the commits of the merge that was undone. */
+  /**
+   * Set only if this record is an undo. It identifies the merge that was undone, by the end LSNs of that merge's commit
+   * records.
+   */
   readonly undoneLsns?: readonly Lsn[];
 }
 
@@ -216,8 +225,8 @@ export function forgetStarted(metadata: Metadata, { timeline_id: into }: BranchR
 }
 
 /**
- * Records a committed merge or undo in the metadata. `commits` has the WAL positions of the merge's commit records, by
- * transaction ID, as far as they were found.
+ * Records a committed merge or undo in the metadata. `commits` maps the merge's transaction IDs to the WAL positions of
+ * their commit records. It omits any transaction whose commit record was not found.
  */
 export function recordMerge(metadata: Metadata, record: MergeRecord, commits: ReadonlyMap<string, CommitPoint>): void {
   const { from_timeline_id: from, into_timeline_id: into, from_lsn, merged_at, isPartial, undoneLsns } = record;
@@ -270,8 +279,9 @@ function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database
 }
 
 /**
- * Drops the row values that were stored for cherry-picks, once a later full merge of the same branches has made them
- * unnecessary. That merge must be older than the maximum retention period, so that no restore or undo can revert it.
+ * Deletes the row values that were stored for old cherry-picks. They are no longer needed once the same branches have
+ * been merged in full. This waits until the full merge is older than the maximum retention period, because until then a
+ * restore or an undo could revert it.
  */
 function forgetCherryPicks(metadata: Metadata, record: MergeRecord, database: string): void {
   const ofPair = isOfSamePair(record, database);
@@ -306,8 +316,8 @@ function isOfSamePair(record: MergeRecord, database: string): Condition {
 }
 
 /**
- * Selects the timelines of a project's branches, or of all branches, and every timeline whose changes reached them
- * through a chain of merges.
+ * Selects the timelines that have contributed changes to existing branches. These are the branches' own timelines, and
+ * every timeline that was merged into one of them, directly or indirectly. `projectId` limits this to one project.
  */
 export function reachedTimelines(projectId?: string) {
   return db

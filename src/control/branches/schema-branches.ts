@@ -68,8 +68,8 @@ export class SchemaBranches {
         id,
         project_id: project.id,
         timeline_id: timelineId,
-        // A schema-only branch has no ancestor, so its row names its own timeline as the ancestor. Its history begins
-        // only when the schema copy has ended.
+        // A schema-only branch shares no history with another timeline, so its row names its own timeline as the
+        // ancestor. Its history begins only once the schema has been copied into it.
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
         pg_version: point.branch.pg_version,

@@ -25,7 +25,7 @@ const HOLD_ATTEMPTS = 5;
 
 export interface ShardPoint {
   readonly source: BranchRow;
-  /** The timeline that contains `lsn`: that of the shard `source`, or of one of its ancestors. */
+  /** The timeline that contains `lsn`. It belongs to the shard's branch, `source`, or to an ancestor of that branch. */
   readonly timelineId: string;
   readonly lsn: Lsn;
 }
@@ -60,7 +60,10 @@ export class ShardCuts {
     this.#locks = locks;
   }
 
-  /** Like `BranchPoints.find()`, but finds a consistent point in every shard, for copying a sharded branch. */
+  /**
+   * Finds the point from which to copy a branch. It works like `BranchPoints.find()`, but for a sharded branch it finds
+   * one position in each shard, such that they are consistent with each other.
+   */
   async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
     const { metadata } = this.#context;
     if (at.lsn !== undefined) {
@@ -75,8 +78,8 @@ export class ShardCuts {
   }
 
   /**
-   * Returns the positions from which the shards of a snapshot are copied. A snapshot is never written, so the branch
-   * points of its shards are consistent with each other, and are used as these positions.
+   * Returns the position in each shard from which to copy a sharded snapshot. These are the branch points of the
+   * snapshot's shards. They are still a consistent cut, because a snapshot is never written.
    */
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
@@ -90,8 +93,8 @@ export class ShardCuts {
   }
 
   /**
-   * Throws if the branch is sharded now, or was sharded at the given time. Both are checked because a restore since
-   * that time may have replaced sharded data with unsharded data.
+   * Throws if the branch is sharded now, or was sharded at the given time. Checking only the present is not enough,
+   * because a restore might since have replaced sharded data with unsharded data.
    */
   async rejectShardedAt(
     branch: BranchRow,
@@ -106,9 +109,9 @@ export class ShardCuts {
   }
 
   /**
-   * Runs `work` while the given sharded branches can neither change their shard layouts nor decide a two-phase commit.
-   * A suspended home shard is not woken to block its commits. Instead, `work` is repeated if that shard woke and wrote
-   * WAL while `work` ran. Throws if a branch was restored meanwhile.
+   * Runs `work` while the given sharded branches are held in a consistent state: their shard layouts cannot change, and
+   * their home shards cannot decide a two-phase commit. A suspended home shard is left suspended. If it wakes and
+   * writes WAL during `work`, `work` is run again. Throws if one of the branches was restored meanwhile.
    */
   holding<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<T> {
     // Lock the branches in the order of their IDs, to prevent deadlock.

@@ -105,7 +105,10 @@ export class Operations {
     }
   }
 
-  /** Tracks work that no caller awaits, and logs its error. `idle()` waits for such work. */
+  /**
+   * Registers background work that no caller awaits. If the work fails, its error is logged. `idle()` waits for all
+   * such work.
+   */
   inBackground(what: string, work: Promise<unknown>): void {
     const logged = work.catch((error: unknown) => this.#log.error({ err: error }, `${what} failed`));
     const tracked: Promise<unknown> = logged.finally(() => this.#inFlight.delete(tracked));

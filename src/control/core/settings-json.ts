@@ -1,6 +1,7 @@
 /**
- * Project and endpoint settings need a size limit: they retain unknown fields, updates add to them, and every
- * connection reads them.
+ * Limits the size of project and endpoint settings. They could otherwise grow without bound, because each update can
+ * add unknown fields, which are stored too. Large settings would slow down every connection, because each one reads
+ * them.
  */
 import { StrataError } from '../../base/errors.ts';
 

@@ -94,16 +94,15 @@ async function windowOf(
   const pointOf = async (lsn: string | undefined, timestamp: string | undefined, otherwise: Lsn): Promise<Lsn> => {
     if (lsn === undefined && timestamp === undefined) return otherwise;
     if (timestamp === undefined) {
-      // The start or end of the requested change window may be any LSN in the retained history, even one inside a WAL
-      // record.
+      // Use the requested LSN as given, without rounding it to the end of a WAL record. Any LSN in the retained history
+      // is a valid bound for the list of changes.
       const point = await branches.points.readLsn(branch, lsn!, head);
       const status = await storage.status(branch.timeline_id);
       if (point.lsn >= status.oldestLsn && point.lsn <= point.head) return point.lsn;
       throw branches.points.outside(branch, point.lsn, { ...status, newestLsn: point.head });
     }
-    // Round a timestamp down to the last commit at or before it. Some writes between that commit and the timestamp may
-    // belong to transactions that commit later. Rounding down lists such writes in the same change window as their
-    // commit.
+    // Round a timestamp down to the last commit at or before it, so that writes are listed in the same window as their
+    // commit. Writes between that commit and the timestamp can belong to transactions that commit after the timestamp.
     const point = await branches.points.find(branch, { lsn, timestamp });
     if (point.keeper.id !== branch.id) {
       throw new StrataError(

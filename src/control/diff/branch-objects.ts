@@ -36,8 +36,10 @@ function isBranch(origin: Origin): origin is BranchRow {
 }
 
 /**
- * Calls `use` with an internal branch at the common ancestor of `before` and `after`. Passes the string 'either'
- * instead if one of the two is itself that ancestor, and undefined if they have no common ancestor.
+ * Calls `use` with the state at which `before` and `after` diverged. The argument is one of:
+ * - an internal branch that shows that state;
+ * - the string 'either', if `before` or `after` is itself that state;
+ * - undefined, if the two have no common history.
  */
 async function withOrigin<T>(
   { branches, pastBranches, context: { storage } }: DiffParts,

@@ -41,7 +41,9 @@ export interface ComparedBranches {
   readonly lsn: Lsn;
   /** Streams the row differences between the two branches to `reader`. Repeated calls give the same result. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
-  /** The endpoints and changed pages of the two compared branches, for use by a merge. */
+  /**
+   * The inputs with which a merge reuses this comparison: the endpoints of the two branches, and their changed pages.
+   */
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
 }
 

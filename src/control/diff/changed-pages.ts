@@ -49,8 +49,8 @@ type WrittenSince = Pick<RowComparison, 'changed' | 'isBase'>;
 const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>();
 
 /**
- * Returns the pages that differ between two branches. Both must be branches that are never written, because each is
- * read at its branch point.
+ * Returns the pages that differ between two branches. Each branch is compared as of its branch point, so the caller
+ * must pass branches that are never written to.
  */
 export function changedPages(storage: Storage, before: BranchRow, after: BranchRow): Promise<WrittenSince> {
   const ofBefore = known.get(before) ?? new WeakMap<BranchRow, Promise<WrittenSince>>();
@@ -95,7 +95,8 @@ async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn
         const known = files.get(key) ?? { point, fork, ranges: [], withOpen, isTable: false };
         files.set(key, known);
         known.ranges.push(...ranges);
-        // Blocks that VACUUM truncated may have had rows, so they count as changed.
+        // If the relation has shrunk, as after VACUUM, count the removed blocks as changed, because they might have
+        // held rows.
         const [is, was] = [size?.after ?? 0, size?.before ?? 0];
         if (is < was) known.ranges.push([is, was]);
         known.ranges = limited(known.ranges, FILE_RANGES_MAX);
@@ -126,8 +127,8 @@ class Changed implements ChangedPages {
   }
 
   /**
-   * While the computes start, asks storage in advance which rows of user tables have changed. Covers at most
-   * `BLOCKS_MAX` blocks.
+   * Prefetches from storage which rows of user tables have changed, so that the requests overlap with the start of the
+   * computes. Covers at most `BLOCKS_MAX` blocks.
    */
   lookAhead(): void {
     let left = BLOCKS_MAX;

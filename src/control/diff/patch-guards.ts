@@ -13,9 +13,9 @@ import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 
 /**
- * Returns the SQL that a patch script runs first, to disable triggers, rules and foreign key actions if its tables have
- * any. Actions of foreign keys to a primary key are ignored, because the patch orders its row changes so that they
- * never apply.
+ * Returns the SQL that a patch script runs first. It disables triggers, rules and foreign key actions if the script's
+ * tables have any. Foreign keys that reference a primary key do not count, because the script orders its row changes so
+ * that their actions never fire.
  */
 export function withoutEffects(tables: readonly string[]): string {
   // The patch script uses READ COMMITTED, because its final constraint check must see everything committed before the

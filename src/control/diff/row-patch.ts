@@ -37,9 +37,11 @@ SET CONSTRAINTS ALL DEFERRED;
 `;
 
 /**
- * The passes in which the SQL patch script is generated. Each pass reads all row differences. 'look' writes only notes.
- * The others write, in this order: deletes from unreferenced tables, inserts and updates, and deletes from referenced
- * tables.
+ * The SQL patch script is generated in these passes, in this order. Each pass reads all row differences.
+ * - 'look' writes only notes.
+ * - 'gone' writes the deletes from tables that no foreign key references.
+ * - 'new and changed' writes the inserts and updates.
+ * - 'gone and referred to' writes the deletes from referenced tables.
  */
 type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
 

@@ -14,7 +14,10 @@ export class CatalogObserver {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
-  /** Counts the applied changes to roles and databases, to detect a read of them that raced with a change. */
+  /**
+   * Incremented whenever changes to roles and databases have been applied. `refresh` compares it before and after
+   * reading them from Postgres, to detect that what it read might be stale.
+   */
   #appliedCount = 0;
 
   constructor(context: ControlContext, catalog: Catalog, records: EndpointRecords) {
@@ -43,8 +46,9 @@ export class CatalogObserver {
   }
 
   /**
-   * Stores in the metadata the roles and databases that were read from the branch's Postgres (`found`). `applied` has
-   * the pending changes that the compute has just applied. Call it in a metadata transaction.
+   * Updates the metadata's copy of the branch's roles and databases to match `found`, which was read from the branch's
+   * Postgres. `applied` lists the requested changes that the compute has just made, so that they are no longer marked
+   * as pending. Call it in a metadata transaction.
    */
   store(branchId: string, found: ClusterCatalog, applied?: CatalogSpec): void {
     const branch = this.#context.metadata.byId('branches', branchId);

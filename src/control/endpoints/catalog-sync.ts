@@ -82,8 +82,8 @@ export class CatalogSync {
    * to their roles and databases are rejected meanwhile.
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
-    // Stop a branch's home shard last. Another shard that is starting may be waiting for the home shard. If the home
-    // shard were already stopped and blocked from waking, that start could never finish.
+    // Stop a branch's home shard last, to avoid a deadlock. Another shard that is starting might be waiting for the
+    // home shard. Its start could never finish if the home shard were already stopped and blocked from waking.
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));

@@ -253,7 +253,10 @@ export class Catalog {
     });
   }
 
-  /** Renames the database's row and preserves its ID. `store()` would treat the rename as a drop and a create. */
+  /**
+   * Renames a database in the metadata, and preserves its ID. This is needed because `store()` matches databases by
+   * name, and would replace the row with a new one.
+   */
   renameDatabase(id: number, name: string): void {
     this.#context.metadata.run(
       db.updateTable('databases').set({ name, updated_at: this.#context.now() }).where('id', '=', id),
@@ -336,8 +339,9 @@ export class Catalog {
   }
 
   /**
-   * Stores in the metadata the roles and databases that were read from the branch's Postgres (`found`). `applied` has
-   * the pending changes that the compute has just applied. Call it in a metadata transaction.
+   * Updates the metadata's copy of the branch's roles and databases to match `found`, which was read from the branch's
+   * Postgres. `applied` lists the requested changes that the compute has just made, so that they are no longer marked
+   * as pending. Call it in a metadata transaction.
    */
   store(branch: BranchRow, found: ClusterCatalog, applied?: CatalogSpec): void {
     const { metadata, now } = this.#context;

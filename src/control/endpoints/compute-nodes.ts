@@ -15,16 +15,16 @@ interface NodeRow extends EndpointRow {
 interface Known {
   readonly nodes: readonly ComputeNode[];
   /**
-   * The IDs of all endpoints that receive the list of the project's computes. Includes point-in-time endpoints, which
-   * the list itself omits.
+   * The IDs of the endpoints to which `nodes` is sent. These include point-in-time endpoints, although `nodes` does not
+   * list them.
    */
   readonly ids: readonly string[];
   readonly readAtMs: number;
 }
 
 /**
- * A project's list of computes is cached if it has more entries than this. A starting compute then gets a copy up to
- * `REUSE_MS` old, with only its own entry refreshed.
+ * A project with more computes than this avoids rereading the list of its computes at every compute start. A starting
+ * compute gets a cached list, up to `REUSE_MS` old, in which only its own entry is refreshed.
  */
 const LARGE_NODE_COUNT = 100;
 const REUSE_MS = 2_000;

@@ -37,7 +37,10 @@ export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLim
   return from === MACHINE_CU ? undefined : { autoscaling_limit_min_cu: from, autoscaling_limit_max_cu: to };
 }
 
-/** Rounds a compute size limit up to a multiple of `MIN_CU`. Earlier releases stored arbitrary numbers. */
+/**
+ * Rounds a compute size limit up to a multiple of `MIN_CU`. This is needed because earlier releases accepted and stored
+ * any number as a limit.
+ */
 function toStep(limitCu: number | null | undefined): number | undefined {
   return typeof limitCu === 'number' ? Math.ceil(limitCu / MIN_CU) * MIN_CU : undefined;
 }
@@ -60,8 +63,8 @@ export function sizeColumns(
   current: number | null = null,
 ): SizeLimits & Pick<EndpointRow, 'size_cu' | 'size_reason'> {
   if (limits === undefined) {
-    // For an endpoint without a size, store the smallest size as both limits, because consumption.ts computes usage
-    // from these columns.
+    // The endpoint has no size limits, but consumption.ts computes usage from the limit columns. Store the smallest
+    // size in both, so that usage is counted at that size.
     const counted = { autoscaling_limit_min_cu: MIN_CU, autoscaling_limit_max_cu: MIN_CU };
     return { ...counted, size_cu: null, size_reason: null };
   }

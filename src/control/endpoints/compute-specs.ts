@@ -145,9 +145,9 @@ export class ComputeSpecs {
   }
 
   /**
-   * For an imported project, returns what a compute needs for adoption: the first start of the imported cluster, which
-   * makes Strata's role the only superuser. A branch can start from an LSN before that first start, and must then
-   * repeat the adoption. This can apply to any branch whose roles have never been read from Postgres.
+   * For an imported project, returns what a compute needs for adoption. Adoption is the first start of the imported
+   * cluster, which makes Strata's role the only superuser. A branch that starts at an LSN from before the adoption must
+   * repeat it. That can be true of any branch whose roles have never been read from Postgres.
    */
   #adoption(project: ProjectRow): Pick<ComputeSpec, 'adoption'> {
     const row = this.#context.metadata.get(

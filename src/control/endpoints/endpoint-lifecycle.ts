@@ -35,8 +35,8 @@ import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 const LAG_TIMEOUT_MS = 3_000;
 /**
- * How long to wait until the pageserver has ingested the WAL that a starting primary writes, which a read replica
- * needs.
+ * A read replica cannot start until the pageserver has ingested the WAL that the primary wrote at its start. This is
+ * how long the replica's start waits for that.
  */
 const FOLLOWABLE_TIMEOUT_MS = 30_000;
 const FOLLOWABLE_POLL_MS = 10;
@@ -127,8 +127,8 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns true if the compute must not be suspended because of a client connection that activity sampling cannot see,
-   * such as one that is still authenticating.
+   * Returns true if a client that activity sampling cannot see is using the compute, such as one that is still
+   * authenticating. The compute must not be suspended then.
    */
   isKeptAwake(endpointId: string): boolean {
     return this.#entering.isKeptAwake(endpointId) || this.#heldGateways.get(endpointId)?.isKeptAwake === true;
@@ -238,9 +238,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Suspends the branches' computes, then runs `prepare` and `change` before any of them can wake. Clients that arrive
-   * meanwhile wait, and see the changed branch. `prepare` must be idempotent: it runs again if an endpoint was added
-   * meanwhile.
+   * Changes branches while their computes are stopped. Suspends the computes, and then runs the callbacks `prepare` and
+   * `change` before any compute can wake. Clients that arrive meanwhile wait, and then see the changed branch.
+   * `prepare` must be idempotent, because it runs again if an endpoint was added meanwhile.
    */
   changeStopped(branchIds: readonly string[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     const stopped = new Set<string>();
@@ -290,7 +290,10 @@ export class EndpointLifecycle {
     }
   }
 
-  /** Like `wake()`, but also admits a client that is about to connect. */
+  /**
+   * Wakes the endpoint for a connecting client, like `wake()`. It also registers the client as connecting, so that the
+   * compute is not suspended before the client reaches it.
+   */
   async admit(endpointId: string, signal?: AbortSignal): Promise<Admission> {
     this.wakes.noteNeed(endpointId);
     for (;;) {
@@ -414,8 +417,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Decides whether a compute that the control plane lost contact with may keep running. It may if its endpoint should
-   * still be active and no pending change requires a start. The endpoint is then marked active again.
+   * Decides what to do with a running compute after the control plane has regained contact with it. Returns true, and
+   * marks the endpoint active, if the compute can keep running. That requires that the endpoint should still be active,
+   * and that no pending change needs a restart.
    */
   adopt(endpointId: string, timelineId: string): boolean {
     const { metadata, operations, now } = this.#context;
@@ -465,9 +469,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns true if the endpoint may be suspended before its timeout, to free memory. An endpoint that is set to never
-   * suspend qualifies only if it is internal and takes no client connections, such as one that is cached for the next
-   * diff.
+   * Returns true if the endpoint is eligible to be suspended before its timeout, to free memory. An endpoint that is
+   * set to never suspend is normally not eligible. The exception is an internal endpoint that takes no client
+   * connections, such as one that is cached for the next diff.
    */
   #maySuspendEarly(row: EndpointRow): boolean {
     if (this.#locks.isBusy(row.id) || this.#entering.hasAny(row.id)) return false;
@@ -511,9 +515,10 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Returns a promise that a compute start must await before it takes the endpoint's mutex, or undefined if there is
-   * nothing to wait for. A read replica waits until the branch has the WAL that a standby needs to start, which only a
-   * primary can write. A primary waits until any deleted primary of the branch has stopped.
+   * Returns a promise for the precondition of a compute start, or undefined if there is nothing to wait for. The caller
+   * must await it before taking the endpoint's mutex.
+   * - A read replica waits until a primary has written the WAL from which a standby can start.
+   * - A primary waits until any deleted primary of the branch has stopped.
    */
   #beforeStart({ type, branch_id: branchId }: EndpointRow): Promise<void> | undefined {
     if (type === 'read_only') return this.makeFollowable(branchId);
@@ -606,8 +611,9 @@ export class EndpointLifecycle {
   }
 
   /**
-   * Clears the endpoint's `pending_state`, the state (active or idle) to which it is changing. Does nothing unless that
-   * equals `pending`, because another state change may have been requested meanwhile.
+   * Clears the endpoint's `pending_state`, which names the state (active or idle) that the endpoint is changing to. The
+   * column is cleared only if it still equals `pending`, because a different change might have been requested
+   * meanwhile.
    */
   #clearPending(endpointId: string, pending: 'active' | 'idle'): void {
     this.#context.metadata.run(

@@ -182,9 +182,9 @@ export class EndpointRecords {
   }
 
   /**
-   * Creates an endpoint. If a read-write endpoint is requested and the branch already has a temporary one, converts
-   * that into a regular endpoint instead. Its compute may be running, so the caller must then apply the options with
-   * `configure` and `resize`.
+   * Creates an endpoint. If a read-write endpoint is requested and the branch already has a temporary one, the
+   * temporary one becomes the new endpoint. Its compute might already be running, so the caller must then apply the
+   * options with `configure` and `resize`.
    */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
     const { metadata, now } = this.#context;
@@ -214,7 +214,8 @@ export class EndpointRecords {
   }
 
   /**
-   * Stores the endpoint's new options and returns the ID of the finished operation. A running compute is not affected.
+   * Stores the endpoint's new options in the metadata, without applying them to a running compute. Returns the ID of an
+   * operation that records the change and is already finished.
    */
   update(projectId: string, endpointId: string, options: EndpointOptions): string {
     const { metadata, operations, now } = this.#context;

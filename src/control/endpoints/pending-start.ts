@@ -18,7 +18,7 @@ export class PendingStart {
     return this.#waiterCount > 0;
   }
 
-  /** Prevents the compute start from being cancelled when no client waits for it. */
+  /** Makes the compute start continue even if all waiting clients leave. By default, it is then cancelled. */
   keep(): void {
     this.#waiterCount++;
   }

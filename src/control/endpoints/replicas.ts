@@ -74,9 +74,9 @@ export function balancedReplicas(metadata: Metadata, all: readonly EndpointRow[]
 }
 
 /**
- * Returns the read-only endpoints that a pooled client may continue to use. `all` is a read-only endpoint followed by
- * its extra replicas. The result has the first entries of `all`, up to the minimum replica count, and any later ones
- * that are active.
+ * Returns the read replicas on which a pooled client is allowed to stay. `all` is a read-only endpoint followed by its
+ * extra replicas. The first entries of `all`, up to the minimum replica count, always qualify. A later entry qualifies
+ * only while it is active.
  */
 export function stickyReplicas(metadata: Metadata, all: readonly EndpointRow[]): EndpointRow[] {
   const { least } = replicaLimits(metadata, all[0]!);

@@ -39,7 +39,8 @@ export class ShardEndpoints {
 
   /**
    * Returns the shard configuration for the branch's compute, or undefined if the branch is neither sharded nor a
-   * shard. The home shard's configuration lists the other shards' endpoints, so any missing ones are created.
+   * shard. For a home shard, this also creates any missing endpoints of the other shards, because the configuration
+   * must list them.
    */
   specOf(branch: BranchRow): ShardSpec | undefined {
     const { metadata } = this.#context;
@@ -59,8 +60,9 @@ export class ShardEndpoints {
   }
 
   /**
-   * Returns true if the shard layout has changed since the endpoint's compute started. A read replica that was
-   * unreachable during that change may lack the rows of its new buckets, or may not run as a shard at all.
+   * Returns true if the shard layout has changed since the endpoint's compute started. This matters for a read replica
+   * that was unreachable during the change. It might lack the rows of its shard's new buckets, or might not know that
+   * it serves a shard at all.
    */
   hasChangedSinceStart({ branch_id: branchId, started_at: startedAtMs }: EndpointRow): boolean {
     const { metadata } = this.#context;
@@ -79,8 +81,8 @@ export class ShardEndpoints {
   }
 
   /**
-   * Creates the endpoints that the shards lack. By default, a shard's endpoints get the options of the shard that it
-   * was split or copied from.
+   * Creates any missing endpoints of a branch's shards. By default, a new endpoint copies its options from the endpoint
+   * of the shard that its own shard was split or copied from.
    */
   createMissing(
     home: BranchRow,

@@ -23,7 +23,7 @@ export class ShardStarts {
   readonly #context: ControlContext;
   readonly #shards: ShardEndpoints;
   readonly #withCompute: WithCompute;
-  /** The number of compute starts of each endpoint of a sharded branch, by endpoint ID, as `count()` returns it. */
+  /** How many compute starts were attempted for each endpoint of a sharded branch, by endpoint ID. */
   readonly #counts = new Map<string, number>();
 
   constructor(context: ControlContext, shards: ShardEndpoints, withCompute: WithCompute) {
@@ -96,8 +96,9 @@ export class ShardStarts {
     // configuration has changed since its start began, send the current one now.
     const current = this.#shards.specOf(branch);
     if (current !== undefined && !isDeepStrictEqual(current, shard)) await computeShards.assign(endpointId, current);
-    // Skip the remaining startup steps for an unsharded branch, a read replica, or a shard that a split is still
-    // creating. Such a new shard starts from a state that has no prepared transactions to resolve.
+    // The steps below resolve prepared transactions and upgrade the shard's schema. Skip them for an unsharded branch
+    // or a read replica. Also skip them for a shard that a split is still creating, which starts without prepared
+    // transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
     if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
@@ -124,8 +125,8 @@ export class ShardStarts {
   }
 
   /**
-   * Throws if a restore has replaced the home shard's data since the row `home` was read. The restored home shard no
-   * longer has the right commit decisions for the other shards' prepared transactions.
+   * Throws if a restore has replaced the home shard's data since the row `home` was read. The home shard records
+   * whether each prepared transaction of the other shards must commit. After a restore, those records no longer apply.
    */
   #rejectRestored(home: BranchRow, homeEndpointId: string): void {
     const { metadata } = this.#context;

@@ -52,7 +52,7 @@ function isBusy(sample: ActivitySample): boolean {
 function lastActivity(sample: ActivitySample | undefined, nowMs: number): number {
   if (sample === undefined) return nowMs;
   if (isBusy(sample)) return nowMs;
-  // Cap the time at now, so that a timestamp in the future cannot keep the endpoint active. That should not happen,
-  // because the compute uses the same clock.
+  // Cap the time of the last activity at now, so that a future timestamp cannot keep the endpoint active. This is only
+  // a precaution, because the compute uses the same clock.
   return Math.min(sample.lastVisitMs ?? 0, nowMs);
 }

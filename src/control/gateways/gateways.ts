@@ -80,8 +80,9 @@ export class Gateways implements RemoteGateways {
   }
 
   /**
-   * Registers an agent's connection to the control plane. Call it for each new connection, after deciding which of the
-   * agent's computes may keep running, so that `agentOf` reports them.
+   * Registers an agent's connection to the control plane. Call it for each new connection. The caller must first decide
+   * which of the agent's computes keep running, because this sends their routes and admission rules, based on
+   * `agentOf`.
    */
   addAgent(name: string, address: GatewayAddress, peer: Peer): void {
     const add = async (): Promise<void> => {
@@ -96,8 +97,8 @@ export class Gateways implements RemoteGateways {
       this.#agents.set(name, agent);
       this.#sendAdmissionRules(agent, { isComplete: true, gates: admissionRules, removedEndpointIds: [] });
       this.#broadcast({ agents: [contact] });
-      // When the agent loses its connection to the control plane, the proxies may still be able to reach it. So tell
-      // them to forget its address only if no route refers to it.
+      // Handle the loss of the agent's connection to the control plane. The proxies might still be able to reach the
+      // agent, so they are told to forget its address only if no route refers to it.
       peer.signal.addEventListener('abort', () => {
         if (this.#agents.get(name) !== agent) return;
         this.#agents.delete(name);
@@ -180,8 +181,8 @@ export class Gateways implements RemoteGateways {
       await agent?.updated;
       return agent === undefined ? null : { endpointId, agent: agent.contact, isStandIn, defaultEndpointId };
     } finally {
-      // Stop keeping the compute awake for this client now, without waiting for it to connect. If the compute is
-      // suspended before the proxy reaches it through the gateway, the proxy requests another wake.
+      // Release the client's hold on the compute now, without waiting for the client to connect. The compute could then
+      // be suspended before the proxy reaches it. In that case the proxy requests another wake.
       admission.settled();
     }
   }

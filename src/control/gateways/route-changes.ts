@@ -19,7 +19,10 @@ export class RouteChanges {
   defaultEndpointId: string | null = null;
   readonly #metadata: Metadata;
   readonly #agentOf: (endpointId: string) => string | undefined;
-  /** The metadata changes that have not been applied to the routes yet. Undefined if any row may have changed. */
+  /**
+   * The metadata changes that have not been applied to the routes yet. Undefined means that the changed rows are
+   * unknown, so all routes must be read again.
+   */
   #changes: MetadataChange[] | undefined;
 
   constructor(metadata: Metadata, agentOf: (endpointId: string) => string | undefined) {

@@ -59,8 +59,8 @@ export class PastBranches {
   }
 
   /**
-   * Calls `use` with an internal branch that shows the state at `point`. `isAsBefore` receives the result of `use`, and
-   * returns true if the branch's data is still unchanged. Only then is the branch cached for reuse.
+   * Calls `use` with an internal branch that shows the state at `point`. Afterwards the internal branch is cached for
+   * reuse, but only if `use` left its data unchanged. The callback `isAsBefore` decides that from the result of `use`.
    */
   async use<T>(
     projectId: string,

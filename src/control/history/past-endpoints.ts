@@ -68,8 +68,8 @@ export class PastEndpoints {
       'connect to a past state of',
       'create a branch at that time instead',
     );
-    // Refresh the branch's stored roles first, because their login data is part of the key under which clients share a
-    // point-in-time endpoint.
+    // Clients share a point-in-time endpoint only if the branch's roles and passwords are still the same (`#keyOf`).
+    // Refresh the stored roles first, so that this comparison uses current data.
     await this.#parts.endpoints.catalogSync.look(branchId);
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {

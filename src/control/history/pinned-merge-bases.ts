@@ -17,9 +17,11 @@ interface Base {
 
 /**
  * Selects the merge bases to pin, so that storage keeps them past the retention period. For each pair of branches and
- * each database, it takes the source states of two merges: the newest merge older than half the retention period, and
- * the newest one too old to be undone. The subquery `used` gives, for each timeline, the LSN up to which users'
- * branches depend on it.
+ * each database, these are the source states of two merges:
+ * - the newest merge that is older than half the retention period;
+ * - the newest merge that is too old to be undone.
+ *
+ * The subquery `used` gives, for each timeline, the LSN up to which users' branches depend on that timeline.
  */
 function wantedBases(nowMs: number): Query<Base> {
   const shares = db.selectNoFrom(lit<number>(500).as('ms')).union(db.selectNoFrom(lit<number>(1000).as('ms')));
@@ -89,8 +91,8 @@ export class PinnedMergeBases {
   readonly #context: ControlContext;
   readonly #branches: Branches;
   /**
-   * For each merge base that is not pinned yet, the earliest time at which pinning it may be tried again. An entry
-   * exists while an attempt runs, after one has failed, or if storage no longer retains that state.
+   * Delays repeated attempts to pin a merge base: maps each unpinned base to the earliest time of the next attempt. An
+   * entry exists while an attempt runs, after one has failed, or if storage no longer retains the base.
    */
   readonly #tried = new Map<string, number>();
   #nextMs = 0;

@@ -284,9 +284,9 @@ export class Restores {
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
     const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
     const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // Decide whether the state to restore is part of this branch's own history. Equal LSNs normally prove that. They do
-    // not if the state comes from another branch that is sharded, because the LSNs describe only the home shards, and
-    // the other shards can still differ.
+    // Decide whether the state to restore is part of this branch's own history. It normally is if it equals the last
+    // point that the two histories share. That test is not enough for a state of another sharded branch. The LSNs
+    // describe only the home shards, and the other shards can still differ.
     const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
     if (isShared && point.timestampUs !== undefined) return point.timestampUs;
     return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;
@@ -307,9 +307,11 @@ export function backupName({ metadata, now }: ControlContext, { project_id: proj
 }
 
 /**
- * Returns the LSN and time at which a restored branch is recorded as branching off its parent. A restore from the
- * branch's own history leaves them unchanged. A restore from the parent sets them to the restored state. A restore from
- * any other branch clears them.
+ * Returns the branch point to record for a branch after a restore, as `parent_lsn` and `parent_timestamp_us`. It
+ * depends on where the restored data came from:
+ * - The branch's own history: both values stay unchanged.
+ * - The parent: they become the point that was restored.
+ * - Any other branch: both become null.
  */
 function parentPoint(
   branch: BranchRow,

@@ -54,7 +54,8 @@ export class Snapshots {
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
   /**
-   * The time before which no scheduled snapshot starts, by branch ID. Set while one is running or after one has failed.
+   * Pauses scheduled snapshots: maps a branch ID to the earliest time at which the branch's next one can start. An
+   * entry is set while a scheduled snapshot is being taken, and after one has failed.
    */
   readonly #pausedUntilMs = new Map<string, number>();
 
@@ -297,9 +298,9 @@ export class Snapshots {
   }
 
   /**
-   * Returns the ID of the branch that the snapshot belongs to. If a snapshot restore has replaced that branch with
-   * another, returns the ID of the replacement. This lookup is needed because earlier Strata releases left such a
-   * snapshot pointing at the replaced branch.
+   * Returns the ID of the branch that the snapshot now belongs to. Normally that is its `parent_id`. But when a
+   * snapshot restore replaced a branch, earlier Strata releases did not update `parent_id`. This function therefore
+   * follows the recorded restores to the replacement.
    */
   #currentBranchOf(snapshot: BranchRow): string {
     const heirs = db
@@ -378,8 +379,8 @@ export class Snapshots {
     });
     this.#moveReferences(replaced, restored);
     assertMayExpire(metadata, this.#row(restored.id));
-    // Hide the restored branch's endpoints while the two branches swap endpoints, because a branch may never have two
-    // read-write endpoints.
+    // Swap the endpoints of the two branches. The restored branch's endpoints are marked as deleted during the swap,
+    // because a branch must never have two read-write endpoints.
     const previews = this.#endpoints.records.allOfBranch(restored.id);
     for (const { id } of previews) metadata.update('endpoints', id, { deleted_at: at });
     for (const { id } of this.#endpoints.records.allOfBranch(replaced.id)) {
@@ -396,8 +397,8 @@ export class Snapshots {
     }
     this.#catalog.copy(replaced.id, restored.id, true);
     this.#catalog.markPasswordsPending(restored.id);
-    // Record the restore in the metadata. A later request for this branch's state at a time between `sharedUntilUs` and
-    // the restore is then served from the replaced branch, which has that data.
+    // Record the restore, so that later requests for a past state find the right data. The state at a time between
+    // `sharedUntilUs` and the restore exists only in the replaced branch, and is read from there.
     const earlier = metadata.all(
       db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id),
     );
@@ -414,8 +415,8 @@ export class Snapshots {
   }
 
   /**
-   * Makes the child branches (including deleted ones), snapshots and pending restores of `replaced` refer to
-   * `restored`. An in-place restore has the same result.
+   * Moves the child branches (including deleted ones), snapshots and pending restores of `replaced` to `restored`. They
+   * thus stay with the branch name, as they do after an in-place restore.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
     const { metadata } = this.#context;

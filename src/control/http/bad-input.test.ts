@@ -6,7 +6,7 @@ import { badRequests } from '../../../test/clients/bad-requests.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { testsAll } from '../../../test/extent.ts';
 
-/** The test sends only one in this many of its generated requests. */
+/** The sampling interval: the test sends every `SAMPLE`-th of its generated requests. */
 const SAMPLE = testsAll ? 1 : 13;
 
 async function createProject(api: Api): Promise<{ project: string; branch: string; endpoint: string }> {

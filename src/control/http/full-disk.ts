@@ -6,8 +6,8 @@ import { isReadOnly } from '../routes/access.ts';
 /** PATCH is allowed on a full disk, because it can shorten the retention period or unprotect a branch. */
 const ALLOWED_METHODS = new Set(['DELETE', 'PATCH']);
 /**
- * Routes that end in one of these segments are allowed on a full disk, whatever their method. For example, a backup
- * writes to another disk, and an endpoint start does its own disk check.
+ * Routes whose path ends in one of these segments are allowed on a full disk, whatever their HTTP method. A backup, for
+ * example, is safe because it writes to another disk. An endpoint start checks the disk itself.
  */
 const ALLOWED_ACTIONS = /\/(api_keys|backups|collect|doctor|links|set_as_default|start|suspend)$/;
 

@@ -121,8 +121,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     const path = request.url.split('?')[0];
     return sendError(
       control,
-      // Neon's clients recognize the wording of this message. They take it to mean that an optional service is missing,
-      // and continue without it.
+      // Do not change the wording of this message. Neon's clients take it to mean that an optional service is missing,
+      // and continue without that service.
       new StrataError('not-found', `${request.method} ${path} is not available: Strata does not provide this service`),
       request,
       reply,
@@ -205,7 +205,8 @@ function followRequests(server: FastifyInstance, control: Control): void {
     reply.header('x-request-id', request.id);
     done();
   });
-  // Set the request context after the body is read, because reading it loses the async context.
+  // Attach the request ID to the async context, for log lines. This must happen after Fastify has read the body,
+  // because reading the body loses that context.
   server.addHook('preHandler', (request, _reply, done) => inRequest(request.id, done));
   server.addHook('onResponse', (request, reply, done) => {
     const tookMs = Math.round(reply.elapsedTime);

@@ -265,9 +265,9 @@ async function merge(
 }
 
 /**
- * Returns true if a merge preview was certainly rolled back in full, so that its copy of the target branch is
- * unchanged. A preview with schema changes can leave the copy modified, because Postgres requires some such changes to
- * be committed before the rest can run.
+ * Returns true if a merge preview is certain to have left its copy of the target branch unchanged. This is not certain
+ * for a preview with schema changes. Postgres requires some schema changes to be committed before later statements can
+ * run, so they cannot be rolled back.
  */
 function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   return outcomes.every(
@@ -275,15 +275,18 @@ function isRolledBack(outcomes: readonly MergeOutcome[]): boolean {
   );
 }
 
-/** A group of databases in a merge that share the same merge base and source point, with their row comparison. */
+/**
+ * The databases of a merge that have the same merge base and the same source point, and the row comparison that they
+ * share.
+ */
 interface ComparedGroup {
   readonly group: readonly MergePoints[];
   readonly compared: ComparedBranches;
 }
 
 /**
- * Starts one row comparison for each group of databases that share a merge base, and calls `use` while all the
- * comparisons are available.
+ * Starts the row comparisons of a merge, and calls `use` while all of them are open. Databases that have the same merge
+ * base form a group, and share one comparison.
  */
 function withGroups<T>(
   parts: MergeParts,
@@ -383,7 +386,10 @@ function findUndoable(
   throw new StrataError('not-found', `there is no recorded merge of ${source.name} into ${branch.name} to undo`);
 }
 
-/** Expresses an undo as a merge. The base is the target's state after the merge, and the source is its state before. */
+/**
+ * Returns the inputs of a merge that undoes `merge`. Its merge base is the target's state just after the original
+ * merge. Its source is the target's state just before the original merge.
+ */
 function undoingPoints({ context: { metadata } }: MergeParts, pair: MergedPair, merge: UndoableMerge): MergePoints {
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };

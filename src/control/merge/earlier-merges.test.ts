@@ -15,8 +15,9 @@ import { forgetUnreachedMerges, recordMerge } from '../branches/merge-records.ts
 import { type BranchRow, Metadata } from '../metadata/metadata.ts';
 
 /**
- * Creates the metadata of a release whose `merges` table lacks `column`, runs the SQL in `merges`, and opens it with
- * the current code.
+ * Simulates an upgrade of Strata. Creates a metadata database with the schema from before the migration that added
+ * `column`, and runs the SQL in the argument `merges` on it. Then opens that database with the current code, which
+ * migrates it.
  */
 function upgraded(context: TestContext, column: string, merges: string) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));

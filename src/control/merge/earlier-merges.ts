@@ -38,9 +38,12 @@ export function earlierMerges(
 }
 
 /**
- * Returns the row ID mappings that are needed to undo the merge `undone`. An earlier merge in the opposite direction
- * may have copied the target's rows into the source under new IDs. The merge `undone` then brought those new IDs back
- * into the target. Its undo must give the rows their original IDs again.
+ * Returns the row ID mappings that are needed to undo the merge `undone`. They are needed in this case:
+ *
+ * - An earlier merge in the opposite direction copied rows from the target to the source, and gave them new IDs.
+ * - The merge `undone` then brought the new IDs back into the target.
+ *
+ * The undo must give those rows their original IDs again.
  */
 export function renumberedAgain(
   metadata: Metadata,
@@ -68,11 +71,13 @@ function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): Earli
 }
 
 /**
- * Returns the earlier merges that gave rows new IDs and that exactly one of the two branches (source and target)
- * contains. The branch that contains such a merge has the new IDs, and the other branch has the old ones.
+ * Finds the earlier merges because of which the source and the target have different IDs for the same rows. Such a
+ * merge gave rows new IDs, and only one of the two branches contains it. That branch has the new IDs, and the other
+ * branch has the old ones.
  *
- * If an earlier merge read from a state outside the history of the branch with the old IDs, it is returned only if both
- * that state and that history include `base`. Merges with a sequence number of `until` or higher are ignored.
+ * An earlier merge might have read its rows from a state outside the history of the branch with the old IDs. It then
+ * counts only if both that state and that history include `base`. Merges with a sequence number of `until` or higher
+ * are ignored.
  */
 export function renumberingsOf(
   graph: MergeGraph,

@@ -15,13 +15,13 @@ export interface Replacement {
   /** The point in history whose data replaces the branch's contents in a fast-forward or its undo. */
   readonly contents: BranchPoint;
   /**
-   * The earlier state with which the branch's current roles, databases and settings are compared. Any difference blocks
-   * a fast-forward: merges do not copy such changes, so they would be lost.
+   * An earlier state, used to detect changes to the branch's roles, databases and settings. If they differ from this
+   * state, the fast-forward is rejected. Merges do not copy such changes, so they would be lost.
    */
   readonly origin: BranchPoint;
   /**
-   * Returns the merge base of the branch and `contents` for a database. If the database has changed in the branch since
-   * that base, a fast-forward would lose the changes.
+   * Returns a database's merge base between `branch` and `contents`, the state that is to replace it. If the database
+   * has changed in `branch` since that base, a fast-forward would lose the changes.
    */
   baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
 }
@@ -47,8 +47,8 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   const { branch, contents, origin } = replacement;
   const { timeline_id: timelineId } = branch;
   // Inspect the branch's own compute instead of a copy, because only that compute knows the replication slots and open
-  // transactions. Read the head LSN before inspecting. The last check before the fast-forward compares against that
-  // LSN, and so detects any commit made during or after the inspection.
+  // transactions. Read the head LSN first. Just before the switch, the fast-forward checks for commits after this LSN,
+  // and so detects any made during or after the inspection.
   const [head, own] = await parts.endpoints.lifecycle.withCompute(branch, async ({ id }) => [
     { timelineId, lsn: await storage.headLsn(timelineId) },
     await computeAdmin.inventory(id),
@@ -95,9 +95,9 @@ function findObstacle(
 export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
   const { timelineId, lsn: fromLsn } = point;
   if (fromLsn === toLsn) return false;
-  // Shortcut: if the time of the last commit differs between the two LSNs, a transaction ended between them. Equal
-  // times prove nothing, because commit times can be out of order. In that case, the loop below looks for changed SLRU
-  // pages.
+  // First try a shortcut: if the time of the last commit differs between the two LSNs, a transaction ended between
+  // them. Equal times prove nothing, because commit times can be out of order. The loop below then checks whether any
+  // SLRU page changed, such as a page of pg_xact.
   const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
   if (first !== last) return true;
   for (let after: BlockPosition | undefined; ;) {
@@ -108,8 +108,8 @@ export async function hasTransactionEnded(storage: Storage, point: BranchPoint, 
 }
 
 /**
- * Combines a timeline and an LSN with the branch's ID, to give a `PointOfBranch`. The timeline may be any timeline of
- * the branch's project.
+ * Converts a timeline and an LSN to a `PointOfBranch` by adding the branch's ID. The timeline need not be the branch's
+ * own: it can be any timeline of the same project.
  */
 export function pointOf({ id }: BranchRow, { timelineId, lsn }: BranchPoint): PointOfBranch {
   return { branchId: id, timelineId, lsn: formatLsn(lsn) };

@@ -93,8 +93,8 @@ async function prepare(
   const { metadata, computeAdmin, merger } = context;
   const { branch, contents } = replacement;
   const owner = metadata.byId('branches', staged.parent_id)!;
-  // `staged` is the internal branch whose data will replace the target's. Note which of its roles have LOGIN before
-  // starting its compute, because its first start revokes LOGIN from roles without a password.
+  // `staged` is the internal branch whose data will replace the target's. Before starting its compute, save the names
+  // of its roles that have LOGIN. The first start revokes LOGIN from roles without a password.
   const logins = new Set(catalog.roles(staged.id).flatMap((role) => (role.can_log_in === 1 ? role.name : [])));
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
@@ -109,9 +109,8 @@ async function prepare(
       metadata.insert('ids_moves', { timeline_id: staged.timeline_id, lsn: contents.lsn, ids_ahead: copiedAhead });
     }
 
-    // Carry the branch's current sequence values over to the timeline that will replace its data. This is done by
-    // merging the branch into that timeline. The merge copies nothing but sequences, because the branch has no changes
-    // of its own.
+    // Preserve the branch's current sequence values across the fast-forward, by merging the branch into the timeline
+    // that will replace its data. That merge copies only sequences, because the branch has no other changes of its own.
     const counterparts: [string, Counterparts | null][] = [];
     for (const { name: database } of catalog.databases(branch.id)) {
       if (![own, incoming].every(({ databases }) => databases.some(({ name }) => name === database))) {
@@ -144,9 +143,9 @@ async function prepare(
 }
 
 /**
- * Returns the passwords and login roles to apply after a fast-forward. Roles that the branch already had keep their
- * passwords and LOGIN. Roles that come from the source lose their passwords, unless a role of the branch has the same
- * password hash, as after a rename.
+ * Returns the passwords and login roles to apply after a fast-forward. Roles that the target branch already had keep
+ * their passwords and LOGIN. A role that comes from the source branch loses its password. The exception is a password
+ * whose hash a role of the target also has, as after a rename.
  */
 function ownPasswords(
   own: readonly RoleRow[],
@@ -184,8 +183,9 @@ async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspect
 }
 
 /**
- * Throws if the branch has a prepared transaction at `lsn`. To find out, it creates a temporary branch at `lsn`. Only
- * prepared transactions stay open in a new branch.
+ * Throws if the branch has a prepared transaction at `lsn`. The check creates a temporary branch at `lsn`, and asks
+ * storage whether any transaction is open in it. Branching ends all ordinary transactions, so an open one must be
+ * prepared.
  */
 async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
   const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });

@@ -28,8 +28,8 @@ const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialize
 interface Plan extends Replacement {
   readonly isUndo: boolean;
   /**
-   * Parts of the error message for a rejected fast-forward. `what` begins the message. `nextStep` is advice, added if
-   * the branch has changes of its own.
+   * Text for the error message if the fast-forward is rejected. `what` is the start of the message. `nextStep` is
+   * advice that is appended if the cause is that the target branch has changes of its own.
    */
   readonly refusal: readonly [what: string, nextStep: string];
   record(inspection: Inspection, prepared: PreparedTimeline): void;

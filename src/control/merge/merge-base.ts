@@ -32,8 +32,8 @@ export async function findBase(
   const graph = new MergeGraph(metadata, pair, database);
   const routesTo = (point: BranchPoint) =>
     [pair.source, pair.branch].map((each) => graph.routeTo(point, headOf(each)) ?? []);
-  // A candidate state cannot be the merge base if a later merge gave rows of that state new IDs in the source or the
-  // target, and the mapping from old to new IDs is not available.
+  // Reject a candidate for the merge base if its rows can no longer be matched by ID. That is the case if a later merge
+  // gave some of them new IDs, in the source or the target, and the mapping from old to new IDs is not available.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
     const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
@@ -85,8 +85,9 @@ async function newestRetained(
 }
 
 /**
- * Returns the given timeline and LSN if storage still retains that state. Otherwise returns the latest earlier LSN of
- * the timeline at which a child branch starts, because storage always retains branch points.
+ * Finds the latest state of a timeline, at or before `lsn`, that can still be read. That is `lsn` itself if storage
+ * still retains it. Otherwise it is the latest earlier LSN at which a child branch starts, because storage always
+ * retains branch points.
  */
 export async function lastRetained(
   { metadata, storage }: ControlContext,
@@ -108,8 +109,8 @@ export async function lastRetained(
 }
 
 /**
- * Returns the point where the two branches' timelines diverged. This is the fallback merge base, for branches that
- * share only the history of the project template.
+ * Returns the point where the two branches' timelines diverged. It serves as the merge base if the only history that
+ * the branches share is that of the template from which projects are created.
  */
 async function divergedAt({ storage }: ControlContext, { source, branch }: MergedPair): Promise<BranchPoint> {
   const [theirs, ours] = await Promise.all(

@@ -76,8 +76,8 @@ export class MergeGraph {
    * merge includes an earlier merge, but not the undo of that earlier merge. Using it as a base would make the undone
    * changes count as already merged.
    *
-   * An undone merge is considered only if it read from the history of the source or the target branch, and one of these
-   * two branches contains its undo.
+   * Not every undone merge matters here. It must have read from the history of the current source or target branch, and
+   * one of these two branches must contain its undo.
    */
   readonly #withUndone = new Set<Merge>();
 
@@ -119,8 +119,9 @@ export class MergeGraph {
   }
 
   /**
-   * Returns a predicate that tells whether changes from the point `first` have reached a given branch state, through
-   * ancestors or through any merge, even a cherry-pick or a merge that was undone.
+   * Traces where the changes at the point `first` have spread. Returns a predicate that is true for each branch state
+   * that they have reached. They spread to child branches, and through every kind of merge, including cherry-picks and
+   * merges that were undone.
    */
   #spreadOf(first: BranchPoint): (state: BranchPoint) => boolean {
     const since = new Map([[first.timelineId, first.lsn]]);
@@ -154,9 +155,9 @@ export class MergeGraph {
   }
 
   /**
-   * Returns which writes the point `start` contains, as a map from each timeline to the LSN up to which its writes are
-   * included. Follows ancestors, and the merges that `counts` accepts. A merge is skipped if `start` also contains its
-   * undo.
+   * Returns the history that the state `start` contains. The result maps each timeline to the LSN up to which `start`
+   * includes that timeline's writes. Writes are inherited from ancestors, and come through the merges that the filter
+   * `counts` accepts. A merge is skipped if `start` also contains its undo.
    */
   contentsOf(start: BranchPoint, counts: (merge: Merge) => boolean = this.isWhole): Contents {
     return this.#reach(start, this.#unlessUndone(start, counts));
@@ -194,8 +195,9 @@ export class MergeGraph {
   }
 
   /**
-   * Walks the graph of branch points and merges breadth-first from `start`. A timeline is yielded again whenever a
-   * later LSN of it is reached.
+   * Yields every point whose changes have reached `start`, with the chain of merges that carried them. The search is
+   * breadth-first, and follows branch points and the merges that `counts` accepts. A timeline is yielded again if the
+   * search later reaches a higher LSN of it.
    */
   *#walk(start: BranchPoint, counts: (merge: Merge) => boolean): Generator<readonly [BranchPoint, readonly Merge[]]> {
     const reached = new Map<string, number>();
@@ -218,9 +220,9 @@ export class MergeGraph {
 }
 
 /**
- * Returns the first LSN in the target branch that includes a merge. If the merge changed nothing or its commit was not
- * found, that is just after `before_lsn`. Merges by Strata's first release have neither LSN. For them the result is
- * `Infinity`, so only the branch's head includes them.
+ * Returns the first LSN at which the target branch includes the merge. Normally that is `after_lsn`. If the merge
+ * changed nothing or its commit record was not found, it is `before_lsn` + 1. Strata's first release recorded neither
+ * column. For its merges the result is `Infinity`, so only the branch's head includes them.
  */
 function endOf({ before_lsn: before, after_lsn: after }: Pick<MergeRow, 'before_lsn' | 'after_lsn'>): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;

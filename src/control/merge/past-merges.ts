@@ -1,4 +1,7 @@
-/** Lists a project's past merges. The metadata has one row per merge and database, and refers to timelines. */
+/**
+ * Lists a project's past merges for the API. The list is built from the `merges` table, which has a separate row for
+ * each database of a merge, and identifies branches by their timelines.
+ */
 import type { PastMerge } from '../../api/v2/merges.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { isFastForward, reachedTimelines, UNKNOWN_LSN } from '../branches/merge-records.ts';

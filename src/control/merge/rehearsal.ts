@@ -13,9 +13,9 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 const LABELS_FILE = 3501;
 
 /**
- * Runs and commits a merge; `merges` has one entry per database. If the merge may add enum labels, or may change the
- * schema while `hasMaxWait` is set, it is first previewed on a copy of the target branch. Nothing is committed if that
- * preview finds conflicts. `preview` and `commit` each return one outcome per database.
+ * Runs and commits a merge; `merges` has one entry per database. The merge is first previewed on a copy of the target
+ * branch if it might add enum labels. With `hasMaxWait`, the same is done if it might change the schema in any way.
+ * Nothing is committed if that preview finds conflicts. `preview` and `commit` each return one outcome per database.
  */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],

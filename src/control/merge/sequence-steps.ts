@@ -9,11 +9,12 @@ import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';
 
 /**
- * Returns how far the target's sequences are ahead of the source's, in the fixed steps by which disjoint sequences move
- * them (postgres/sequence-steps.ts). Returns undefined if both branches generate the same IDs.
+ * Returns how far the target's sequences are ahead of the source's. The unit is the fixed step by which the disjoint
+ * sequences option advances them (postgres/sequence-steps.ts). Returns undefined if both branches generate the same
+ * IDs.
  *
- * If the target's sequences are behind and `endpointId`, the target's endpoint, is given, they are first advanced past
- * those of all other branches. They then never reach the IDs of merged rows.
+ * The caller can pass the target's endpoint as `endpointId`. If the target's sequences are behind, they are then first
+ * advanced past those of all other branches, so that they never reach the IDs of merged rows.
  */
 export async function sequenceStepsOf(
   {

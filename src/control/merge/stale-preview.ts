@@ -55,8 +55,9 @@ async function rejectIfChanged(
 }
 
 /**
- * Compares two branch states and describes one difference in their rows or schemas, or returns undefined if there is
- * none. `uncompared` lists data whose rows cannot be compared: any write to its files counts as a difference.
+ * Compares the rows and schemas of two branch states. Returns a description of one difference, or undefined if there is
+ * none. `uncompared` lists the data that cannot be compared row by row. Any write to the files of such data counts as a
+ * difference.
  */
 export async function findChange(
   parts: DiffParts,

@@ -20,15 +20,18 @@ export const IS_VISIBLE: Condition = branches.and([branches('branches.deleted_at
 export const IS_SHARD: Condition = branches('branches.kept_for', 'like', lit(`${SHARD_OF}%`));
 export const IS_NOT_SHARD: Condition = branches.or([branches('branches.kept_for', 'is', null), branches.not(IS_SHARD)]);
 
-/** Condition on deleted `branches`: the branch is recoverable or internal, so it must not be removed yet. */
+/**
+ * Condition on `branches`, for rows that are marked as deleted: the branch is recoverable or internal, so its data must
+ * not be removed yet.
+ */
 export const IS_HELD: Condition = branches.or([
   branches('branches.recoverable_until', 'is not', null),
   branches('branches.kept_for', 'is not', null),
 ]);
 
 /**
- * Condition on `branches`: the branch's timeline exists in storage. That is true for a ready branch that is not
- * deleted, or that is deleted but recoverable, internal or the ancestor of another timeline.
+ * Condition on `branches`: the branch's timeline exists in storage. The branch must be in the state `ready`. A deleted
+ * branch qualifies only if it is recoverable, is internal, or is the ancestor of another timeline.
  */
 export const IS_STORED: Condition = branches.and([
   branches('branches.state', '=', lit('ready')),

@@ -67,8 +67,8 @@ export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
   let client: Client | undefined;
   let last: Sample | undefined;
   let isOurs = false;
-  // The leading control plane's silence is measured in completed polls, not in time, so that a stalled standby does not
-  // depose a healthy leader.
+  // How long the leading control plane has sent no heartbeat. This is counted from completed polls and not read from
+  // the clock, so that a standby that was itself stalled does not depose a healthy leader.
   let silentMs = 0;
   let graceMs = 0;
   const disconnect = (): void => {
@@ -118,8 +118,8 @@ export function sendHeartbeat(metadata: Metadata, { platform }: PostgresLocation
 }
 
 /**
- * Returns the SQL that deposes the leader. It is sent as one message, so that a standby that is disconnected midway
- * cannot keep the lock.
+ * Returns the SQL with which a standby control plane deposes the leading one. The statements are sent as one message,
+ * so that the standby cannot be left holding the advisory lock if it is disconnected midway.
  */
 function deposition(pid: number): string {
   return `SELECT pg_terminate_backend(pid) FROM (${LOCK_HOLDER}) AS holder WHERE pid = ${pid};

@@ -24,8 +24,8 @@ export interface BranchTimeline {
    */
   readonly mergedLsn: number;
   /**
-   * Set if the timeline is a shard, including a home shard, in the latest shard layout of some branch, even if that
-   * branch is no longer sharded. Identifies that layout by the timeline of its home shard and its version.
+   * Set if the timeline is one of the shards in a branch's most recent shard layout. That includes the home shard, and
+   * applies even if the branch is no longer sharded. The fields identify the layout.
    */
   readonly layout?: { readonly homeTimelineId: string; readonly version: number };
 }

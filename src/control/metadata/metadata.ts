@@ -28,10 +28,15 @@ import type { Tables } from './tables.ts';
 /** The `creation_source` of a temporary endpoint that Strata creates for its own use (temporary-endpoints.ts). */
 export const TEMPORARY_ENDPOINT = 'temporary';
 
-/** The `kept_for` of an internal branch that serves time travel connections or comparisons (past-endpoints.ts). */
+/**
+ * The value of the column `branches.kept_for` for an internal branch that shows a past state, for time travel
+ * connections or comparisons (past-endpoints.ts).
+ */
 export const PAST_BRANCH = 'past';
 
-/** The `kept_for` of an internal branch that pins a merge base (pinned-merge-bases.ts). */
+/**
+ * The value of the column `branches.kept_for` for an internal branch that pins a merge base (pinned-merge-bases.ts).
+ */
 export const MERGE_BASE = 'merge';
 
 /** The prefix of a shard's `kept_for`. The timeline ID of its home shard follows (shard-layouts.ts). */
@@ -88,8 +93,8 @@ export class Metadata {
 
   /**
    * Migrates the database to the current schema. A database with an older schema is first copied to
-   * `<path>.version-<n>`. A newer schema causes a `conflict` error, unless `checkVersion` is given, which then replaces
-   * that check.
+   * `<path>.version-<n>`. By default, a schema that is newer than this code causes a `conflict` error. The caller can
+   * pass `checkVersion` to do its own version check instead.
    */
   constructor(database: MetadataDatabase, path: string, checkVersion?: (unmigrated: Metadata) => void) {
     this.#database = database;

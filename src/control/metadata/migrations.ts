@@ -148,8 +148,8 @@ export const MIGRATIONS: readonly string[] = [
   DROP INDEX endpoints_project;
   CREATE INDEX imports_branch ON imports (branch_id);
   `,
-  // This migration adds tracking of logical replication subscriptions. A branch whose compute never ran still has the
-  // enabled subscriptions of its parent.
+  // This migration adds tracking of logical replication subscriptions. It sets `copies_subscriptions` on each branch
+  // whose compute never ran, because the subscriptions that such a branch inherited are still enabled.
   `
   ALTER TABLE branches ADD COLUMN copies_subscriptions INTEGER NOT NULL DEFAULT 0;
   ALTER TABLE branches ADD COLUMN disabled_subscriptions TEXT NOT NULL DEFAULT '[]';
@@ -288,13 +288,13 @@ export const MIGRATIONS: readonly string[] = [
     PRIMARY KEY (from_timeline_id, into_timeline_id, conflict_id)
   ) STRICT;
   `,
-  // This release adds to each database a view that lists the project's computes (compute/pgdata/compute-nodes.ts). The
-  // migration clears `catalog_is_seen` on every branch, which makes the branch's next compute start create the view.
+  // This migration makes each branch's next compute start create a new view, which lists the project's computes
+  // (compute/pgdata/compute-nodes.ts). It does so by clearing `catalog_is_seen` on every branch.
   `
   UPDATE branches SET catalog_is_seen = 0;
   `,
-  // This migration adds `started_merges`, which stores a merge's record before the merge commits. If the platform
-  // crashes before it learns the outcome, it can still record the merge later, provided that the transaction committed
+  // This migration adds the table `started_merges`, so that a crash cannot lose the record of a merge. The record is
+  // stored there before the merge commits. After a crash, the platform records the merge if its transaction committed
   // (merge-records.ts).
   `
   CREATE TABLE started_merges (
@@ -321,8 +321,8 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   CREATE INDEX ids_moves_of_timeline ON ids_moves (timeline_id, lsn);
   `,
-  // This migration adds compute sizes (compute-size.ts). Size limits that were set before it had no effect, and stay
-  // inactive until they are set again.
+  // This migration adds compute sizes (compute-size.ts). Earlier releases stored size limits but did not enforce them.
+  // Those stored limits stay unenforced until a user sets the limits again.
   `
   ALTER TABLE endpoints ADD COLUMN size_cu REAL;
   ALTER TABLE endpoints ADD COLUMN size_reason TEXT;
@@ -367,9 +367,9 @@ export const MIGRATIONS: readonly string[] = [
   `
   ALTER TABLE merges ADD COLUMN remembered TEXT;
   `,
-  // This migration adds `undone_lsn`, the LSN at which a merge was undone in its target branch. Existing undos did not
-  // record that LSN, so it is estimated. If the target was itself merged into another branch between the merge and the
-  // undo, the estimate is just past the last LSN so merged. Otherwise it is the end of the merge.
+  // This migration adds `undone_lsn`, the LSN in the target branch at which a merge was undone. Earlier undos did not
+  // record it, so it is estimated, normally as the end of the merge. But the target might have been the source of other
+  // merges before the undo. The estimate is then just past the highest LSN that those merges read.
   `
   ALTER TABLE merges ADD COLUMN undone_lsn INTEGER;
   UPDATE merges SET undone_lsn = COALESCE((
