@@ -184,7 +184,7 @@ test('a branch can start at an LSN that Postgres has reported but not yet flushe
   assert.equal((await creation).branch.ancestor_lsn, head + 64);
 });
 
-test('listing changes asks storage for the head LSN again only if a bound is past the head', async () => {
+test("listing changes rereads the branch's head only if a requested LSN is beyond it", async () => {
   await using world = new World();
   const { project, branch } = await world.control.projects.create({});
   const { storage, control } = world;

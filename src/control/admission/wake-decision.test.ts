@@ -20,7 +20,7 @@ function decide({ running, waiting = [], startingIds = [], turns = [], available
 
 const wakes = (...projectIds: string[]): WaitingWake[] => projectIds.map((projectId) => ({ projectId }));
 
-test('wakes are admitted up to the memory limit, and a starting compute is counted once', () => {
+test('wakes are admitted up to the memory limit, which counts starting computes exactly once', () => {
   const waiting = wakes('a', 'a', 'a');
   assert.deepEqual(decide({ running: [150], waiting }), { admitted: [0, 1], missingBytes: 50 });
   assert.deepEqual(decide({ running: [150], waiting, startingIds: ['ep-0', 'ep-new'] }), {
@@ -47,7 +47,7 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
-test('a merge, diff or replica wake may exceed the memory limit, but not available memory', () => {
+test('wakes for merges, diffs and replicas can exceed the memory limit if the host has room', () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));
   assert.deepEqual(decide({ running: [400], waiting }).admitted, [1, 3, 4]);

@@ -28,7 +28,7 @@ class ManyRows extends FakeStorage {
   }
 }
 
-test('a diff lists a bounded number of changed rows, and reads whole pages for the rest', async () => {
+test('a diff tracks a limited number of changed rows, and reads whole pages beyond the limit', async () => {
   const [before, after] = [100, 200].map((lsn) => ({ timeline_id: String(lsn), ancestor_lsn: lsn }) as BranchRow);
   const { changed } = await changedPages(new ManyRows(), before!, after!);
   assert(typeof changed !== 'string');

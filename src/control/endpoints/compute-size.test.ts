@@ -106,7 +106,7 @@ test('an invalid size limit is rejected with the field name and the valid range'
   }
 });
 
-test("a metadata migration drops a project's default compute size limits from older releases", (context) => {
+test('a migration drops the default compute size limits that older releases stored', (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-state-'));
   context.after(() => rmSync(directory, { recursive: true }));
   const path = join(directory, 'state');

@@ -95,7 +95,7 @@ test('a queued wake is cancelled when its last client leaves or its endpoint is 
   assert.equal(world.metadata.byId('endpoints', ids[1]!)!.pending_state, null);
 });
 
-test('operations that each need more computes than fit in memory finish one after the other', async () => {
+test('two operations that each need more computes than fit in memory do not deadlock', async () => {
   await using world = new World();
   const { branches, pass, running } = await setUp(world, 6, 2);
   let finishedCount = 0;

@@ -174,7 +174,7 @@ test('after restores, branches can be deleted in any order and leave no unused t
   }
 });
 
-test('the parent of the default branch can be deleted', async () => {
+test('a branch can be deleted if its only remaining child is the default branch', async () => {
   await using world = new World();
   const created = await shop(world);
   const { control } = world;

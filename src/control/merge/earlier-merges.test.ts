@@ -68,7 +68,7 @@ test('the merge base is flagged as unreliable after a cherry-pick by an older St
   metadata.close();
 });
 
-test('after a metadata migration, a merge back is a merge base only if made after an undo', (context) => {
+test('in migrated metadata, a reverse merge made before an undo is not a merge base', (context) => {
   const { metadata, pair } = upgraded(
     context,
     'undone_lsn',
@@ -83,7 +83,7 @@ test('after a metadata migration, a merge back is a merge base only if made afte
   metadata.close();
 });
 
-test('merge records of removed branches are retained only if changes passed through them', async () => {
+test("a removed branch's merge records stay only if it passed changes to another branch", async () => {
   await using world = new World();
   const { metadata, control } = world;
   const { project, branch: main } = await control.projects.create({});
