@@ -97,7 +97,10 @@ export class EarlierWal {
     this.#server.close();
   }
 
-  /** Invalidates the slots whose WAL is gone, and returns the restart LSNs of the valid ones. */
+  /**
+   * Invalidates the replication slots that need WAL which no longer exists. Returns the restart LSNs of the slots that
+   * are still valid.
+   */
   async #checkSlots(endLsn: Lsn, signal: AbortSignal): Promise<Lsn[]> {
     const { instanceDir, timeline, log } = this.#options;
     const dataDir = join(instanceDir, 'data');
@@ -137,8 +140,9 @@ export class EarlierWal {
   }
 
   /**
-   * Fetches earlier WAL and writes it into the compute's pg_wal segment that contains the last checkpoint. The range
-   * starts at the first page in that segment that a replication slot needs, and ends at `endLsn`.
+   * Fills in the older WAL that logical decoding needs in the compute's first pg_wal segment, the one that contains the
+   * last checkpoint. Fetches the WAL from the page of `neededLsn`, or from the segment's start if that is later, up to
+   * `endLsn`.
    */
   async #fillUp(neededLsn: Lsn, endLsn: Lsn, signal: AbortSignal): Promise<void> {
     const { instanceDir, timeline, user } = this.#options;

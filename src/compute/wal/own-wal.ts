@@ -79,13 +79,19 @@ export class OwnWal {
     mkdirSync(options.directory, { recursive: true, mode: 0o700 });
   }
 
-  /** Ends the transfers of unsent WAL that are still waiting for a safekeeper. The next start repeats them. */
+  /**
+   * Aborts the transfers of stopped computes' unsent WAL that are still waiting for a safekeeper. The platform's next
+   * start repeats them.
+   */
   async close(): Promise<void> {
     this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
     await Promise.allSettled(this.#bringing.values());
   }
 
-  /** Whether a compute that starts now should treat its own WAL flush as enough for a commit. */
+  /**
+   * Whether a compute that starts now can acknowledge a commit as soon as it has flushed its own WAL, without waiting
+   * for the safekeeper.
+   */
   get isEnough(): boolean {
     const { safekeepers, isLasting } = this.#options;
     const { members, newMembers } = safekeepers.current.configuration;

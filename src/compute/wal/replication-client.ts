@@ -102,7 +102,10 @@ export class ReplicationClient {
     return this.#serverPid;
   }
 
-  /** Creates the physical slot unless it exists. Postgres then retains WAL that has not been reported as flushed. */
+  /**
+   * Creates the physical replication slot unless it exists. The slot makes Postgres retain WAL until this client has
+   * reported it as flushed.
+   */
   async ensureSlot(name: string): Promise<void> {
     this.#query(`CREATE_REPLICATION_SLOT "${name}" PHYSICAL RESERVE_WAL`);
     for (;;) {

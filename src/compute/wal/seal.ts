@@ -36,9 +36,9 @@ export interface SealOptions extends Pick<ProposerOptions, 'safekeepers' | 'toke
 }
 
 /**
- * Appends the records that tell standbys which transactions ended with the last primary. The safekeepers must already
- * have that primary's own WAL (own-wal.ts). Throws `conflict` if the timeline has a leader. When it resolves, the
- * pageserver has ingested all WAL.
+ * Tells read replicas which transactions ended when the branch's last primary stopped, by appending records to the
+ * timeline's WAL. The safekeepers must already have all WAL that the primary flushed locally (own-wal.ts). Throws
+ * `conflict` if the timeline has a leader. Resolves once the pageserver has ingested all of the WAL.
  */
 export async function sealWal(options: SealOptions, timelineId: string, stop: AbortSignal): Promise<void> {
   const { pageserver, ...election } = options;

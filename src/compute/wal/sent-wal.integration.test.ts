@@ -257,7 +257,10 @@ class World {
     return new SafekeeperClient({ address: { host: '127.0.0.1', port }, token: this.token });
   }
 
-  /** Starts a membership change from {1, 2, 3} to {1, 2, 4}, or back. */
+  /**
+   * Starts a change of the safekeeper set from {1, 2, 3} to {1, 2, 4}. If safekeeper 4 is already a member, the change
+   * goes in the opposite direction.
+   */
   async beginChange(): Promise<void> {
     const from = this.directory.current.configuration;
     const joint = jointConfiguration(from, from.members.includes(4) ? [1, 2, 3] : [1, 2, 4]);
