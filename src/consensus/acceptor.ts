@@ -195,8 +195,8 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * The term of the leader that this acceptor's flushed WAL is known to match. Undefined if there is no such leader, or
-   * if the acceptor knows of a higher term.
+   * The acceptor's current term, if its flushed WAL is known to match the log of that term's leader. Otherwise
+   * undefined.
    */
   get leaderTerm(): number | undefined {
     const last = this.#history[this.#history.length - 1]!;
@@ -289,8 +289,9 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * Frees the memory used to find WAL record boundaries, after the last proposer has disconnected. This is safe because
-   * a leader sends `elected` on every new connection, which restarts the search.
+   * Frees the memory of the parser that finds WAL record boundaries. Call it after the last proposer has disconnected.
+   * The parser's state is no longer needed, because a leader sends `elected` on every new connection, and that restarts
+   * the parser.
    */
   rest(): void {
     this.#following = false;
@@ -512,8 +513,8 @@ export class Acceptor<Sender> {
   }
 
   /**
-   * Builds an append reply. Call only while following a leader: the reply carries the last term of the history, which
-   * identifies the leader whose log is acknowledged.
+   * Builds the acknowledgement of a leader's WAL. Call it only while following a leader. The reply identifies that
+   * leader by the last term in the acceptor's term history.
    */
   #appendReply(): AcceptorMessage {
     const { term } = this.#history[this.#history.length - 1]!;
@@ -528,9 +529,9 @@ export class Acceptor<Sender> {
   }
 
   #state(): AcceptorState {
-    // An acceptor that lost its disk may vote again once its new log reaches `votesFrom`, because it then has all WAL
-    // that it may have helped to commit. Clear `votesFrom` at that point. The acceptor can then still vote if a leader
-    // with a pruned term history later truncates its log.
+    // Lift the voting ban on an acceptor that lost its disk once its new log has reached `votesFrom`. By then it has
+    // all WAL that it might have helped to commit. `votesFrom` is cleared for good, so the ban does not return if a
+    // leader with a pruned term history later truncates the log.
     if (this.#votesFrom !== undefined && hasReached(this.#history, this.#flushLsn, this.#votesFrom)) {
       this.#votesFrom = undefined;
     }
@@ -564,7 +565,10 @@ function walBytesOf(message: ProposerMessage): number {
   return message.kind === 'append' ? message.bytes.length : 0;
 }
 
-/** Returns true if the term history `known` equals the leader's, or is the leader's with old entries pruned. */
+/**
+ * Returns true if the acceptor's term history, `known`, matches the leader's. It matches if it is identical, or differs
+ * only in that old entries have been pruned from it.
+ */
 function isSameLog(known: TermHistory, leader: TermHistory): boolean {
   const left = leader.length - known.length;
   return (

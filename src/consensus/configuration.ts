@@ -32,7 +32,7 @@ export function jointConfiguration(from: Configuration, newMembers: readonly num
 }
 
 /**
- * Returns a configuration with the same safekeepers and the next version. The leader must then confirm again that a
+ * Returns a copy of the configuration with only its version incremented. This forces the leader to confirm again that a
  * quorum has persisted the configuration and has all committed WAL.
  */
 export function renewedConfiguration(from: Configuration): Configuration {
@@ -44,7 +44,10 @@ export function finalConfiguration(from: Configuration): Configuration {
   return { version: from.version + 1, members: from.newMembers ?? from.members };
 }
 
-/** Returns the configuration that cancels a membership change. It may follow a joint configuration at any time. */
+/**
+ * Returns the configuration that cancels a membership change by going back to the old set of safekeepers. Cancelling is
+ * safe at any time while the joint configuration `from` is in effect.
+ */
 export function abandonedConfiguration(from: Configuration): Configuration {
   return { version: from.version + 1, members: from.members };
 }
@@ -58,7 +61,7 @@ export function isMember(configuration: Configuration, nodeId: number): boolean 
   return configuration.version === 0 || nodesOf(configuration).includes(nodeId);
 }
 
-/** Returns true if the nodes that satisfy `has` form a quorum. */
+/** Returns true if the safekeepers for which the predicate `has` is true form a quorum. */
 export function isQuorum(configuration: Configuration, has: (nodeId: number) => boolean): boolean {
   return setsOf(configuration).every((set) => set.filter(has).length > set.length / 2);
 }

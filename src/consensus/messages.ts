@@ -60,8 +60,8 @@ export interface VoteReply {
   readonly term: number;
   readonly granted: boolean;
   /**
-   * False if the acceptor is not a member, or if its log replaces a lost log and has not caught up yet. Such an
-   * acceptor raises its term, but cannot vote.
+   * Whether the acceptor is eligible to vote. It is not if it is outside the configuration, or if it lost its disk and
+   * has not caught up on the WAL yet. A vote request still raises the term of an ineligible acceptor.
    */
   readonly isVoter: boolean;
   readonly generation: number;

@@ -132,7 +132,7 @@ test('term histories determine which log is more advanced and where two logs div
   // If two logs have the same term history, the shorter is a prefix of the longer, so they match up to the end of the
   // shorter.
   assert.equal(highestCommonPoint(history, log(history, 400)), 400);
-  // The acceptor lags, so history entries beyond the end of its log are ignored.
+  // The acceptor has the leader's term history, but WAL only up to LSN 200. The logs therefore match only up to 200.
   assert.equal(highestCommonPoint(history, log(history, 200)), 200);
   // The acceptor's WAL of term 2 continues past LSN 300, where the leader's term 5 starts, so the logs match only up to
   // 300.
@@ -161,8 +161,8 @@ test('a pruned term history forces only stale acceptors to truncate, and only un
   assert.equal(highestCommonPoint(terms, log(terms.slice(0, 3), 180, 160)), 180);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 180, 160)), 160);
   assert.equal(highestCommonPoint(pruned, log(terms.slice(0, 3), 400, 160)), 160);
-  // This acceptor has a pruned term history, which it got from a leader that caught it up partway. Its log must still
-  // match that of a later leader with a full history.
+  // In these cases the acceptor has a pruned term history, received from a leader that sent it only part of the missing
+  // WAL. A later leader with an unpruned history must still find where the two logs match.
   assert.equal(highestCommonPoint(pruned, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms, log(pruned, 180, 160)), 180);
   assert.equal(highestCommonPoint(terms.slice(0, 2).concat({ term: 9, startLsn: 170 }), log(pruned, 180, 160)), 170);
@@ -219,8 +219,8 @@ function ackOf(version: number, flushLsn: number): AcceptorMessage {
 }
 
 /**
- * Returns an established leader of configuration version 1. Nodes 1 and 2 follow it, and have acknowledged the WAL up
- * to the start of its term.
+ * Returns a proposer that leads under configuration version 1. Safekeepers 1 and 2 follow it, and have acknowledged the
+ * WAL up to the start of its term, so it is in the `established` phase.
  */
 function leaderOf1(): ProposerState {
   const proposer = new ProposerState(FROM_1, ORIGIN);

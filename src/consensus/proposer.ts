@@ -290,8 +290,9 @@ export class ProposerState {
   }
 
   /**
-   * Returns true if the safekeeper is being added: it is only in the new member set of a joint configuration. If it
-   * lacks the timeline's log, the code that runs the membership change creates the log, not this state machine.
+   * Returns true if a membership change is adding this safekeeper, so that it is only in the new set of the joint
+   * configuration. This state machine does not create a missing log on such a safekeeper. The code that runs the
+   * membership change does that.
    */
   isNewcomer(index: number): boolean {
     return !this.#configuration.members.includes(this.#peers[index]!.nodeId);
@@ -324,8 +325,8 @@ export class ProposerState {
     this.#configure(configuration, actions);
     if (peer.isGone) return actions;
     peer.state = 'greeted';
-    // Do not count the safekeeper as having confirmed the disk-loss counter (`generation`) or the configuration in its
-    // greeting. It may not have persisted them yet.
+    // Treat the safekeeper as having confirmed no disk-loss counter (`generation`) and no configuration so far. Its
+    // greeting reports both, but it might not have persisted those values yet.
     peer.generation = 0;
     peer.configurationVersion = 0;
     peer.isBlank = isBlank;
@@ -421,9 +422,9 @@ export class ProposerState {
   }
 
   /**
-   * Returns the index of a safekeeper from which to read the WAL that the lagging safekeeper `index` needs next, or
-   * undefined if there is none. The chosen safekeeper has acknowledged that WAL in this term, and is not in the set
-   * `without`.
+   * Chooses a safekeeper from which to read the WAL that the lagging safekeeper `index` needs next. The chosen one has
+   * acknowledged that WAL in this term, and is not among the excluded ones in `without`. Returns its index, or
+   * undefined if there is none.
    */
   recoverySource(index: number, without: Pick<ReadonlySet<number>, 'has'> = new Set()): number | undefined {
     const { sendLsn } = this.#peers[index]!;
@@ -435,7 +436,10 @@ export class ProposerState {
     return best;
   }
 
-  /** Records the peer's term. Returns true if the term fences this leader or aborts its election. */
+  /**
+   * Records the term that a safekeeper has reported. Returns true if it is higher than this proposer's term. An
+   * established leader is then deposed, and a candidate must retry its election.
+   */
   #noteTerm(peer: Peer, term: number, actions: ProposerAction[]): boolean {
     if (term > peer.term) peer.term = term;
     if (this.#candidateTerm === 0 || term <= this.#candidateTerm) return false;
@@ -454,8 +458,8 @@ export class ProposerState {
     const nodes = nodesOf(configuration);
     this.#peers.forEach((peer, index) => {
       if (peer.isGone || nodes.includes(peer.nodeId)) return;
-      // The peer's state object is mutated in place, because the code that drives this state machine holds references
-      // to it.
+      // Update the peer's state object instead of replacing it, because the caller of this state machine holds
+      // references to that object.
       Object.assign(peer, newPeer(peer.nodeId), { isGone: true });
       actions.push({ kind: 'removed', peer: index });
     });
@@ -489,8 +493,8 @@ export class ProposerState {
   }
 
   /**
-   * Records the disk-loss counter (`generation`) that a safekeeper has reported. Returns true if the value is higher
-   * than the known one and an election is in progress, which must then be retried.
+   * Handles a safekeeper's report of `generation`, the counter of disk losses. If the value is higher than any seen
+   * before and an election is in progress, restarts the election and returns true.
    */
   #noteGeneration(generation: number, actions: ProposerAction[]): boolean {
     const isNews = generation > this.#generation;
@@ -505,8 +509,8 @@ export class ProposerState {
   }
 
   /**
-   * Creates the log on peers that lack it, if `mayCreate` is set, a quorum is connected and no connected peer has used
-   * the log.
+   * Creates a new timeline's empty log on the safekeepers that lack it. This happens only if `mayCreate` is set, a
+   * quorum is connected, and every connected safekeeper's log is missing or unused.
    */
   #createFirst(actions: ProposerAction[]): void {
     if (!this.#mayCreate || this.#phase !== 'electing') return;
@@ -601,8 +605,8 @@ export class ProposerState {
     if (this.#hasSeenHigherTerm()) return;
     const isOther =
       this.#generation !== this.#candidateGeneration || this.#configuration.version !== this.#candidateVersion;
-    // Ignore the vote if a safekeeper's disk loss or a newer configuration became known after it was requested. A disk
-    // loss may void votes, and the voters of the older configuration may no longer form a quorum.
+    // Ignore the vote if, since requesting it, this proposer has learned of a safekeeper's disk loss or of a newer
+    // configuration. A disk loss can void votes. Under a newer configuration, the same voters might not form a quorum.
     if (this.#phase === 'electing' && isOther) return;
     const origin: TermHistory = [{ term: 0, startLsn: this.#origin.startLsn }];
     const known = this.#phase === 'electing' ? origin : this.#history;
@@ -653,8 +657,8 @@ export class ProposerState {
     const startLsn = highestCommonPoint(this.#history, vote);
     peer.state = 'joining';
     peer.sendLsn = startLsn;
-    // Lower the peer's acknowledged LSNs to where its log matches the leader's. They can be higher only if a membership
-    // change has recreated the peer's log since it reported them.
+    // Cap the LSNs that this safekeeper has acknowledged at the point where its log matches the leader's. This has an
+    // effect only if a membership change has recreated the safekeeper's log since those acknowledgements.
     peer.ackedLsn = Math.min(peer.ackedLsn, startLsn);
     peer.writtenLsn = Math.min(peer.writtenLsn, startLsn);
     peer.sentCommitLsn = 0;

@@ -54,9 +54,9 @@ export function hasReached(history: TermHistory, flushLsn: Lsn, position: LogPos
 }
 
 /**
- * Returns an upper bound on all WAL that was acknowledged before the positions in `voters` were read. Acknowledged WAL
- * is durable on a quorum, so some of the responding acceptors have it, whatever the state of the others. `voters` must
- * include only acceptors that may vote. Returns undefined if they are not a quorum.
+ * Returns an LSN that no acknowledged WAL exceeds, as of the time when the acceptors in `voters` reported their
+ * positions. Acknowledged WAL is durable on a quorum, and any two quorums overlap, so at least one of these acceptors
+ * has it. `voters` must include only acceptors that are eligible to vote. Returns undefined if they are not a quorum.
  */
 export function acknowledgedBound(
   voters: readonly { readonly flushLsn: Lsn }[],
@@ -69,8 +69,9 @@ export function acknowledgedBound(
 }
 
 /**
- * Prunes the history of a log that is committed up to `committedLsn`. Retains the last entry that begins strictly
- * *before* that LSN: this entry covers a committed byte, so every log with that byte has the entry.
+ * Shortens a term history by dropping old entries. The log must be committed up to `committedLsn`. The first entry
+ * stays, and so does everything from the last entry that begins strictly *before* that LSN. That entry covers a
+ * committed byte, so every log that has the byte also has the entry.
  */
 export function prunedHistory(history: TermHistory, committedLsn: Lsn): TermHistory {
   let retained = history.length - 1;
