@@ -230,7 +230,7 @@ test("an acceptor truncates divergent WAL before it persists the new leader's te
   assert.equal(acceptor.leaderTerm, 3);
 });
 
-test('an acceptor rejects a leader whose start LSN is inconsistent or below the commit LSN', () => {
+test('an acceptor rejects a leader whose start LSN contradicts its history or its commit LSN', () => {
   const history = [...START, { term: 1, startLsn: 100 }];
   const acceptor = acceptorAt(200, { term: 3, history, commitLsn: 160 });
   assert.deepEqual(kinds(acceptor.receive('a', elected(3, 200, [...history, { term: 3, startLsn: 180 }]))), [

@@ -17,6 +17,6 @@ test("a compute's own WAL is discarded if the safekeepers have WAL of a later te
   assert.equal(nextStep(3, { term: 6, startLsn: 400, history: [...history, { term: 6, startLsn: 400 }] }), 'forget');
 });
 
-test("a leader does not send a compute's unsent WAL if its marker file has a later term", () => {
+test("a leader leaves a compute's unsent WAL alone if a leader of a later term has claimed it", () => {
   assert.equal(nextStep(6, { term: 5, startLsn: 300, history }), 'leave');
 });

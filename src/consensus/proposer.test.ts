@@ -110,7 +110,7 @@ test('a new leader retries its election if its WAL source is lost before a quoru
   assert.equal(proposer.term, 2);
 });
 
-test('a reconnected peer is caught up from the LSN at which its log diverges', () => {
+test('a leader resends WAL to a reconnected safekeeper from where their logs stop matching', () => {
   const proposer = leader();
   proposer.receive(0, ack(1, 200));
   proposer.receive(1, ack(1, 200));
@@ -199,7 +199,7 @@ test('a lost log is recreated once a majority of the other acceptors has recorde
   assert.deepEqual(actions, [{ kind: 'create', peer: 2, incarnation: 'aa', state }]);
 });
 
-test('a candidate creates a timeline on the acceptors only if none reports having used it', () => {
+test("a candidate creates a timeline's missing log only if no acceptor has used that log", () => {
   const origin = { startLsn: 100, mayCreate: true };
   const fresh = new ProposerState(THREE, origin);
   assert.deepEqual(fresh.absent(0, 'aa'), []);
@@ -267,7 +267,7 @@ test('a candidate that learns of a newer configuration restarts its election und
   ]);
 });
 
-test('the upper bound on acknowledged WAL tightens as more acceptors report their flush LSN', () => {
+test('the more acceptors report their flush LSN, the lower the bound on acknowledged WAL', () => {
   const at3 = [300, 200, 100].map((flushLsn) => ({ flushLsn }));
   assert.equal(acknowledgedBound(at3, 3), 200, 'what is past 200 is on one of three');
   assert.equal(acknowledgedBound(at3.slice(0, 2), 3), 300, 'the third may have 300 too');
