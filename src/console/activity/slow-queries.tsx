@@ -123,7 +123,10 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
   );
 }
 
-/** Waits for an operation to finish. Until a restart has finished, the old Postgres may still respond. */
+/**
+ * Polls until an operation has finished. The caller uses this to wait out a compute restart, during which the old
+ * Postgres might still answer queries.
+ */
 async function finished(project: string, operation: string): Promise<void> {
   for (;;) {
     const response = await api.request('GET /projects/:project/operations/:operation', { project, operation });

@@ -22,7 +22,8 @@ export interface TimelineWindow {
 }
 
 /**
- * Returns arrows for the newest merges that touch or cross the visible window. `merges` must be sorted newest first.
+ * Returns the arrows to draw for the newest merges that are at least partly in the visible part of the branch tree.
+ * `merges` must be sorted newest first.
  */
 export function layOutMerges(
   merges: readonly PastMerge[],

@@ -1,4 +1,4 @@
-/** Fetches a branch's storage usage and its oldest readable point. */
+/** Fetches a branch's storage usage, and the oldest point in its history that can still be read. */
 import { useQuery } from '@tanstack/preact-query';
 import type { BranchStorage } from '../../api/v2/storage.ts';
 import { api } from '../api.ts';

@@ -32,7 +32,7 @@ export function layOutTree(
   merges: readonly PastMerge[] = [],
 ): TreeRow[] {
   const byId = new Map(branches.map((branch) => [branch.id, branch]));
-  // For a branch with several endpoints, use an active one, or else the most recently active one.
+  // Choose one endpoint to represent each branch in the tree: an active one, or else the most recently active one.
   const byUse = endpoints.toSorted((a, b) => compare(a.last_active ?? '', b.last_active ?? ''));
   const endpointOf = new Map(
     [...byUse, ...endpoints.filter(isActive)].map((endpoint) => [endpoint.branch_id, endpoint]),

@@ -21,8 +21,8 @@ export type Base =
   | { readonly kind: 'moment'; readonly momentMs: number };
 
 /**
- * Returns a cache key for the branch or time to compare with. The key stays the same when the branch's other fields
- * change.
+ * Returns a cache key for what a branch is compared with: the other branch's ID, or the past time. Using only the ID
+ * keeps the key stable when the other branch's metadata changes.
  */
 export function keyOf(base: Base): string | number {
   return base.kind === 'branch' ? base.branch.id : base.momentMs;

@@ -87,9 +87,11 @@ export function Conflicts({ review, preview, answer }: ConflictsProps) {
 }
 
 /**
- * Returns all conflicts seen in this merge review, in order of first appearance, so that none moves in the list when it
- * is resolved. For a conflict that arrived already resolved, the allowed sides are unknown, so both are offered. If the
- * user picks a side that is not allowed, the next preview reports the conflict again.
+ * Returns every conflict seen so far in this merge review, in order of first appearance. A conflict therefore keeps its
+ * place in the list when it is resolved.
+ *
+ * If a conflict was already resolved when it first appeared, the API does not say which sides are valid choices. Both
+ * the source and the target are then offered. After an invalid choice, the next preview reports the conflict again.
  */
 function useSeenConflicts({ conflicts, resolved_conflicts: resolved = [] }: MergeAnswer): ConflictAnswer[] {
   const { current: seen } = useRef(new Map<string, ConflictAnswer>());
@@ -131,7 +133,10 @@ function ColumnRules({ conflicts, preview }: ColumnRulesProps) {
   );
 }
 
-/** Returns the column whose merge rule would resolve the conflict, and the rules available for that column. */
+/**
+ * Returns the column on which a merge rule could be set to resolve the conflict, and the rules to offer for it. Returns
+ * an empty list if no rule applies.
+ */
 function rulesFor(conflict: ConflictAnswer): [column: string, rules: readonly MergeRule[]][] {
   const { kind, schema_name: schema, table_name: table, column } = conflict;
   const key = Object.keys(conflict.key ?? {});

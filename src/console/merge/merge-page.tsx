@@ -60,8 +60,8 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
             : `Select the branch that receives the changes of ${source.name}.`}
         </Empty>
       ) : (
-        // The component's `key` includes the time of the source branch's last restore, so that a restore resets the
-        // merge review. After a restore, the source's LSNs refer to other data.
+        // Reset the merge review when the source branch is restored, by including the time of its last restore in
+        // `key`. The review holds LSNs of the source, which refer to other data after a restore.
         <MergeReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
           review={{ projectId: project.id, source, target, isUndo }}
@@ -72,8 +72,8 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
 }
 
 /**
- * Returns the default merge target, the source's parent. The default branch has none, because after a restore its
- * parent is its own backup.
+ * Returns the merge target to preselect: the source's parent, or else the project's default branch. Nothing is
+ * preselected if the source is the default branch, because its parent can be its own backup from a restore.
  */
 function defaultTarget(others: readonly Branch[], source: Branch | undefined): Branch | undefined {
   if (source === undefined || source.default) return undefined;

@@ -59,7 +59,8 @@ export function mergeAsShown(review: Review, choices: Choices, shown: MergeAnswe
 }
 
 /**
- * Asks the platform whether the source has changed, because its LSN can advance without any change. An error counts as
+ * Checks whether the merge's source branch has changed since `sinceLsn`, by requesting a preview at that LSN. Comparing
+ * LSNs would not work, because an LSN can advance without any change to the data. Any error from the request counts as
  * a change.
  */
 export async function findSourceChange(

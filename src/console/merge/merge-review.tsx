@@ -14,7 +14,10 @@ import { FastForwardNotice, FastForwardOffer } from './fast-forward.tsx';
 import { commandOf, mergeAsShown, type Review } from './merge-request.ts';
 import { type Preview, usePreview } from './preview.ts';
 
-/** Matches the preview error for a stored resolution that does not fit the column's type. */
+/**
+ * Matches the error that a merge preview returns if the value chosen to resolve a conflict is invalid for the column's
+ * type.
+ */
 const INVALID_RESOLUTION = /^conflict (\w+) was resolved with /;
 
 interface ReviewProps {
@@ -80,7 +83,10 @@ export function MergeReview({ review }: ReviewProps) {
   );
 }
 
-/** Describes a merge with nothing to apply. Its notes, if any, list the changes that were left out. */
+/**
+ * Returns the message to show for a merge that has nothing to apply. If the result has notes about changes that were
+ * left out, the message refers the user to them.
+ */
 function describeEmpty({ source, target, isUndo }: Review, { notes }: MergeAnswer): string {
   if (notes.length > 0) return `No schema or row changes would be applied to ${target.name}. See the notes.`;
   return isUndo

@@ -20,7 +20,7 @@ interface Decisions {
 }
 
 interface Loaded {
-  /** The reviewer's merge options and conflict resolutions that were sent with the latest merge preview request. */
+  /** The merge options and conflict resolutions that were sent with the latest request for a merge preview. */
   readonly decisions?: Decisions;
   readonly error?: unknown;
   readonly isSourceChanged?: boolean;

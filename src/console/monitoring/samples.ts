@@ -16,7 +16,7 @@ export const PERIOD_MS: Readonly<Record<Period, number>> = {
   week: 7 * 24 * 3_600_000,
 };
 
-/** Minimum number of sample intervals that a chart spans: six minutes in the one-hour view. */
+/** A chart spans at least this many sample intervals. In the one-hour view, that is six minutes. */
 const STEPS_MIN = 36;
 
 /** A metrics sample of an endpoint or of a service process. Only an endpoint's samples have the optional fields. */
@@ -77,8 +77,8 @@ export function useSamples(source: Endpoint | 'services' | undefined, period: Pe
 }
 
 /**
- * Returns the time span to draw: the whole period, or only the time since the first sample. Otherwise a new platform's
- * lines would be a dot at the edge.
+ * Returns the time span to draw. Normally that is the whole selected period. If the first sample is more recent, the
+ * span starts there, so that a new platform's lines are not squeezed into a dot at the edge.
  */
 export function spanOf({ period, stepMs, toMs }: Samples, [first]: readonly Sample[]): TimeSpan {
   const firstMs = first === undefined ? toMs : Date.parse(first.at);

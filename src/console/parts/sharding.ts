@@ -15,7 +15,10 @@ export function endpointsOf(endpoints: readonly Endpoint[], branchId: string | u
     .toSorted((a, b) => numberOf(a) - numberOf(b));
 }
 
-/** Returns the name of the shard that an endpoint serves. The branch's own endpoints serve the home shard. */
+/**
+ * Returns the name of the shard that an endpoint serves. An endpoint without a `shard` field serves the home shard,
+ * `s1`.
+ */
 export function shardNameOf({ shard }: Endpoint): string {
   return shard?.name ?? 's1';
 }

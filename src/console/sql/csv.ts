@@ -12,7 +12,10 @@ const FORMULA = /^(?:[\t\r\n]|\s*[=+\-@＝＋－＠])/;
 /** Matches a negative integer, numeric, float or money value as Postgres prints it. */
 const NEGATIVE_NUMBER = /^-(?:\d+(?:\.\d+)?(?:e[+-]?\d+)?|\$[\d,]+\.\d+)$/i;
 
-/** Formats CSV for spreadsheets. Some also split at semicolons and tabs, so values that contain them are quoted. */
+/**
+ * Formats CSV for spreadsheets. Values that contain semicolons or tabs are quoted too, because some spreadsheet
+ * programs treat those as separators.
+ */
 export function toCsv(columns: readonly string[], rows: readonly Row[]): string {
   return csvLines([columns, ...rows], (value) => csvValue(withoutFormula(value), /[",\r\n;\t]/));
 }

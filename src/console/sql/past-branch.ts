@@ -25,7 +25,7 @@ export class PastBranch {
           name: `${branch.name} at ${new Date(momentMs).toISOString()} (console)`,
           parent_id: branch.id,
           parent_timestamp: new Date(momentMs).toISOString(),
-          // Limit the expiration to that of the parent branch, which a child may not outlive.
+          // A child branch must not outlive its parent, so expire no later than the parent does.
           expires_at: new Date(
             Math.min(Date.now() + LIFETIME_MS, Date.parse(branch.expires_at ?? '') || Infinity),
           ).toISOString(),

@@ -184,8 +184,8 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           onChange={(index) => open({ text: retained.history[Number(index)] ?? text })}
         />
       </div>
-      {/* Omit the psql command for a past time on a sharded branch, which has no time travel connections. This
-          page queries a temporary branch instead. */}
+      {/* Show no psql command for a past time on a sharded branch, because psql cannot connect to such a state.
+          This page reads it through a temporary branch instead. */}
       {database !== undefined && (momentMs === undefined || target.shardedDatabase === undefined) && (
         <Command
           words={[
