@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { cellOf, differingColumns, parseRow, splitAtDifference } from './differences.ts';
 
-test('a conflicting value is split around the whole words that differ from another version', () => {
+test('splitAtDifference isolates the whole words in which two versions of a value differ', () => {
   assert.deepEqual(splitAtDifference('price > 100 AND ok', 'price > 150 AND ok'), ['price > ', '100', ' AND ok']);
   assert.deepEqual(splitAtDifference('a a a', 'a a'), ['a a', ' a', '']);
   assert.deepEqual(splitAtDifference('a a', 'a a a'), ['a a', '', '']);
