@@ -1,6 +1,6 @@
 /**
- * Sends a client's messages on its current server connection. It translates each message for that connection, and
- * records what a retry would need.
+ * Forwards a pooled client's messages to its current server connection, and adapts each message to that connection.
+ * Also records the messages, so that they can be retried on another connection.
  */
 import { ProtocolError } from '../../postgres/wire.ts';
 import { Attempt } from './attempt.ts';
@@ -27,7 +27,10 @@ export class Sending {
     return (type === FROM_CLIENT.query || type === FROM_CLIENT.parse) && traitsOf(bytes, ...textIn(type, bytes)).writes;
   }
 
-  /** Returns false if the message has to wait for the responses to the pool's own queries. */
+  /**
+   * Forwards one client message to Postgres. Returns false if the message must wait until Postgres has responded to the
+   * pool's own queries.
+   */
   send(server: ServerConnection, type: number, bytes: Buffer): boolean {
     switch (type) {
       case FROM_CLIENT.query:

@@ -42,7 +42,7 @@ const HEADER_BYTES = 5;
 /** The message types that end the response to one of the pool's own messages. */
 const ENDS = {
   query: [FROM_SERVER.ready],
-  /** For a query whose response is complete at a ReadyForQuery or at the first error, whichever comes first. */
+  /** The pool treats this kind of query as finished at its first error, or at ReadyForQuery if it succeeds. */
   queryOrError: [FROM_SERVER.ready, FROM_SERVER.error],
   restore: [FROM_SERVER.report, FROM_SERVER.error],
 } as const;
@@ -56,7 +56,8 @@ export interface Served {
   /** Called after all messages of one read from Postgres' socket have been delivered. */
   flush(): void;
   /**
-   * Called when responses have arrived from Postgres, so a client message that was waiting for them may now be sent.
+   * Called when responses have arrived from Postgres. If the client's next message had to wait for them, the client can
+   * now try again to send it.
    */
   responded(): void;
   /** Called when every message sent has its response. */
@@ -66,21 +67,24 @@ export interface Served {
   /** Called when the client has deallocated all its prepared statements. */
   statementsDropped(): void;
   /**
-   * Called when a query in the backend is waiting for the pool to list the client's prepared statements, or to
-   * deallocate the statement `deallocatedName`.
+   * Called when the backend waits for an answer about the client's prepared statements, which the pool tracks. If
+   * `deallocatedName` is given, the pool must deallocate the statement of that name. Otherwise, it must list all of the
+   * client's statements.
    */
   statementsAsked(deallocatedName?: Buffer): void;
   sessionChanged(state: SessionState): void;
   /** Called for each message from the shim that has no callback of its own in this interface. */
   reported(kind: number, payload: Buffer): void;
   /**
-   * Called when the connection is lost. `isUntouched` means that the error `cause` kept Postgres from executing any of
-   * the client's messages.
+   * Called when the server connection is lost. `isUntouched` is true if Postgres has executed none of the client's
+   * pending messages. `cause` is the error that prevented their execution.
    */
   serverLost(isUntouched?: boolean, cause?: WireError): void;
 }
 
-/** Translates between a shard's OIDs and those that clients know. */
+/**
+ * Translates the OIDs of types and tables between one shard and the home shard. Clients see only the home shard's OIDs.
+ */
 export interface OidTranslation {
   /** Translates the OIDs in a shard's RowDescription or ParameterDescription, in place. */
   incoming(message: MessageSplitter): void;
@@ -93,9 +97,9 @@ export interface OwnAnswer {
 }
 
 /**
- * A group of messages sent to Postgres, which one ReadyForQuery completes: a Query, or extended protocol messages up to
- * a Sync. `own` is set if the pool sent the group for itself, rather than for a client. `own.ends` then lists the
- * response types that complete the group.
+ * One request to Postgres: a Query, or extended protocol messages up to a Sync. A client's request ends with
+ * ReadyForQuery. The field `own` is set if the pool sent the request for itself. Such a request ends with one of the
+ * message types in `own.ends`.
  */
 interface Batch {
   sent: number;
@@ -103,8 +107,8 @@ interface Batch {
   readonly acknowledgements: { readonly index: number; readonly acknowledgement: Acknowledgement }[];
   readonly isQuery: boolean;
   /**
-   * The value of `sent` when the pool last sent a Flush. Another Flush is needed only if more messages have been sent
-   * since.
+   * The number of this request's messages that had been sent when the pool last sent a Flush. It is used to avoid a
+   * redundant Flush.
    */
   flushed?: number;
   hasFailed?: boolean;
@@ -146,15 +150,18 @@ export class ServerConnection implements Sender {
   /** The ID of the last client served, whose state is still in the session. */
   lastServedId = 0;
   /**
-   * The session state that this backend has. It may be outdated, if the backend's last client has since changed its
-   * state on another server connection.
+   * The session state that this backend currently has. The backend's last client may have a newer state, if it has
+   * since changed its session on another server connection.
    */
   session = NEW_SESSION;
   /** True if the backend has state from its last client that cannot be reset, and so can serve no other client. */
   isRetired = false;
   #isParsingLocally = false;
   parameters: ReadonlyMap<string, string>;
-  /** If set, the reason why this connection can serve no other client. It is closed with its current client. */
+  /**
+   * The reason why this server connection must not be reused, if there is one. The connection is then closed once its
+   * current client is done with it.
+   */
   spoiledBy: string | undefined;
   /** The number of Sync and Query messages sent on this connection. */
   syncCount = 0;
@@ -223,8 +230,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Identifies the session settings under which this connection now parses statements. Undefined if those statements
-   * cannot be shared with other clients.
+   * Identifies the session settings that apply to statements parsed on this server connection now. Undefined if
+   * statements parsed now must not be shared with other clients.
    */
   get parsedUnder(): string | undefined {
     return this.#isParsingLocally || this.session.pins.length > 0 ? undefined : this.session.settingsKey;
@@ -244,9 +251,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if Postgres may already be executing the client's message, although it has not yet acknowledged the pool's
-   * request to restore the session state. That acknowledgement arrives only together with the response to the client's
-   * message.
+   * True if the pool's request to restore the session state is unacknowledged, and a client message has been sent right
+   * after it. Postgres may then already be executing that message, because the acknowledgement arrives only together
+   * with the message's response.
    */
   get isPastPool(): boolean {
     const [first, second = this.#open] = this.#expected;
@@ -254,15 +261,14 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * True if the pool's own messages are still unanswered, and a Sync has been sent after them. After an error, Postgres
-   * resumes execution at that Sync. A client message that is sent now would therefore be executed even if the pool's
-   * messages fail.
+   * True if a client message sent now would be executed even if the pool's own pending messages fail. That is the case
+   * when a Sync follows the pool's messages, because Postgres resumes execution at the next Sync after an error.
    */
   get hasSyncBehindPool(): boolean {
     return this.isAnsweringPool && this.#expected.at(-1)?.isQuery === false;
   }
 
-  /** True if nothing was sent after the Sync or Query that Postgres is currently responding to. */
+  /** True if Postgres is responding to the last request that was sent, and no further messages are queued behind it. */
   get isAtLastBatch(): boolean {
     return this.#expected.length === 1 && this.#open === undefined;
   }
@@ -298,15 +304,17 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Returns false if the client's next message has to wait, because the pool cannot predict the responses to it yet.
+   * Returns true if a client message of this type can be sent to Postgres now. A message must wait while the pool
+   * cannot predict which responses it will get.
    */
   accepts(type: number): boolean {
     if (this.#copy !== undefined) return this.#copy.accepts(type);
     // Wait for a pending cancel request, which would otherwise hit the new message.
     if (this.cancelling !== undefined && this.isQuiet) return false;
     const isQuery = type === FROM_CLIENT.query || type === FROM_CLIENT.functionCall;
-    // Whether Postgres responds to this message can depend on the outcome of earlier ones, so wait for them. Postgres
-    // ignores COPY messages unless a COPY has begun. It skips a Query if a message since the last Sync has failed.
+    // Hold this message back until the earlier messages have their responses, because only then does the pool know
+    // whether Postgres will execute it. Postgres ignores COPY messages unless a COPY has begun. It also skips a Query
+    // if a message since the last Sync has failed.
     const dependsOnEarlier = isQuery ? this.#open !== undefined : COPY_MESSAGES.has(type);
     if (!dependsOnEarlier || this.hasAnsweredAll || this.#open?.hasFailed === true) return true;
     this.requestResponses();
@@ -314,9 +322,11 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Handles a client message that gets no response of its own: a part of a COPY, or a message that Postgres would
-   * ignore. Returns false for any other message. Call only if `accepts` has returned true. `isInsideMessage` is true if
-   * `bytes` end in the middle of a CopyData message.
+   * Consumes a client message for which no response is expected, and returns true. Such a message is either part of a
+   * COPY, or one that Postgres would ignore. Returns false for any other message.
+   *
+   * Call only after `accepts` has returned true. `isInsideMessage` is true if `bytes` end in the middle of a CopyData
+   * message.
    */
   absorbs(type: number, bytes: Buffer, isInsideMessage: boolean): boolean {
     if (this.#copy === undefined) {
@@ -378,9 +388,9 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Asks the backend to replace its session state with `state`. Call before sending a client's first message. The
-   * backend's acknowledgement arrives with the response to that message, or after a Flush. If `isWhole` is false, only
-   * the settings are replaced.
+   * Asks the backend to replace its session state with `state`, before it serves a client. If `isWhole` is false, only
+   * the settings are replaced. The backend does not acknowledge this at once, but with its response to the next
+   * message, or after a Flush.
    */
   restore(state: SessionState, isWhole = true): void {
     this.prepare(encodeRestore(state, isWhole), ENDS.restore);
@@ -389,8 +399,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Sends one of the pool's own messages, which must succeed before a client can use this connection. If it fails,
-   * Postgres executes none of the client's following messages, and they are retried on another connection.
+   * Sends a message with which the pool sets up this server connection for a client. If the message fails, Postgres
+   * skips the client's messages that follow it. The pool then retries those on another connection.
    */
   prepare(query: Buffer, ends: readonly number[] = ENDS.queryOrError): void {
     this.ask(
@@ -475,8 +485,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Stops expecting responses to the messages sent, because the shim is discarding them. `resume` is the private
-   * message that makes the shim stop discarding.
+   * Stops expecting responses to the pending messages, after the shim has begun to discard incoming messages. Then
+   * sends `resume`, which tells the shim to stop discarding.
    */
   takeBack(resume: Buffer): void {
     this.#forgetSent();
@@ -587,8 +597,8 @@ export class ServerConnection implements Sender {
   }
 
   #noteSession(state: SessionState): void {
-    // Ignore a report of session state from the shim while a restore of session state is pending, because it describes
-    // the state that is being replaced.
+    // While the pool's request to restore a session state is pending, ignore the shim's reports of session state. They
+    // describe the old state, which is about to be replaced.
     if (this.isAnsweringPool && this.#expected.some(({ own }) => own?.ends === ENDS.restore)) return;
     this.session = state;
     this.served?.sessionChanged(state);
@@ -634,8 +644,8 @@ export class ServerConnection implements Sender {
   }
 
   /**
-   * Handles an ErrorResponse to an extended protocol message. Returns true if the pool has sent the client other
-   * messages in place of that error.
+   * Handles Postgres' error response to an extended protocol message. Returns true if the pool has sent the client a
+   * substitute response, so that the error must not be forwarded.
    */
   #fail(batch: Batch, error: MessageSplitter): boolean {
     const instead = currentOf(batch)?.mapError?.(error.bytes);
@@ -650,13 +660,17 @@ export class ServerConnection implements Sender {
     for (const message of cut(bytes)) this.served?.receive(message);
   }
 
-  /** Enters COPY FROM STDIN mode. Stops expecting responses to the Syncs that were sent after the COPY command. */
+  /**
+   * Enters COPY FROM STDIN mode. Postgres ignores Sync messages during a COPY, so this stops expecting responses to
+   * those that were sent after the COPY command.
+   */
   #beginCopyIn(): void {
     const [current, ...later] = this.#open === undefined ? this.#expected : [...this.#expected, this.#open];
     if (current === undefined) return this.close();
     if (current.sent > current.done + 1 || later.some(({ isQuery, sent }) => isQuery || sent > 0)) {
-      // The responses are now unpredictable, so never reuse this connection. Postgres ends the session when it reads a
-      // non-COPY message during COPY. But if the COPY fails first, Postgres responds to every message.
+      // The client has pipelined other messages behind the COPY command, so the pool cannot predict the responses.
+      // Never reuse this connection. Postgres either ends the session when it reads such a message during the COPY, or
+      // responds to every message if the COPY fails first.
       this.spoiledBy = 'a message that was sent during COPY';
       return;
     }
@@ -683,8 +697,8 @@ export class ServerConnection implements Sender {
 }
 
 /**
- * Reverts the pool's bookkeeping for the unacknowledged messages before a Sync. The first of them has failed, and
- * Postgres skipped the rest.
+ * Reverts the pool's records of a request's messages that Postgres did not execute. After an error, these are the
+ * failed message and all later messages up to the Sync.
  */
 function undoAll(batch: Batch): void {
   if (batch.acknowledgements.length === 0) return;

@@ -1,6 +1,6 @@
 /**
- * A group of server connections that can serve the same clients: they have the same role, database and startup
- * parameters. Resetting a session therefore always yields the settings that each of its clients requested at startup.
+ * A group of server connections with the same role, database and startup parameters. Any of them can serve any client
+ * of the group, because resetting a session restores exactly the settings that the client requested at startup.
  */
 import type { ClientRequest, RoleLogin } from '../../api/wake.ts';
 import type { ScramKeys } from '../../postgres/scram.ts';
@@ -15,8 +15,8 @@ import { SharedStatements } from './statements.ts';
  */
 const AVERAGED = 64;
 /**
- * Longer intervals between two returns of a connection to the pool are clamped to this, because an idle period does not
- * predict the load that follows.
+ * The upper limit on one sample in the average interval at which clients return server connections. A longer interval
+ * means that the pool was idle, which says nothing about the load that follows.
  */
 const LONGEST_COUNTED_MS = 50;
 

@@ -9,7 +9,8 @@ import type { SharedStatements } from './statements.ts';
 export interface ServerSource extends PoolView {
   readonly statements: SharedStatements;
   /**
-   * Returns an idle connection. If there is none, returns undefined, and calls the client's `serve` or `refuse` later.
+   * Lends an idle server connection to the client. If none is idle, queues the client and returns undefined. The
+   * client's `serve` or `refuse` method is then called later.
    */
   acquire(client: Borrower): ServerConnection | undefined;
   release(server: ServerConnection): void;

@@ -1,7 +1,8 @@
 /**
- * The prepared statements that a server connection has. The pool describes every statement that it parses. A statement
- * is known to exist once its description has arrived. Before that, only the messages up to the same Sync can rely on
- * it, because Postgres skips them too if the Parse fails.
+ * Tracks which prepared statements exist on one server connection.
+ *
+ * The pool sends a Describe after every Parse, and the response confirms that the statement exists. Until then, only
+ * messages before the next Sync can safely use the statement. If the Parse fails, Postgres skips those messages too.
  */
 import { encodeClose, encodeDescribe } from './messages.ts';
 import type { Description } from './protocol/description.ts';
@@ -34,8 +35,8 @@ export interface Sender {
   /** True if all Syncs have their responses. */
   readonly areSyncsAnswered: boolean;
   /**
-   * Identifies the session settings that were in effect when Postgres parsed the statement to which it is now
-   * responding. Undefined if that statement cannot be shared with other clients.
+   * Identifies the session settings under which Postgres parsed the statement whose response is now arriving. Undefined
+   * if other clients must not reuse that statement.
    */
   readonly parsedUnder: string | undefined;
   send(bytes: Buffer, acknowledgement?: Acknowledgement): void;
@@ -46,13 +47,13 @@ export interface Parsed {
   /** The client's statement for which the Parse was sent. */
   owner: Prepared | undefined;
   /**
-   * When the Parse was sent, on the counter (`nextMoment`) that orders the parsing and describing of statements across
-   * all server connections.
+   * The logical time (`nextMoment`) at which the Parse message was sent. Logical times are comparable across all server
+   * connections.
    */
   sentAt: number;
   /**
-   * The number of Syncs that had been sent on the connection before the Parse. IN_DOUBT if the pool cannot rely on the
-   * backend having this statement.
+   * The number of Sync messages sent on the connection before this statement's Parse. It tells whether a Sync has been
+   * sent since. The value is IN_DOUBT if the statement might not exist on the backend.
    */
   syncCount: number;
   description: Description | undefined;
@@ -69,8 +70,8 @@ export class ServerStatements {
   }
 
   /**
-   * Forgets the prepared statements after DEALLOCATE ALL. A statement that Postgres has not described yet stays,
-   * because its Parse comes later in the pipeline.
+   * Forgets the prepared statements that DEALLOCATE ALL has removed. Statements whose Parse is still unconfirmed are
+   * retained, because Postgres will execute that Parse after the DEALLOCATE ALL.
    */
   clear(): void {
     for (const [statement, { description }] of this.#named)
@@ -78,8 +79,8 @@ export class ServerStatements {
   }
 
   /**
-   * Looks up the client's prepared statement `prepared` on this server connection. Returns undefined unless the next
-   * message can rely on the backend having parsed it.
+   * Returns this server connection's copy of a client's prepared statement. Returns undefined if the backend has no
+   * copy, or might have none when it executes the next message.
    */
   find(prepared: Prepared): Parsed | undefined {
     const parsed = prepared.isNamed ? this.#named.get(prepared.statement) : this.#unnamed;

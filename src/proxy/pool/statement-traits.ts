@@ -7,8 +7,8 @@ export interface StatementTraits {
   /** True if the text can end an open transaction block. */
   readonly endsTransaction: boolean;
   /**
-   * True if the SQL text obviously needs the primary, so that it need not be tried on a read replica first. For all
-   * other statements, the replica decides.
+   * True if the SQL text obviously writes, so that the pool can send it straight to the primary. Other statements are
+   * tried on the read replica first, which refuses those that need the primary.
    */
   readonly writes: boolean;
   /** True if the text contains a DEALLOCATE, so later messages may not find their statement. */
@@ -23,8 +23,8 @@ const KNOWN_TEXTS_MAX = 5_000;
 const KNOWN_TEXT_BYTES_MAX = 4_096;
 
 /**
- * Matches SQL strings, dollar quotes and comments. An unterminated block comment or dollar quote matches up to the end
- * of the text, as the group `open`. If it did not match, the scan would take quadratic time.
+ * Matches SQL strings, dollar quotes and comments. The group `open` matches an unterminated block comment or dollar
+ * quote, up to the end of the text. Without that group, scanning such a text would take quadratic time.
  */
 const QUOTED = /'(?:[^']|'')*'|\/\*[\s\S]*?\*\/|--[^\n\r]*|\$(\w*)\$[\s\S]*?\$\1\$|(?<open>(?:\/\*|\$\w*\$)[\s\S]*)/g;
 const ENDS_TRANSACTION = /^(?:commit|end|rollback|abort|prepare\s+transaction)\b/i;

@@ -10,8 +10,9 @@ import { type StatementTraits, traitsOf } from './statement-traits.ts';
 /** The process IDs that the pool gives its clients start here, above any real PID. */
 export const FIRST_PROCESS_ID = 0x40000000;
 /**
- * The pool's replacement for a prepared `SELECT pg_cancel_backend($1)`. It calls Postgres' function only for real
- * process IDs, because the pool itself cancels the IDs that it gave its clients (pool-commands.ts).
+ * The pool's replacement for a prepared `SELECT pg_cancel_backend($1)`. Pooled clients have made-up process IDs, which
+ * Postgres does not know, so the pool cancels their queries itself (pool-commands.ts). This statement therefore calls
+ * Postgres' function only for a real process ID.
  */
 export const CANCEL_BOUND =
   `SELECT CASE WHEN $1::int<${FIRST_PROCESS_ID} ` +
@@ -37,8 +38,8 @@ let count = 0;
 let moment = 0;
 
 /**
- * Returns the next value of a logical clock. The clock orders when prepared statements were parsed and described,
- * across all server connections.
+ * Returns the next value of a logical clock. The pool uses it to tell whether a statement was parsed on one server
+ * connection before or after it was described on another.
  */
 export function nextMoment(): number {
   return ++moment;
@@ -84,8 +85,8 @@ export class Prepared {
    */
   description: Description | undefined;
   /**
-   * The logical time (`nextMoment`) when Postgres returned the statement's parameter types and result columns. A copy
-   * of the statement that was parsed before this time may be based on an older schema.
+   * The logical time (`nextMoment`) at which Postgres described this statement. It is used to detect outdated copies on
+   * server connections: a copy that was parsed earlier may be based on an older schema.
    */
   describedAt = Infinity;
   /** True while one of the pool's own Describe messages is in progress. */
@@ -98,8 +99,9 @@ export class Prepared {
   }
 
   /**
-   * Records the prepared statement's parameter types and result columns. If `isShareable` is false, this client must
-   * parse the statement again before it may reuse a copy that another client has prepared.
+   * Records the statement's parameter types and result columns. `isShareable` is false if Postgres parsed the statement
+   * under unexpected session settings. The client then cannot use other clients' copies of the statement until it has
+   * been parsed again.
    */
   noteDescription(description: Description, isShareable: boolean): void {
     this.isDescribing = false;

@@ -1,6 +1,6 @@
 /**
- * The proxy's RPC client for one agent's gateway. The connection is opened on demand, and its loss means that the agent
- * is dead or unresponsive. An agent runs user code, so its responses are validated.
+ * The proxy's RPC client for one compute agent's gateway. It connects on demand, and treats a lost connection as a dead
+ * or unresponsive agent. It validates all responses, because the agent's host runs user code and is not trusted.
  */
 import type { Socket } from 'node:net';
 import { GATEWAY_PINGS, type Entered, type PoolSignals } from '../../api/gateway/gateway-protocol.ts';
@@ -16,16 +16,16 @@ import type { ComputeHandle } from '../session/compute-access.ts';
 const CALL_TIMEOUT_MS = 30_000;
 const ALONE: PoolSignals = { claimedDatabases: [], proxyCount: 1 };
 /**
- * How long a compute's signals to the connection pool (`PoolSignals`) stay cached if the pool does not read them. Also
- * the delay before a failed poll for them is retried.
+ * How long the `PoolSignals` received from a compute stay cached when the connection pool does not read them. Also the
+ * delay before a failed request for them is retried.
  */
 const SIGNALS_RETAINED_MS = 1000;
 
 interface Watched {
   signals: PoolSignals;
   /**
-   * A timer that removes the endpoint's cached `PoolSignals`, unless the pool reads them again first. It runs only
-   * while the gateway is not being polled for new signals.
+   * The timer that removes this cache entry if the connection pool stops reading it. It is not running while a request
+   * to the gateway for new signals is pending.
    */
   expiry: NodeJS.Timeout | undefined;
   isCalling: boolean;
@@ -106,7 +106,10 @@ export class GatewayClient {
     }
   }
 
-  /** Returns the endpoint's latest pool signals, and keeps one long-poll call waiting for the next change. */
+  /**
+   * Returns the cached `PoolSignals` of the endpoint's compute. Also starts a long poll of the gateway to update them,
+   * unless one is already pending.
+   */
   #poolSignals(endpointId: string): PoolSignals {
     const watched = this.#watched.get(endpointId) ?? { signals: ALONE, expiry: undefined, isCalling: false };
     this.#watched.set(endpointId, watched);

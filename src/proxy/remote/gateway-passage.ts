@@ -1,6 +1,6 @@
 /**
- * One connection from the proxy through an agent's gateway to a compute. It holds the gateway's ticket, and uses it to
- * open a tunnel or a spliced connection (api/gateway/gateway-protocol.ts).
+ * One client's connection from the proxy to a compute, through the gateway of the compute's agent. It presents a ticket
+ * from the gateway in order to open the connection (api/gateway/gateway-protocol.ts).
  */
 import { connect, type Socket } from 'node:net';
 import {
@@ -94,7 +94,8 @@ export class GatewayPassage implements Passage {
   }
 
   async #follow({ passwordTried, tls }: Handoff): Promise<void> {
-    // The timeout is doubled, because Postgres times the TLS handshake and the login separately.
+    // Wait for twice the startup timeout, because Postgres allows that timeout once for the TLS handshake and once more
+    // for the login.
     const options = { timeoutMs: 2 * STARTUP_TIMEOUT_MS };
     const outcome = await this.#parts.door.call<HandoffOutcome>('outcome', { ticketId: this.#ticketId }, options);
     passwordTried(outcome.kind === 'wrong-password');

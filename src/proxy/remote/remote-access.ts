@@ -16,8 +16,8 @@ import { GatewaySessions } from './sessions.ts';
 const UNREACHABLE_FOR_MS = 30_000;
 const RETRY_DELAY_MAX_MS = 250;
 /**
- * The timeout of a wake request. It is deliberately longer than any wake, because the control plane enforces its own
- * time limit.
+ * The timeout of the proxy's wake request to the control plane. It is longer than any wake, so that the control plane's
+ * own time limit always expires first.
  */
 const WAKE_TIMEOUT_MS = 600_000;
 const ROUTE_CHECK_MS = 100;
@@ -101,8 +101,8 @@ export class RemoteAccess implements ComputeAccess {
   }
 
   /**
-   * Waits for `work`, unless the endpoint's route changes first. An unresponsive host thus delays a client only until
-   * the control plane withdraws its route.
+   * Waits for `work`, but throws as soon as the endpoint is no longer routed to this agent. This keeps a client from
+   * waiting for an unresponsive host that the control plane has already given up on.
    */
   async #unlessMoved<T>({ endpointId, agent }: Destination, work: Promise<T>): Promise<T> {
     if (!this.#routes.isAt(endpointId, agent.name)) return work;
@@ -135,7 +135,8 @@ export class RemoteAccess implements ComputeAccess {
 }
 
 /**
- * Asks the control plane to wake the endpoint. Returns undefined if the link or the compute's agent was lost meanwhile.
+ * Asks the control plane to wake the endpoint. Returns undefined if the connection to the control plane, or the
+ * compute's agent, was lost during the wake.
  */
 async function wake(control: Peer, request: EndpointRequest, signal: AbortSignal): Promise<Destination | undefined> {
   try {

@@ -1,4 +1,7 @@
-/** The routes that the control plane has pushed. They follow the rules of control/endpoints/client-endpoint.ts. */
+/**
+ * The proxy's table of which agent runs each endpoint's compute. The control plane pushes its contents. Lookups choose
+ * a compute by the same rules as control/endpoints/client-endpoint.ts.
+ */
 import type { AgentContact, Destination, Route, RouteUpdate } from '../../api/gateway/routes.ts';
 import { type EndpointRequest, isEndpointAddress } from '../../api/wake.ts';
 
@@ -21,9 +24,11 @@ export class RouteTable {
   }
 
   /**
-   * Finds the compute for a request. Returns undefined if only the control plane can decide. `canWake` means that the
-   * control plane is reachable. If it is not, a load-balanced endpoint sends all its clients to the computes that are
-   * already awake.
+   * Finds a running compute for a client in the route table. Returns undefined if the control plane must be asked
+   * instead.
+   *
+   * `canWake` is false while the control plane is unreachable. A load-balanced endpoint then sends all its clients to
+   * the computes that are already awake.
    */
   find(request: EndpointRequest, canWake: boolean): Destination | undefined {
     if (request.at !== undefined || isEndpointAddress(request.serverAddress)) return undefined;

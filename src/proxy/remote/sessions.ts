@@ -1,4 +1,7 @@
-/** The proxy's open connections to gateways, so that it can cut them and find the compute for a cancel request. */
+/**
+ * Tracks the proxy's open connections to gateways. The proxy uses this to close the sessions of a replaced compute, and
+ * to find the compute for a cancel request.
+ */
 import type { ComputeHandle } from '../session/compute-access.ts';
 import type { GatewayClient } from './gateway-client.ts';
 
@@ -45,8 +48,8 @@ export class GatewaySessions {
   }
 
   /**
-   * Closes the endpoint's sessions on all agents except the given one. A compute on any other agent has been replaced,
-   * even if it does not know that yet.
+   * Closes the sessions that are still connected to an old compute of the endpoint, after the endpoint has moved to
+   * `agent`. The old compute may still be running, unaware that it has been replaced.
    */
   cutOthers(endpointId: string, agent: string): void {
     for (const { door: gateway, cut } of this.#sessions.get(endpointId)?.keys() ?? [])

@@ -1,6 +1,6 @@
 /**
- * Encodes the messages that tell a shard's shim which data a statement's functions and triggers may use
- * (compute/shim/sessions/shard-guard.c). If no such message is sent, they may use all data on the shard.
+ * Encodes the messages that restrict which of a shard's data a statement's functions and triggers can access. The shim
+ * enforces the restriction (compute/shim/sessions/shard-guard.c). Without such a message, access is unrestricted.
  */
 import { BUCKET_COUNT, bucketOf } from '../../sharding/buckets.ts';
 import type { Verdict } from '../../sharding/route.ts';

@@ -1,6 +1,6 @@
 /**
- * The router's work on large inputs runs in one thread, so that it does not delay the proxy's other clients. A client
- * has one job at a time. The thread ends when it is idle, which returns the parser's memory.
+ * A background thread for the router's work on large inputs, which would otherwise delay the proxy's other clients.
+ * Each client runs at most one job at a time. The thread exits when it is idle, to free the SQL parser's memory.
  */
 import { join } from 'node:path';
 import { Worker } from 'node:worker_threads';

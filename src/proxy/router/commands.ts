@@ -117,8 +117,8 @@ export class Commands {
   }
 
   /**
-   * Chooses the statement's shard synchronously in the common case. Returns false if the asynchronous `decide` is
-   * needed.
+   * The fast path for routing a statement, which reuses a cached routing decision. Returns false if that is not
+   * possible. The caller must then use the slower, asynchronous `decide`.
    */
   decideQuickly(command: Command): boolean {
     const { schema, bound, text } = command;
@@ -142,7 +142,10 @@ export class Commands {
     }
   }
 
-  /** Routes the command. Throws Rejection only if the command is unsupported under the current schema. */
+  /**
+   * Decides which shards run the statement. Before it throws a Rejection, it checks that the router's cached schema is
+   * current, and otherwise plans the statement again.
+   */
   async decide(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
     for (let isCurrent = false; ; isCurrent = true) {
@@ -158,9 +161,9 @@ export class Commands {
   }
 
   /**
-   * Routes a statement in an aborted transaction. Postgres then executes only statements that end the transaction, so
-   * the others need no routing. SQL that the router cannot analyze is rejected, because it could end the transaction
-   * without the router noticing.
+   * Routes a statement while the client's transaction is aborted. Only statements that end the transaction need a
+   * route, because Postgres refuses all others. Rejects SQL that the router cannot analyze, because it could end the
+   * transaction unnoticed.
    */
   async decideInFailure(command: Command): Promise<void> {
     if (!this.#isPlain) this.#checkEncoding(command.text);
@@ -261,20 +264,23 @@ export class Commands {
     }
   }
 
-  /** Plans the command as a scatter read. Throws `error` if it cannot be one. */
+  /**
+   * Tries to plan a statement as a scatter read, after planning it for a single shard has failed with `error`. Rethrows
+   * `error` if a scatter read is not an option.
+   */
   async #asScatter(command: Command, error: unknown, exempt?: readonly string[]): Promise<Route> {
     const mayScatter = error instanceof Rejection && (error.code === 'ST-S001' || error.code === 'ST-S002');
     if (!mayScatter || !(await this.settings()).scatter) throw error;
     return this.#verdict(command, true, exempt).catch((other: unknown) => {
-      // If a scatter read was rejected because the statement is not a SELECT, report the original error about its shard
-      // key instead. That error is more useful.
+      // If the statement is not a SELECT, report why it cannot run on a single shard. That is more useful than saying
+      // that it cannot be a scatter read.
       throw other instanceof Rejection && other.message.includes('other than SELECT') ? error : other;
     });
   }
 
   /**
-   * Plans a rejected statement again, this time ignoring the row security policies from which the session's role is
-   * exempt. This helps dumps and reporting queries, which read without a shard key.
+   * Plans a rejected statement again, and ignores the row security policies that do not apply to the session's role.
+   * Such policies could otherwise cause the rejection of dumps and reporting queries, which read without a shard key.
    */
   async #withoutPolicies(command: Command, error: unknown): Promise<Route> {
     const mayHelp =
@@ -305,8 +311,8 @@ export class Commands {
   }
 
   /**
-   * Returns the parameter types of the statement. If the type of a shard key parameter is neither declared by the
-   * client nor cached, asks Postgres to describe the statement.
+   * Returns the statement's parameter types, which are needed to decode its shard key. Asks Postgres for them only if
+   * the client has not declared the key's type and the router has not cached it.
    */
   async #types(
     { bound, schema }: Command,

@@ -1,4 +1,4 @@
-/** The errors that fail a client's statement, and leave its session intact. */
+/** Errors that the router can raise while it runs a client's statement, and their encoding for the client. */
 import { StrataError } from '../../base/errors.ts';
 import { cstring, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
 import { GRAMMAR_MAJOR } from '../../sharding/parse.ts';
@@ -35,8 +35,8 @@ export class LinkLost extends SessionError {
 }
 
 /**
- * Rethrows `error`. If it reports a lost shard connection that the client's session can survive, first marks it as safe
- * to retry (`isUntouched`). The router then repeats the request on another connection.
+ * Marks a lost shard connection as safe to retry, and rethrows `error`. The router then repeats the request on another
+ * connection. Other errors are rethrown unchanged, and so is a loss that has also destroyed the client's session state.
  */
 export function asUntouched(error: unknown): never {
   if (error instanceof LinkLost) error.isUntouched = !error.isFinal;

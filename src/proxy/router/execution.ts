@@ -70,8 +70,8 @@ export class Execution implements Session {
   }
 
   /**
-   * The message that tells the shard's shim which data the running statement's functions and triggers may use. It is
-   * also sent for COMMIT, SET CONSTRAINTS and FETCH, because these can run deferred triggers or functions on behalf of
+   * The message that restricts which data the running statement's functions and triggers can access on a shard. COMMIT,
+   * SET CONSTRAINTS and FETCH need a restriction too, because they can run the deferred triggers or functions of
    * earlier statements.
    */
   get access(): Buffer | undefined {
@@ -159,7 +159,10 @@ export class Execution implements Session {
     await this.#end('rollback', undefined);
   }
 
-  /** Runs a command that needs no transaction. Returns undefined if it needs one. */
+  /**
+   * Runs a client's statement without starting a transaction block on any shard. Returns undefined, and runs nothing,
+   * if the statement needs such a block.
+   */
   #runWithoutTransaction(step: Step, command: Command): Promise<void> | undefined {
     const { verdict, key } = command;
     const shards = this.#shards;
@@ -184,8 +187,8 @@ export class Execution implements Session {
       return false;
     if (closesAll(verdict)) return endsBatch && this.#portals.cursorLinks.size === 0;
     if (endsBatch || query !== undefined) return endsBatch;
-    // VACUUM, DISCARD and similar statements need no transaction block from the router, even though the client has not
-    // sent a Sync yet. Postgres commits such a statement immediately if it is the first one since the previous Sync.
+    // The client has not sent a Sync yet, so the router would normally open a transaction block. VACUUM, DISCARD and
+    // similar statements need none: Postgres commits them immediately if they come first after a Sync.
     return verdict.route === 'all' ? verdict.isSeparate : verdict.route === 'session' && verdict.action === 'discard';
   }
 
@@ -195,8 +198,8 @@ export class Execution implements Session {
   }
 
   /**
-   * Runs a single statement on one shard. It takes one round trip, unless the shard reports that it does not serve the
-   * statement's buckets.
+   * Runs a single statement on one shard, normally in one round trip. If the shard reports that it no longer serves the
+   * statement's buckets, the statement is routed and sent again.
    */
   async #runAlone(step: Step, find: (layout: Shards['database']['layout']) => Place, isRead = false): Promise<void> {
     const shards = this.#shards;
@@ -222,7 +225,10 @@ export class Execution implements Session {
     });
   }
 
-  /** Handles BEGIN. The router responds itself where it can, because the shard is not known yet. */
+  /**
+   * Handles a client's BEGIN. Where possible, the router responds without contacting a shard, because it does not know
+   * yet which shard the transaction will use.
+   */
   async #begin(step: Step, { text }: Command): Promise<void> {
     const transaction = new Transaction(this.#shards);
     const query = encodeMessage('Q', text, '\0');
@@ -245,8 +251,8 @@ export class Execution implements Session {
   }
 
   /**
-   * Runs VACUUM or a CONCURRENTLY statement on each shard separately. The home shard goes last, so its catalog shows
-   * only what all shards have.
+   * Runs VACUUM or a CONCURRENTLY statement on each shard, in separate transactions. The home shard goes last, because
+   * clients read its catalog. A change thus appears there only once all other shards have it.
    */
   async #runSeparately(step: Step, command: Command, { needsClean, changesSchema }: AllShardsPlan): Promise<void> {
     if (needsClean) await this.#inOwnTransaction((global) => global.clean());
@@ -287,8 +293,8 @@ export class Execution implements Session {
       if (verdict.route === 'all' ? verdict.needsClean : verdict.route === 'reference' && verdict.deletes)
         await global.clean();
     }
-    // If the schema has changed since the statement was planned, plan it again. The shards would not detect an outdated
-    // plan, because they verify only the schema version that the router sent when the transaction began.
+    // Plan the statement again if the schema has changed since it was planned. The shards cannot catch such an outdated
+    // plan, because they check only the schema version that the router sent at the start of the transaction.
     if (schema.id !== this.schema.id) {
       await this.commands.decide(command);
       return this.#place(transaction, step, command);
@@ -311,9 +317,11 @@ export class Execution implements Session {
   }
 
   /**
-   * Extends the transaction to all shards. Throws a Rejection unless the session has enabled multi-shard transactions.
-   * A transaction with two different shard keys counts as multi-shard even if both keys are on one shard, so that
-   * moving buckets cannot change whether it is accepted.
+   * Extends the transaction to all shards, for example when it uses a second shard key. Throws a Rejection unless the
+   * session has enabled multi-shard transactions.
+   *
+   * This applies even if both keys are on the same shard. Otherwise, moving buckets between shards could make a working
+   * transaction fail.
    */
   async #allowSeveral(transaction: Transaction, reason: string): Promise<void> {
     if (this.#global !== undefined) return;
@@ -341,8 +349,8 @@ export class Execution implements Session {
     } else {
       await link.forward(step.messages, this.#out);
     }
-    // Run an empty SELECT after COPY, so that the shim checks that the router planned with the current schema version.
-    // The shim does that check only in Postgres' executor, which COPY does not use.
+    // Make the shard verify that the COPY was planned with the current schema version. The shim checks that only in
+    // Postgres' executor, which COPY bypasses, so run an empty SELECT after the COPY.
     if ('copiesTable' in verdict && transaction.schema === undefined) await run(link, CHECK_SCHEMA);
     if (verdict.route === 'reference') await this.#global!.copyReferences();
     if (verdict.route === 'all') {
@@ -472,7 +480,10 @@ function rowLimitOf({ execute }: Step): number {
   return execute?.readInt32BE(execute.length - 4) ?? 0;
 }
 
-/** Copies the command's bytes, so that they do not keep the client's large receive buffers alive. */
+/**
+ * Returns a copy of the client's statement that the router can store, and repeat on other shards. The bytes are copied,
+ * so that they do not keep the client's large receive buffers in memory.
+ */
 function repeatable({ text, bound }: Command): OwnStatement {
   if (bound === undefined) return ownStatement(text);
   return { definition: Buffer.from(bound.definition), parameters: parametersOf(Buffer.from(bound.bind)) };

@@ -35,8 +35,8 @@ export class GlobalTransaction {
   readonly #transaction: Transaction;
   #lock: 'none' | 'shared' | 'exclusive' = 'none';
   /**
-   * Whether the transaction has ever taken the all-shard lock in exclusive mode, and (next field) whether it has
-   * changed the schema. A rollback to a savepoint resets neither.
+   * True if the transaction has ever taken the lock on all shards in exclusive mode. `#hasChangedSchema` is true if it
+   * has ever changed the schema. ROLLBACK TO SAVEPOINT resets neither flag.
    */
   #wasExclusive = false;
   #hasChangedSchema = false;
@@ -52,8 +52,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Starts the transaction on all shards, and takes the global lock, which prevents schema changes, on each.
-   * Afterwards, the transaction has the current schema.
+   * Starts the transaction on all shards, and takes a lock on each that keeps other transactions from changing the
+   * schema. Also loads the current schema for this transaction.
    */
   async lock(isExclusive: boolean): Promise<void> {
     if (this.#lock === 'exclusive' || (this.#lock === 'shared' && !isExclusive)) return;
@@ -70,8 +70,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Takes the lock for all-shard transactions again after ROLLBACK TO SAVEPOINT, which may have released it and
-   * restored an earlier schema.
+   * Takes the schema lock on all shards again after ROLLBACK TO SAVEPOINT. The rollback may have released the lock, and
+   * may have undone a schema change.
    */
   async relock(): Promise<void> {
     this.#lock = 'none';
@@ -96,8 +96,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Makes the copies of reference tables equal again, by copying the home shard's values to the other shards. This is
-   * needed after DDL has made each shard compute a column of its own copy.
+   * Makes the copies of reference tables equal again, by copying the home shard's values to the other shards. The
+   * copies can differ after DDL that fills a column, because each shard computes the values separately.
    */
   async equalizeReferences(): Promise<void> {
     const tables = await this.#differingReferences();
@@ -181,8 +181,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Returns the reference tables whose checksums differ between shards. A shard that still has the previous release's
-   * functions returns no checksums, and is skipped.
+   * Returns the reference tables whose checksums differ between shards. Skips shards that have not been upgraded from
+   * the previous Strata release, because their SQL functions return no checksums.
    */
   async #differingReferences(): Promise<string[]> {
     if (this.others.length === 0) return [];

@@ -12,7 +12,10 @@ export class HeldPortal {
     this.#rows = Buffer.concat(pieces);
   }
 
-  /** Like Postgres, this suspends the portal whenever it reaches the row limit, even if no row is left. */
+  /**
+   * Sends up to `limit` buffered rows to the client, or all of them if `limit` is 0. Like Postgres, it reports
+   * PortalSuspended whenever it reaches the limit, even if no rows remain.
+   */
   execute(limit: number, out: Responses): void {
     let [count, end] = [0, 0];
     for (; end < this.#rows.length && (limit <= 0 || count < limit); count++)

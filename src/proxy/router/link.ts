@@ -35,8 +35,8 @@ export interface LinkOwner {
   /** Called when a server connection to a shard is lost while no request is pending on it. */
   lost(error: LinkLost): void;
   /**
-   * Called when the shard has a different schema than the router assumed. Resolves to whether the running statement may
-   * continue.
+   * Called when a shard reports that its schema differs from the one that the router planned with. Resolves to true if
+   * the running statement is still routed correctly, and so can continue.
    */
   schemaChanged(link: Link): Promise<boolean>;
 }
@@ -48,7 +48,10 @@ export interface LinkOwner {
 export interface Entry extends BucketRange {
   /** The ID of the schema version that the shard must have, or 0 to skip the check. */
   readonly schemaId: number;
-  /** True for a single read-only statement, which may run while its bucket is moving to another shard. */
+  /**
+   * True if the transaction is a single read-only statement. A shard accepts such a statement even while the
+   * statement's bucket is being moved to another shard.
+   */
   readonly isRead?: boolean;
 }
 
@@ -147,7 +150,10 @@ export class Link implements Borrower, Served {
     this.#source!.release(server);
   }
 
-  /** Discards this shard's session state after DISCARD ALL has run on another shard. */
+  /**
+   * Discards the client's session state on this shard. Used after the client's DISCARD ALL has run on a different
+   * shard.
+   */
   discard(): void {
     this.close();
     this.left.update(NEW_SESSION);
@@ -181,8 +187,10 @@ export class Link implements Borrower, Served {
   }
 
   /**
-   * Runs a group of client messages on the shard. If `ahead` is given, the shard first checks the buckets and the
-   * schema version in it. Returns false if the shard rejects them. Throws ShardError if Postgres reports an error.
+   * Runs a group of client messages on the shard. Throws ShardError if Postgres reports an error.
+   *
+   * If `ahead` is given, the shard first checks that it has the buckets and the schema version in `ahead`. If that
+   * check fails, the messages are not executed, and the result is false.
    */
   async forward(messages: readonly Buffer[], sink: Sink, ahead?: Entry): Promise<boolean> {
     const { statements } = this.#owner;
@@ -223,7 +231,10 @@ export class Link implements Borrower, Served {
     return server;
   }
 
-  /** Waits for all responses. Returns false if the shard has rejected the messages. */
+  /**
+   * Waits for all of the shard's responses to the current request. Returns false if the shard's shim refused the
+   * transaction, so that the request was not executed.
+   */
   async finish(): Promise<boolean> {
     const server = this.#required();
     server.flush();
@@ -314,8 +325,8 @@ export class Link implements Borrower, Served {
         if (server === this.server && this.#error === undefined)
           this.#answer(encodeForShim(kind, Buffer.of(Number(mayContinue))));
       };
-      // Forget which schema version the shard has accepted, so that the router asks it again to accept the transaction.
-      // The shim repeats its schema check only on such a request (`enter`).
+      // Make the router ask this shard to accept the transaction again (`enter`), by forgetting the schema version that
+      // it accepted. Only such a request makes the shim repeat its schema check.
       this.entry &&= { ...this.entry, schemaId: -1 };
       this.#owner.schemaChanged(this).then(answer, () => answer(false));
       return;
@@ -324,8 +335,8 @@ export class Link implements Borrower, Served {
     // messages are unanswered, the shim has rejected those messages, and the router sends them again.
     if (kind !== REPORT.entered && kind !== REPORT.clock) return;
     this.#reply = Buffer.from(payload);
-    // If the shim has rejected the transaction, it discards the client messages that the router sent without waiting
-    // for its reply. Stop expecting responses to those messages.
+    // The router may have sent client messages without waiting for the shim to accept the transaction. If the shim has
+    // refused it, the shim discards those messages, so stop expecting responses to them.
     if (server?.isQuiet === false) server.takeBack(encodeForShim(REPORT.resume));
   }
 

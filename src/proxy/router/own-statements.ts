@@ -14,10 +14,13 @@ import type { Link, Sink } from './link.ts';
 import type { Parameters } from './parameters.ts';
 
 export interface OwnStatement {
-  /** The statement as in a Parse message after the name: the text, a zero byte and the parameter types. */
+  /** The statement, encoded like the end of a Parse message: the SQL text, a zero byte and the parameter types. */
   readonly definition: Buffer;
   readonly parameters?: Parameters | undefined;
-  /** If true, the statement may call `strata_shards.call`, or finish a prepared transaction. */
+  /**
+   * If true, the shim permits this statement to call `strata_shards.call`, or to commit or roll back a prepared
+   * transaction.
+   */
   readonly isPrivileged?: boolean;
 }
 
@@ -41,8 +44,8 @@ export function ownStatement(text: string | Uint8Array, types: Buffer = NO_TYPES
 }
 
 /**
- * Runs one of the router's own statements on a shard. Throws ShardError. The result receiver gets only the responses to
- * the Execute message.
+ * Runs a statement that the router itself has issued on a shard. `sink` gets only the responses to its Execute message,
+ * such as the result rows. Throws ShardError if Postgres reports an error.
  */
 export async function run(link: Link, statement: OwnStatement, sink?: Sink): Promise<void> {
   const { encoded, resultFormats } = statement.parameters ?? NO_PARAMETERS;
@@ -70,7 +73,10 @@ export async function describe(link: Link, { definition }: OwnStatement): Promis
   return description!;
 }
 
-/** Calls the function through which the router maintains a shard (sharding/database/global-transactions.ts). */
+/**
+ * Runs a maintenance action on a shard, through the SQL function `strata_shards.call`
+ * (sharding/database/global-transactions.ts).
+ */
 export async function call<Result>(link: Link, action: string, argument: object = {}): Promise<Result> {
   return JSON.parse(
     (await callWithJson(link, Buffer.from(JSON.stringify({ action, ...argument })))).toString(),
@@ -101,7 +107,10 @@ export async function onEach<Result>(links: readonly Link[], work: (link: Link) 
   });
 }
 
-/** Collects the rows of one response from a shard. Collectors that share `budget` have a common memory limit. */
+/**
+ * Buffers the rows of one response from a shard. Instances that are given the same `budget` object share one memory
+ * limit.
+ */
 export class HeldRows implements Sink {
   readonly #pieces: Uint8Array<ArrayBuffer>[] = [];
   readonly #budget: { bytes: number };

@@ -8,8 +8,8 @@ const HEADER_BYTES = 5;
 const NUMERIC = 1700;
 const UNKNOWN = 705;
 /**
- * The parameter types that match each key type. With any other type, Postgres would convert the value or the column
- * before comparing them.
+ * For each shard key type, the OIDs of the parameter types that Postgres compares with such a key directly. With any
+ * other parameter type, Postgres would first convert the value or the column.
  */
 const TYPE_OIDS: Readonly<Record<KeyType, readonly number[]>> = {
   integer: [20, 21, 23],

@@ -28,8 +28,9 @@ export class Portals {
   }
 
   /**
-   * Finds an existing cursor or portal with the name that the client is now binding or declaring, and returns its
-   * shard. The router's record may be stale, so the cursor may already be closed.
+   * Detects a name clash for the portal or cursor that the client is creating. Returns the name, and the shard that
+   * already has a portal or cursor of that name. The router's records can be stale, so that older cursor may already be
+   * closed.
    */
   namesake({ bind, portal }: Step, verdict: Route): { readonly name: string; readonly link: Link } | undefined {
     for (const name of [bind && portal, 'declares' in verdict ? verdict.declares : undefined]) {
@@ -60,8 +61,9 @@ export class Portals {
   }
 
   /**
-   * Forgets the portals and cursors that end with the transaction. Only cursors WITH HOLD survive. They pin their
-   * server connection, so the cursors on pinned connections are retained.
+   * Forgets the portals and cursors that Postgres closes at the end of a transaction. Cursors on a pinned server
+   * connection are still remembered. They could be cursors WITH HOLD, which outlive the transaction and pin their
+   * connection.
    */
   endTransaction(): void {
     this.#portals.clear();

@@ -6,7 +6,10 @@ import { encodeParameterStatus, FROM_SERVER, READY } from '../pool/messages.ts';
 import { Outgoing } from '../pool/outgoing.ts';
 import type { Link, Sink } from './link.ts';
 
-/** A client that gets more notification bytes than this during one statement is disconnected. */
+/**
+ * The limit on the notifications that the router buffers for a client during one statement. Beyond it, the client is
+ * disconnected.
+ */
 const UNSOLICITED_BYTES_MAX = 16 * 1024 * 1024;
 const READY_STATES = { idle: READY, open: encodeMessage('Z', 'T'), failed: encodeMessage('Z', 'E') } as const;
 

@@ -24,7 +24,10 @@ import { ClientInput, newStep, type Step } from './steps.ts';
 
 /** The router yields to other clients after handling this many consecutive requests of one client without waiting. */
 const TURN_STEPS = 64;
-/** Longer messages are not inspected for pool or router commands. */
+/**
+ * Only messages up to this length are checked for commands that the pool or the router handles itself, such as `SHOW
+ * strata.route`.
+ */
 const OWN_COMMAND_BYTES_MAX = 56;
 const OWN_COMMAND = /strata\.|pg_cancel_backend/i;
 const SHOW_ROUTE = /^\s*show\s+strata\.route\s*(?:;\s*)?$/i;
@@ -43,7 +46,10 @@ export class RoutedClient implements LinkOwner {
   /** After an error, Postgres ignores the messages up to the next Sync. */
   #isSkipping = false;
   #lost: LinkLost | undefined;
-  /** For a Query with several statements: the running statement, and the number of characters before it. */
+  /**
+   * Set while the router runs a multi-statement Query. It has the running statement's text, and that statement's
+   * character offset in the Query.
+   */
   #part: { readonly text: Buffer; readonly offset: number } | undefined;
 
   constructor(stream: Connection, processId: number, session: RoutedSession, database: ShardedDatabase, log: Logger) {
@@ -171,8 +177,8 @@ export class RoutedClient implements LinkOwner {
   }
 
   /**
-   * The statements of a multi-statement Query share an implicit transaction, and each is planned after the one before
-   * it has run.
+   * Runs the statements of a multi-statement Query in one implicit transaction. Each statement is planned only after
+   * the previous one has run.
    */
   async #runSeveral({ text: whole }: Command, ranges: readonly (readonly [number, number])[]): Promise<void> {
     let [counted, offset] = [0, 0];
@@ -189,8 +195,8 @@ export class RoutedClient implements LinkOwner {
   }
 
   /**
-   * Rewrites queries for values that only the pool or the router knows, such as `SHOW strata.route`. Each is replaced
-   * by a query with which Postgres returns that value.
+   * Handles queries for values that Postgres does not know, such as `SHOW strata.route`. The pool or the router
+   * supplies the value, and replaces the query with one that makes Postgres return it.
    */
   #translate(step: Step): void {
     for (const [index, message] of step.messages.entries()) {

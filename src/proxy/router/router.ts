@@ -30,7 +30,8 @@ export class Router {
     this.#databases.set(session.endpointId, database);
     await Promise.all([loadParser(), database.load(session.wakeHome)]);
     return (stream, processId) => {
-      // Lift the listener limit, because each shard's pool adds its own listener to the client's stream.
+      // Avoid Node's warning about too many event listeners. The connection pool of each shard adds a listener to the
+      // client's stream.
       if (stream instanceof EventEmitter) stream.setMaxListeners(0);
       const client = new RoutedClient(stream, processId, session, database, this.#log);
       database.clientCount++;

@@ -32,8 +32,8 @@ export class RoutingSchema {
    */
   readonly parameterTypes = new Cache<readonly number[]>();
   /**
-   * Cached routing information for statements that clients parse again for each execution, keyed by their text and
-   * parameter types.
+   * Caches routing decisions for statements that clients parse anew for every execution. The key is the statement's
+   * text and parameter types.
    */
   readonly parsed = new Cache<Judged>();
   readonly #verdicts = new Cache<Verdict>();

@@ -57,8 +57,8 @@ export async function runScatter(
 }
 
 /**
- * Rejects a scatter read if the table's row security policies apply to the current role. Policies normally do not apply
- * to the table's owner, so the owner can still dump the table.
+ * Rejects a scatter read of a table with a row security policy that is unsafe across shards, but only if that policy
+ * applies to the current role. The table's owner is normally exempt, and so can still dump the table.
  */
 async function rejectRowSecurity(home: Link, table: string): Promise<void> {
   const rows = new HeldRows();
@@ -69,7 +69,10 @@ async function rejectRowSecurity(home: Link, table: string): Promise<void> {
   );
 }
 
-/** Reads the shards' rows, and returns the query that combines them. */
+/**
+ * Collects the partial rows of a scatter read from all shards. Returns the query that computes the final result from
+ * them.
+ */
 async function gather(
   plan: ScatterPlan,
   places: readonly Place[],
@@ -77,8 +80,8 @@ async function gather(
 ): Promise<OwnStatement> {
   const home = places[0]!.link;
   const { resultOids } = await describe(home, statement(shardQuery(plan, places[0]!))).catch((error: unknown) => {
-    // The router rewrites `avg` as `sum` and `count`. The client's own statement is valid, so an undefined-function
-    // error means that the type has no `sum`.
+    // Reject `avg` of a type that has no `sum` aggregate, because the router computes `avg` from `sum` and `count`. The
+    // client's statement is known to be valid, so nothing else can cause an undefined-function error here.
     const lacksSum = error instanceof ShardError && error.response.includes(UNDEFINED_FUNCTION);
     throw lacksSum ? notScatterable('avg of a type of an extension') : error;
   });
@@ -113,7 +116,8 @@ class Result implements Sink {
   readonly #hasHeader: boolean;
   #hasBegun = false;
   /**
-   * The bytes of a repeated COPY header line that remain to be skipped. Undefined until its CopyData message begins.
+   * Every shard sends a COPY header line, but the client must get only the first. This is the number of bytes of a
+   * duplicate header that remain to be dropped. Undefined while the duplicate is expected but has not begun to arrive.
    */
   #skippedBytes: number | undefined = 0;
 

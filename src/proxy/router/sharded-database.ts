@@ -1,6 +1,6 @@
 /**
- * A proxy's cached layout and schema of one sharded database. The caches may be stale, because the shards check every
- * transaction against their own state (compute/shim/sessions/shard.c).
+ * A proxy's cached layout and schema of one sharded database. A stale cache is harmless, because each shard checks
+ * every transaction against its own layout and schema (compute/shim/sessions/shard.c).
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
@@ -21,16 +21,16 @@ export type WakeHome = () => Promise<ComputeHandle>;
 
 const POLL_MS = 3;
 /**
- * While a bucket is moving between shards, a waiting client's statement is retried on the old shard after this delay,
- * because the move may have been abandoned.
+ * How long a statement whose bucket is being moved waits for the new layout. After this time, it is retried on the old
+ * shard, in case the move was abandoned.
  */
 const RETRY_MS = 30;
 const UNSETTLED_MS = 1000;
 
 interface ShardSchema {
   /**
-   * The ID of the schema version with which the router was planning when it read this shard's schema. This cache entry
-   * is stale once the router plans with another version.
+   * The ID of the router's schema version at the time when this entry was cached. The entry is stale once the router
+   * has switched to another version.
    */
   readonly askedFor: number;
   readonly schema: RoutingSchema;
@@ -50,8 +50,9 @@ export class ShardedDatabase {
   readonly #shards = new Map<string, ShardSchema>();
 
   /**
-   * False for a short time after buckets have moved between shards, or after a shard has reported that it does not
-   * serve a transaction's buckets. During that time, a shard may be about to stop.
+   * True if the layout has been stable recently. It is false for a short time after buckets have moved, or after a
+   * shard has refused a transaction's buckets. While it is false, the router must expect that a shard is removed and
+   * stops.
    */
   get isSettled(): boolean {
     if (this.#settledAtMs !== 0 && performance.now() > this.#settledAtMs) this.#settledAtMs = 0;
@@ -83,8 +84,8 @@ export class ShardedDatabase {
   }
 
   /**
-   * Returns the shard's cached schema, if the router has not changed to another schema version since reading it.
-   * Otherwise returns undefined, and the shard must be queried.
+   * Returns the cached schema of one shard. Returns undefined if the shard must be queried, because its schema is not
+   * cached or was cached under an earlier schema version of the router.
    */
   known(compute: ComputeHandle): ShardSchema | undefined {
     const known = this.#shards.get(compute.endpointId);

@@ -33,7 +33,10 @@ export class Shards {
   /** True if the client has canceled its running request. */
   isCanceled = false;
   hasLeft = false;
-  /** Cancel requests are ignored during a two-phase commit, and while a failure is handled. */
+  /**
+   * True while the client's cancel requests must be ignored: during a two-phase commit, and while the router handles a
+   * failed statement.
+   */
   ignoresCancel = false;
   readonly #session: RoutedSession;
   readonly #stream: Connection;
@@ -80,8 +83,8 @@ export class Shards {
   }
 
   /**
-   * Acquires a server connection for `link`, with the session's settings. Except on the home shard, the connection is
-   * also set up to translate the shard's OIDs to those that clients know.
+   * Borrows a server connection to a shard, and gives it the client's session settings. On shards other than the home
+   * shard, also makes the connection translate OIDs to the home shard's, which are the ones that clients see.
    */
   async acquire(link: Link): Promise<void> {
     this.throwIfCanceled();
@@ -99,16 +102,16 @@ export class Shards {
   }
 
   /**
-   * Throws if the client has canceled its statement. This check is needed because a cancel request reaches no shard
-   * while none is executing anything.
+   * Throws if the client has canceled its statement. The router must check this itself, because Postgres cannot cancel
+   * a statement that has not been sent to a shard yet.
    */
   throwIfCanceled(): void {
     if (this.isCanceled && !this.ignoresCancel) throw CANCELED;
   }
 
   /**
-   * Copies the session settings from this shard, where a transaction has just ended, so that the client's later
-   * transactions use them on any shard.
+   * Takes the client's current session settings from the shard on which its transaction has just ended. Later
+   * transactions get these settings, whichever shard they run on.
    */
   adopt(link: Link): void {
     this.state = link.left.state;

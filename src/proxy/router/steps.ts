@@ -10,7 +10,10 @@ import { COPY_MESSAGES, FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
 export interface Step {
   /** The client messages that go to one shard together, without Sync and Flush. */
   readonly messages: Buffer[];
-  /** Set if this group of client messages is a single Query or FunctionCall. */
+  /**
+   * The Query or FunctionCall message, if the group consists of one. Undefined for a group of extended protocol
+   * messages.
+   */
   query: Buffer | undefined;
   portal: string | undefined;
   bind: Buffer | undefined;

@@ -18,8 +18,8 @@ const BEGIN = encodeQuery('BEGIN');
 const COMMIT = encodeQuery('COMMIT');
 const ROLLBACK = encodeQuery('ROLLBACK');
 /**
- * A message that always fails, and so aborts the transaction. Its statement name explains the error in the Postgres
- * log.
+ * A message that the router sends to a shard in order to abort the transaction there. It describes a nonexistent
+ * statement, and so always fails. The statement's name is an explanation for readers of the Postgres log.
  */
 const FAIL = encodeDescribe('strata: the statement has failed in the router or on another shard');
 const REPEATED_BYTES_MAX = 1024 * 1024;
@@ -39,14 +39,14 @@ export class Transaction {
   schema: RoutingSchema | undefined;
   readonly #shards: Shards;
   /**
-   * The BEGIN statement that each shard runs when the transaction first needs it. Undefined for maintenance commands,
-   * for which each shard runs its own transactions.
+   * The BEGIN statement to send to a shard when it joins the transaction. Undefined for maintenance commands such as
+   * VACUUM, which cannot run in a transaction block.
    */
   #begin: Buffer | undefined;
   readonly #members = new Set<Link>();
   /**
-   * The shards that must stay in the transaction, because they hold state that it needs. The transaction can release
-   * its other shards, because they have run only statements that can be repeated on any shard.
+   * The shards on which the transaction has state that it cannot give up. Any other shard has run only statements that
+   * can be repeated elsewhere, so the router can release it before the transaction ends.
    */
   readonly #needed = new Set<Link>();
   #repeated: OwnStatement[] | undefined = [];
@@ -89,8 +89,8 @@ export class Transaction {
   }
 
   /**
-   * Adds a shard to the transaction, for a statement that uses no sharded rows. `schemaId` is the schema version under
-   * which the statement was planned.
+   * Makes a shard join the transaction without asking it for any buckets. This suffices for a statement that uses no
+   * rows of sharded tables. `schemaId` is the schema version under which the statement was planned.
    */
   join(link: Link, schemaId = this.#shards.database.schema.id): Promise<Link> {
     return this.#shards.whenAdmitted(async () =>
@@ -121,7 +121,10 @@ export class Transaction {
     });
   }
 
-  /** Repeats a statement that `link` has run on the transaction's other shards, including those that join later. */
+  /**
+   * Runs a statement on the transaction's other shards, after it has run on the shard `link`. Also stores it, so that
+   * it is replayed on shards that join later.
+   */
   async repeat(statement: OwnStatement, link: Link): Promise<void> {
     this.#repeatedBytes +=
       statement.definition.length + (statement.parameters?.encoded.length ?? 0) + STATEMENT_COST_BYTES;
@@ -131,8 +134,8 @@ export class Transaction {
   }
 
   /**
-   * Marks the transaction as failed, and aborts it on one of its shards. If it has not started on any shard, this
-   * contacts none, because the failure may have been that no server connection was available.
+   * Marks the transaction as failed, and aborts it on one of its shards. If no shard has joined the transaction yet,
+   * none is contacted. The failure may have been a lack of server connections, and contacting a shard would need one.
    */
   async fail(): Promise<void> {
     this.hasFailed = true;
@@ -140,8 +143,8 @@ export class Transaction {
   }
 
   /**
-   * Returns a shard on which the transaction block is aborted, and aborts it on one shard if necessary. The client's
-   * further statements go to that shard, so that Postgres itself rejects them.
+   * Returns a shard on which the transaction is in the aborted state. If there is none, first aborts it on one shard.
+   * The router sends the client's further statements there, so that Postgres itself rejects them.
    */
   async failedMember(): Promise<Link> {
     this.failedAt = this.members.find(({ server }) => server?.hasFailedTransaction === true);
@@ -225,8 +228,8 @@ export class Transaction {
     this.#members.delete(link);
     this.#needed.delete(link);
     try {
-      // End the transaction on the shard. If the router opened no transaction block there, a Sync is enough: the shim
-      // then regards the transaction as over at the next ReadyForQuery.
+      // End the transaction on the shard. If the router sent no BEGIN there, send only a Sync. The resulting
+      // ReadyForQuery tells the shim that the transaction is over.
       if (link.server?.isInTransaction === true) link.begin().sendQuery(query);
       else if (link.server !== undefined && this.#begin === undefined) link.begin().sendSync();
       else return;

@@ -11,13 +11,16 @@ import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
 import type { PasswordTried } from './password-guard.ts';
 
 export interface ComputeAccess {
-  /** The clients whose connections can be handed off to Postgres. The proxy relays the others. */
+  /**
+   * Which clients' sockets can be handed off to Postgres: none, only those that use TLS, or all. The proxy relays the
+   * connections of the remaining clients.
+   */
   readonly handsOver: 'none' | 'tls' | 'all';
   /** Finds the client's compute, and wakes it if necessary. Throws what `WakeService.wake` throws. */
   admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage>;
   /**
-   * Delivers a cancel request whose key the pool does not know. Resolves when the request can no longer hit a later
-   * query, even if no session has the key.
+   * Delivers a cancel request for a session that is not pooled. Resolves once it is certain that the request cannot
+   * cancel a later query. Also resolves if no session has the request's key.
    */
   cancel(request: Buffer): Promise<void>;
 }
@@ -34,8 +37,8 @@ export interface ComputeHandle {
   /** Delivers a cancel request. Resolves when Postgres has processed it, or is unreachable. */
   cancel(request: Buffer): Promise<void>;
   /**
-   * Returns the compute's current catalog version, which it publishes in a file (api/files/catalog-signals.ts). Returns
-   * undefined if the version cannot be read without waiting.
+   * Returns the version number of the compute's catalog, which the compute publishes in a file
+   * (api/files/catalog-signals.ts). Returns undefined if the number is not available synchronously.
    */
   catalogVersion(): bigint | undefined;
   /**
@@ -50,7 +53,7 @@ export interface Passage {
   readonly compute: ComputeHandle;
   /** Which kinds of TLS client may have their sockets handed off to Postgres. */
   readonly tlsClients: TlsClients;
-  /** True if the compute is the primary, standing in for the read-only endpoint that the client named. */
+  /** True if the client asked for a read-only endpoint, but is sent to the primary as a fallback. */
   readonly isStandIn: boolean;
   /** The endpoint that was chosen by default, if the client did not name one. */
   readonly defaultEndpointId: string | undefined;
@@ -62,8 +65,8 @@ export interface Passage {
    */
   handOver(client: Socket, handoff: Handoff): Promise<true | undefined>;
   /**
-   * Records the BackendKeyData of the session opened by `connect`, if cancel requests are routed to computes by that
-   * key.
+   * Records the cancel key (BackendKeyData) of the session that `connect` opened. Implemented only where the proxy
+   * needs that key to find the compute for a cancel request.
    */
   noteCancelKey?(key: Buffer): void;
   /** Call when the session is ready, rejected or closed. Further calls have no effect. */

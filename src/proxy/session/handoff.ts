@@ -21,8 +21,8 @@ import { directSessions } from './session-metrics.ts';
 const CERTIFICATE_BYTES_MAX = 128 * 1024;
 
 /**
- * The connection to Postgres over which a client's socket was handed off. It has its own subclass, so that it is never
- * handed off like a client's socket.
+ * The proxy's connection to Postgres through which it has handed off a client's socket. The subclass lets the proxy
+ * tell this connection from a client's socket, so that it is never handed off itself.
  */
 class HandoffSocket extends Socket {}
 
@@ -33,8 +33,8 @@ class HandoffSocket extends Socket {}
 const returnedClients = new WeakMap<Duplex, X509Certificate>();
 
 /**
- * Resolves to true when Postgres has the client, and to undefined if no Postgres accepts it. The client must be paused,
- * and stays paused.
+ * Hands a client's socket off to Postgres. Resolves to true on success, and to undefined if no Postgres accepts the
+ * socket. The socket must be paused, and stays paused.
  */
 export async function handOff(
   sockets: NativeSockets,
@@ -59,8 +59,8 @@ export async function handOff(
 }
 
 /**
- * Returns the server certificate that the client saw, if TLS was terminated by the proxy, or by a Postgres that then
- * passed the client back.
+ * Returns the TLS server certificate that was presented to the client. It is either the proxy's, or Postgres' if
+ * Postgres has passed the client back after a socket handoff. Undefined for a client without TLS.
  */
 export function certificateShownTo(client: Duplex): X509Certificate | undefined {
   return returnedClients.get(client) ?? (client instanceof TLSSocket ? client.getX509Certificate() : undefined);

@@ -47,8 +47,8 @@ export interface NegotiationOptions {
   /** Called with the TLS socket that replaces the plain one. */
   readonly secured: (socket: Duplex) => void;
   /**
-   * Called with the start of the client's TLS handshake. Resolves to true if it has handed off the client, so that
-   * Postgres terminates TLS.
+   * Called when a client begins a TLS handshake, to let Postgres terminate TLS instead of the proxy. Resolves to true
+   * if the client's socket was handed off to Postgres.
    */
   readonly tlsBegun: (beginning: TlsBeginning) => Promise<boolean>;
   /** Delivers a cancel request. The connection ends after that, so the request cannot hit the client's next query. */

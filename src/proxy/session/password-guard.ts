@@ -10,7 +10,10 @@ import { type EndpointRequest, isEndpointAddress } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import { wrongPasswords } from './session-metrics.ts';
 
-/** The number of wrong passwords allowed without delay. Programs with an outdated password retry it repeatedly. */
+/**
+ * The number of wrong passwords after which login attempts are delayed. It is generous, because programs with an
+ * outdated password retry it repeatedly.
+ */
 const FREE_COUNT = 30;
 /** The rate limiter's count of wrong passwords drops by one per this interval. */
 const FORGOTTEN_MS = 1000;
@@ -24,8 +27,8 @@ export interface PasswordAttempt extends Pick<EndpointRequest, 'endpointId' | 's
 }
 
 /**
- * The placeholder role name for rate limiting a client whose startup message is encrypted, so that only Postgres sees
- * its real role.
+ * The role name that the rate limiter uses when the proxy cannot see a client's role. That happens when Postgres
+ * terminates TLS, because the startup message is then encrypted.
  */
 export const UNKNOWN_ROLE = '';
 
@@ -64,7 +67,8 @@ export class PasswordGuard {
   async admit(attempt: PasswordAttempt, signal: AbortSignal): Promise<PasswordTried> {
     const id = idOf(attempt);
     const waitMs = this.#waitMs(id);
-    // A delayed login attempt counts as a wrong password until it succeeds, so that concurrent attempts wait longer.
+    // Count a delayed login attempt as a wrong password in advance, and undo that if it succeeds. Guessing in parallel
+    // then lengthens the delay too.
     const isCounted = waitMs > 0;
     if (isCounted) {
       if (waitMs > WAIT_MAX_MS) throw refusal(attempt, waitMs);

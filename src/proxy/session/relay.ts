@@ -37,8 +37,8 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    // If `upstream` is a TLS tunnel to a compute agent's gateway, leave it to the agent to close it. Destroying it here
-    // could reset the connection before the client's last bytes arrive.
+    // Close the connection to the compute. A TLS tunnel to a gateway is only half-closed here, and the agent closes it
+    // fully. Destroying the tunnel could reset it before the client's last bytes have reached the agent.
     upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
   };
   upstream.pipe(client);

@@ -1,7 +1,10 @@
 /**
- * The parameter types and result columns of a prepared statement. Postgres fixes both at Parse, and rejects the
- * statement with 0A000 when its result columns have changed since (RevalidateCachedQuery in utils/cache/plancache.c).
- * The pool parses a statement again on other server connections, so it has to keep and compare them itself.
+ * The parameter types and result columns of a prepared statement. The pool stores them in order to detect when a
+ * statement's result columns change.
+ *
+ * Postgres fixes both at Parse, and raises SQLSTATE 0A000 if the result columns change later (RevalidateCachedQuery in
+ * utils/cache/plancache.c). Postgres cannot notice a change if the pool parses the statement afresh on another server
+ * connection.
  */
 import { cstring, encodeMessage } from '../../../postgres/wire.ts';
 

@@ -1,4 +1,7 @@
-/** A client's prepared statements by name. They are in the proxy's memory, which all projects share. */
+/**
+ * A client's prepared statements by name. Their total size is limited, because they are stored in the proxy's memory,
+ * which all projects share.
+ */
 import { SessionError } from '../session-error.ts';
 import type { Prepared } from '../statements.ts';
 

@@ -12,8 +12,8 @@ export interface Pin {
 
 const FAILED_RESTORES_MAX = 3;
 /**
- * The SQLSTATE class of the error from a terminated backend. Restoring a client's session state is always retried after
- * such an error, because the state was not the cause.
+ * The SQLSTATE class of errors such as the termination of a backend. If restoring a client's session state fails with
+ * such an error, the pool always retries, because the state itself was not at fault.
  */
 const OPERATOR_INTERVENTION = '57';
 
@@ -40,8 +40,9 @@ export class CarriedState {
   }
 
   /**
-   * Returns false if restoring the client's session state would fail on another server connection too, for example
-   * because its role was dropped.
+   * Counts a failed attempt to restore the client's session state. Returns true if the pool should retry on another
+   * server connection. Returns false after repeated failures, which occur for example if the session's role was
+   * dropped.
    */
   noteFailedRestore(sqlState: string): boolean {
     return sqlState.startsWith(OPERATOR_INTERVENTION) || ++this.#failedRestores < FAILED_RESTORES_MAX;

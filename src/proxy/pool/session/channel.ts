@@ -35,21 +35,22 @@ export const REPORT = {
   // The shim sends the following reports only for clients whose writes are forwarded from a replica to the primary
   // (compute/shim/sessions/forward.c).
   refused: 0x72, // 'r': the replica has refused a statement that needs the primary
-  begun: 0x62, // 'b': the statements with which the open transaction can be restarted on the primary
+  // 'b': the statements to replay on the primary, so that the replica's open transaction can continue there
+  begun: 0x62,
   position: 0x77, // 'w': the backend's WAL position, sent between transactions
   // The following kinds of private message between the shim and the pool are used only for sharded databases
   // (compute/shim/sessions/shard.c).
   entered: 0x4e, // 'N': asks a shard to accept a transaction, or answers that request
   access: 0x41, // 'A': restricts the data that a statement may use
   clock: 0x57, // 'W': asks for a shard's current time, or answers that request
-  privileged: 0x56, // 'V': tells the shim to permit a privileged statement of the router
+  privileged: 0x56, // 'V': lets the router's next statement call functions that are forbidden to clients
   schemaChanged: 0x43, // 'C': the shard's schema is not the one that the router planned with
   /**
    * Sent after the shim has rejected a transaction and begun to discard incoming messages. It makes the shim stop
    * discarding them, and has no other effect.
    */
   resume: 0x55,
-  settingsRestored: 0x47, // 'G': the backend has restored only the session settings that the pool sent
+  settingsRestored: 0x47, // 'G': confirms a request to restore the session's settings but no other session state
 } as const;
 
 export const KIND_OFFSET = 5;

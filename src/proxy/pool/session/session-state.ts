@@ -1,19 +1,20 @@
 /**
- * What a Postgres session keeps between transactions, as the shim reports it (compute/shim/sessions/session.c). The
- * shim reports each part before the ReadyForQuery of the transaction that changed it, so the pool never has to ask.
+ * The state that a Postgres session keeps between transactions, such as its settings. The shim reports every change
+ * before the ReadyForQuery that ends the transaction (compute/shim/sessions/session.c), so the pool never has to query
+ * the state.
  */
 import { encodeForShim, KIND_OFFSET, PAYLOAD_OFFSET, REPORT } from './channel.ts';
 
 /**
- * A session's state. It is immutable, and compared by identity. The shim's bytes are stored as latin1 strings, which
- * retain no socket buffer.
+ * A snapshot of a session's state. It is immutable, and compared by object identity. Data from the shim is copied into
+ * latin1 strings, so that it does not keep a socket buffer in memory.
  */
 export interface SessionState {
   /** The session's settings, as the shim has serialized them. Empty until the client changes a setting. */
   readonly settings: string;
   /**
-   * The session's settings, without custom settings that no loaded extension defines. Clients whose `settingsKey` is
-   * equal can share prepared statements.
+   * The key that decides whether two clients can share prepared statements: they can if their keys are equal. It
+   * consists of the session's settings, except for custom settings that no loaded extension defines.
    */
   readonly settingsKey: string;
   readonly sequences: string;
@@ -26,7 +27,10 @@ export const NEW_SESSION: SessionState = { settings: '', settingsKey: '', sequen
 const LENGTH_BYTES = 4;
 const RESTORE_NEW = encodeForShim(REPORT.restored, Buffer.alloc(LENGTH_BYTES));
 
-/** The message that replaces a backend's session state. If that fails, the backend executes nothing after it. */
+/**
+ * Encodes the message that tells a backend to replace its session state with `state`. If the replacement fails, the
+ * backend executes no further messages.
+ */
 export function encodeRestore(state: SessionState, isWhole = true): Buffer {
   if (state === NEW_SESSION && isWhole) return RESTORE_NEW;
   const { settings, sequences } = state;
