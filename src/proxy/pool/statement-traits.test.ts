@@ -13,7 +13,7 @@ test("the pool's SQL scan cache ignores numeric literals, but not digits in name
   assert.notEqual(of('SELECT a FROM t1'), of('SELECT a FROM t2'));
 });
 
-test('the SQL scanner finds a command after any preceding text, but not inside a literal', () => {
+test('the SQL scanner finds a COMMIT after another statement, but not inside a string', () => {
   assert.equal(of('SELECT 1; COMMIT').endsTransaction, true);
   assert.equal(of(`SELECT '; COMMIT' AS text`).endsTransaction, false);
 });

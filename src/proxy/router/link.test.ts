@@ -14,7 +14,7 @@ import { NEW_SESSION } from '../pool/session/session-state.ts';
 import { LinkLost } from './errors.ts';
 import { Link, type LinkOwner } from './link.ts';
 
-test('the router treats a shard that stops right after rejecting a transaction as lost', async () => {
+test('a shard that refuses a transaction and then stops is reported as a lost connection', async () => {
   const ignore = (): void => {};
   const server = { isInTransaction: true, restore: ignore, sendData: ignore, flush: ignore, abandon: ignore };
   const source = { acquire: () => server, dropIdle: ignore, leave: ignore } as unknown as ServerSource;

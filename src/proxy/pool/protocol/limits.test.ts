@@ -76,7 +76,7 @@ test("the pool forwards a client's long pipeline in parts, no faster than Postgr
   assert(postgres.writtenBytes >= pipeline.length && !client.isPaused());
 });
 
-test('a client that does not read gets no more responses until it does', async () => {
+test('the pool pauses a client that does not read its responses, and resumes it later', async () => {
   const { client } = connect();
   client.isFull = true;
   client.emit('data', repeated(SYNC, 20_000));
