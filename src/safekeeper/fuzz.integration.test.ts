@@ -55,8 +55,8 @@ interface Tokens {
 }
 
 /**
- * Returns valid sequences of client messages for a timeline, for the fuzzer to mutate. Use a new timeline each time,
- * because a log that already had a leader rejects almost every message.
+ * Returns valid sequences of client messages for a timeline, which the fuzzer then mutates. Pass a new timeline to each
+ * call. On a timeline that has already had a leader, the safekeeper would reject almost all of these messages.
  */
 function conversations(
   timeline: TimelineIdentity,

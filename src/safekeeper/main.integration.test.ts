@@ -352,7 +352,9 @@ test('a vote that cannot be persisted is not granted, and the timeline later rec
   const first = new RawProposer(served.endpoint, timeline);
   await first.lead(1);
   const partial = join(served.dataDir, timeline.tenantId, timeline.timelineId, `${CONTROL_FILE_NAME}.partial`);
-  await mkdir(partial); // A directory at this path makes the write fail, like a full or failing disk.
+  // Create a directory in place of the temporary control file. Writing the control file then fails, as on a full or
+  // failing disk.
+  await mkdir(partial);
   const second = new RawProposer(served.endpoint, timeline);
   assert.equal(await second.next(), 'greeted');
   second.send({ kind: 'vote', term: 2, generation: 0, configuration: NO_CONFIGURATION });

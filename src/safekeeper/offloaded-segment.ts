@@ -27,7 +27,9 @@ import { formatLsn, type Lsn, lsnFromHex, lsnToHex, segmentStart, WAL_SEGMENT_SI
 export interface OffloadedHead extends TimelineIdentity {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
-  /** The election terms that wrote the timeline's WAL before `endLsn`, each with its start LSN. */
+  /**
+   * The timeline's term history up to `endLsn`: each election term, with the LSN at which its leader began to write.
+   */
   readonly history: TermHistory;
 }
 

@@ -74,8 +74,8 @@ export class OffloadedWal {
   }
 
   /**
-   * Returns the IDs of all timelines that have WAL in the store. Each list request skips the remaining objects of the
-   * last timeline seen, so a large timeline costs only one page.
+   * Returns the IDs of all timelines that have WAL in the object store. To avoid listing every object, each list
+   * request starts after the last timeline found. A large timeline thus costs at most one page of results.
    */
   async timelineIds(): Promise<Set<string>> {
     const found = new Set<string>();

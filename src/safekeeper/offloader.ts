@@ -55,8 +55,9 @@ const RETRY_MS = 10_000;
 interface Pending {
   commitLsn: Lsn;
   /**
-   * The time when the commit LSN was last seen to advance. The next two fields say that the WAL up to `dueLsn` has been
-   * due for upload since the time `dueAtMs`.
+   * The time at which the commit LSN last advanced, as far as the offloader has seen.
+   *
+   * `dueLsn` is the end of the WAL that is ready for upload, and `dueAtMs` is the time since which it has been waiting.
    */
   movedAtMs: number;
   dueLsn: Lsn;
@@ -65,8 +66,8 @@ interface Pending {
   notBeforeMs: number;
   isFailing: boolean;
   /**
-   * True if this safekeeper uploaded the last WAL object in place of a peer that should have done so first, and is
-   * presumably down.
+   * True if this safekeeper has taken over offloading from a peer that is presumably down. It is set when this
+   * safekeeper uploads a WAL object that the peer should have uploaded first.
    */
   isStandIn: boolean;
   readonly check: SegmentCheck;
@@ -76,8 +77,8 @@ interface Pending {
 interface Due {
   readonly endLsn: Lsn;
   /**
-   * If false, it is not yet this safekeeper's turn to offload the WAL range: it may only check whether another has
-   * uploaded it.
+   * True if it is this safekeeper's turn to upload the WAL range. Otherwise, it only checks whether another safekeeper
+   * has uploaded the range.
    */
   readonly isOurTurn: boolean;
 }

@@ -122,7 +122,10 @@ export class RetainedWal {
     if (fromLsn <= offloadedLsn && endLsn > offloadedLsn) this.#extent = { ...this.#extent, offloadedLsn: endLsn };
   }
 
-  /** Resets `offloadedLsn`, so that all WAL on this disk is checked against the object store again. */
+  /**
+   * Forgets which WAL on this disk has been offloaded. The offloader then checks again that the object store has all of
+   * it.
+   */
   forgetOffloaded(): void {
     this.#extent = { ...this.#extent, offloadedLsn: Math.max(this.#extent.logStartLsn, this.#extent.localStartLsn) };
   }

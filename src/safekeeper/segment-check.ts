@@ -25,8 +25,8 @@ interface Part {
 /** Verifies the consecutive segments of one timeline. */
 export class SegmentCheck {
   /**
-   * The end of the already verified WAL record that extends past the last checked range. The next check starts after
-   * that record, so a record that spans many segments is read only once.
+   * Remembers a verified WAL record that continues past the end of the last checked range. The next check starts at
+   * this record's end, so that a record that spans many segments is read only once.
    */
   #over: { readonly segmentEnd: Lsn; readonly endLsn: Lsn } | undefined;
 
@@ -72,9 +72,10 @@ export class SegmentCheck {
 }
 
 /**
- * Returns the first part of the WAL record that crosses `lsn`: the bytes from the last record boundary up to `lsn`.
- * `lsn` is the start of a segment, or of this safekeeper's copy of the WAL. Returns undefined if that record boundary
- * is not on this disk.
+ * Returns the beginning of the WAL record that spans `lsn`, so that the record can be verified in full. The result
+ * covers the bytes from the record's start up to `lsn`. It is undefined if the record's start is not on this disk.
+ *
+ * `lsn` must be the start of a segment, or the start of this safekeeper's copy of the WAL.
  */
 async function rest({ kept: retained }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
   const { localStartLsn, logStartLsn } = retained;

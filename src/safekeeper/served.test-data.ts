@@ -115,7 +115,10 @@ export class RawProposer {
     return this.#replies.shift()!;
   }
 
-  /** Performs the greeting, vote and election for `term`, continuing the safekeeper's own log. */
+  /**
+   * Makes this proposer the leader for `term`, by performing the greeting, the vote and the election. The new term
+   * starts at the end of the safekeeper's existing WAL.
+   */
   async lead(term: number): Promise<void> {
     assert.equal(await this.next(), 'greeted');
     this.send({ kind: 'vote', term, generation: 0, configuration: NO_CONFIGURATION });

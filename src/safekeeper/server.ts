@@ -81,7 +81,8 @@ export function serveConnection(socket: Socket, context: ServerContext): void {
     clearTimeout(timer);
     socket.off('data', onData);
     socket.off('error', onError);
-    // Byte 4 is either a frame type or the first byte of a Postgres startup code. Their values do not overlap.
+    // Tell the two protocols apart by the byte at offset 4. It is a frame type in Strata's protocol, and the first byte
+    // of the startup code in Postgres'. No value is valid in both.
     if (POSTGRES_CODES.includes(opening[4]!)) serveReplication(socket, context, opening);
     else new Connection(socket, context).start(opening);
   };
@@ -192,8 +193,8 @@ class Connection implements ProposerLink {
   }
 
   /**
-   * Starts processing a large append piece by piece, as if it were several appends. Concatenating the pieces would cost
-   * more than all other processing.
+   * Starts processing a large WAL append before all of it has arrived. Each piece is handled as a separate append,
+   * because copying the pieces into one buffer would cost more than processing them.
    */
   #beginAppend(timeline: Timeline): void {
     const part = this.#reader.nextPartial(FRAME.append, APPEND_FIXED_BYTES);

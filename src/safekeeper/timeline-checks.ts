@@ -23,9 +23,9 @@ export function checkIdentity(identity: TimelineIdentity): void {
 }
 
 /**
- * Validates the acceptor state with which a proposer creates a timeline that this safekeeper lacks. The state must
- * describe a log with no WAL yet. That log begins at the timeline's start or, if the oldest WAL has been deleted, at a
- * later LSN of the leader's log.
+ * Validates the initial acceptor state that a proposer sends when it creates a timeline on this safekeeper. The state
+ * must describe an empty copy of the WAL. That copy can begin after the timeline's start, if the oldest WAL has already
+ * been deleted.
  */
 export function checkState(identity: TimelineIdentity, state: AcceptorState): void {
   const { term, history, commitLsn, generation, votesFrom } = state;

@@ -40,7 +40,7 @@ const MAX_UNWRITTEN_BYTES = 8 * 1024 * 1024;
 const MAX_WAITING = 64;
 const REVIVE_MIN_MS = 1_000;
 const REVIVE_MAX_MS = 4_000;
-/** The free space that must be writable before a timeline is served again after a disk failure. */
+/** After a disk failure, a timeline is served again only once this many bytes can be written to the disk. */
 const ROOM_BYTES = 4 * 1024 * 1024;
 
 export class Timeline {
@@ -250,9 +250,10 @@ export class Timeline {
   }
 
   /**
-   * Durably saves the commit LSN, to shorten the WAL scan at the next startup. Also prunes the term history below the
-   * offloaded WAL, because a branch may be woken thousands of times. The offloaded objects retain that history
-   * (offloaded-segment.ts).
+   * Durably saves the commit LSN, which shortens the WAL scan at the next startup.
+   *
+   * Also removes the terms of already offloaded WAL from the term history. Every wake adds a term, so the history would
+   * otherwise grow without limit. The offloaded objects still record the removed terms (offloaded-segment.ts).
    */
   async save(): Promise<void> {
     const acceptor = this.#acceptor;
@@ -288,8 +289,8 @@ export class Timeline {
   }
 
   /**
-   * Fails all users of the timeline with `reason`, which overrides any earlier failure. Once this resolves, the
-   * timeline no longer touches its directory.
+   * Shuts the timeline down, and fails all its pending and future operations with `reason`. That error replaces any
+   * earlier one. Once this resolves, the timeline no longer touches its directory.
    */
   async #end(reason: StrataError): Promise<void> {
     await this.#opening?.catch(() => {});
@@ -453,10 +454,11 @@ export class Timeline {
   }
 
   /**
-   * Handles an I/O error. After a failed write or fsync, the disk's contents beyond the acknowledged position are
-   * unknown. Acknowledged WAL is intact, because it was written synchronously. When the disk recovers, the timeline
-   * therefore resumes as after a restart, with its WAL cut at that position or at the target of an interrupted
-   * truncation.
+   * Takes the timeline out of service after an I/O error, until the disk recovers. The timeline then resumes as after a
+   * restart.
+   *
+   * Acknowledged WAL is intact, because it was written synchronously. Anything after it is unreliable after a failed
+   * write or fsync, and is truncated. If the error interrupted a truncation, that truncation is completed.
    */
   #ioFailed(error: unknown): void {
     const { code } = (error ?? {}) as NodeJS.ErrnoException;

@@ -51,8 +51,9 @@ export interface Offloading {
 
 export class Timelines {
   /**
-   * A random ID (16 hex digits) for this start of the safekeeper process. A proposer may create a timeline's log only
-   * in the same process that reported it missing.
+   * A random ID (16 hex digits) that changes at each start of the safekeeper. A proposer that has found a timeline
+   * missing sends this ID with its request to create the timeline. The request is rejected if the safekeeper has
+   * restarted in between.
    */
   readonly incarnation = randomBytes(8).toString('hex');
   readonly #nodeId: number;
@@ -212,8 +213,8 @@ export class Timelines {
     this.#unsaved.delete(timeline);
     this.#offloading?.offloader.forget(timeline);
     await timeline.delete();
-    // Delete the timeline's WAL from the object store. Another safekeeper may still upload an object afterwards. That
-    // safekeeper removes the object when it deletes the timeline itself.
+    // Delete the timeline's WAL from the object store. A safekeeper that has not deleted the timeline yet could still
+    // upload more. It will remove those uploads when it deletes the timeline in turn.
     await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
     this.#log.info({ tenantId, timelineId }, 'timeline deleted');
   }
@@ -347,8 +348,9 @@ export class Timelines {
   }
 
   /**
-   * Throws if a proposer wants to create the timeline as brand new although the object store has WAL for it. A proposer
-   * can mistake a timeline for new if a majority of safekeepers lost its WAL before the pageserver ingested it.
+   * Keeps a proposer from recreating an existing timeline as an empty one: throws if the object store already has WAL
+   * for a supposedly new timeline. A proposer can make that mistake if a majority of safekeepers lost the WAL before
+   * the pageserver ingested it.
    */
   async assertUnused(identity: TimelineIdentity, { votesFrom }: AcceptorState): Promise<void> {
     if (votesFrom !== undefined || !((await this.#offloading?.wal.hasAny(identity)) ?? false)) return;
@@ -360,12 +362,15 @@ export class Timelines {
   }
 
   /**
-   * Rebuilds a log that a quorum has lost, with `state` as its acceptor state. Without `copy`, the log ends at the
-   * state's commit LSN, and only its last segment is downloaded from the object store. With `copy`, the WAL that
-   * survives on other safekeepers or in the existing local log is copied up to `copy.endLsn`. That may lie beyond the
-   * commit LSN, because any WAL that a survivor has flushed may have been acknowledged.
+   * Rebuilds this safekeeper's copy of a timeline's WAL, after a majority of safekeepers has lost it. `state` becomes
+   * the acceptor state. An existing copy is moved to a sibling directory.
    *
-   * An existing log of the timeline is moved to a sibling directory. `token` authenticates to the source safekeepers.
+   * Without `copy`, the rebuilt WAL ends at the commit LSN in `state`, and only its last segment is downloaded from the
+   * object store.
+   *
+   * With `copy`, the WAL that survives on this or other safekeepers is copied up to `copy.endLsn`. That LSN can be past
+   * the commit LSN, because any flushed WAL might have been acknowledged. `token` authenticates to the other
+   * safekeepers.
    */
   async rebuild(
     { timeline: identity, logStartLsn, state, copy, replace }: RebuildRequest,
@@ -435,8 +440,8 @@ export class Timelines {
   }
 
   /**
-   * Creates a timeline's files, and returns the timeline. `isEnd` means that the WAL is known to end at the commit LSN.
-   * Otherwise, opening the timeline scans the WAL for its end.
+   * Creates a timeline's files, and returns the timeline. Pass true for `isEnd` if the WAL is known to end at the
+   * commit LSN. That skips the scan for the end of the WAL when the timeline is opened.
    */
   async #create(
     identity: TimelineIdentity,
@@ -452,7 +457,10 @@ export class Timelines {
     return this.#made(directory, identity, acceptor, extent, isEnd);
   }
 
-  /** Writes all files of a log. The control file comes last, because it marks the log as existing. */
+  /**
+   * Writes all of a timeline's files into `directory`. The control file is written last, because a timeline counts as
+   * existing once it has that file.
+   */
   async #make(
     directory: string,
     identity: TimelineIdentity,
@@ -547,8 +555,8 @@ function keyOf(tenantId: string, timelineId: string): string {
 }
 
 /**
- * Finishes the replacements of a timeline's WAL by a rebuilt copy that a crash interrupted. A complete copy is
- * installed if the old WAL was already moved aside. Any other copy is deleted.
+ * Cleans up after a crash that occurred while a timeline's WAL was being replaced by a rebuilt copy. If the rebuilt
+ * copy is complete and the old WAL has already been moved aside, installs the copy. Otherwise, deletes the copy.
  */
 async function finishReplacements(tenantDirectory: string): Promise<void> {
   const names = await readdir(tenantDirectory);
@@ -562,7 +570,10 @@ async function finishReplacements(tenantDirectory: string): Promise<void> {
   await syncDirectory(tenantDirectory);
 }
 
-/** Removes the files that an unfinished deletion of a timeline has left next to its tombstone file. */
+/**
+ * Finishes the interrupted deletion of a timeline. Removes its remaining files, and leaves only the tombstone that
+ * marks it as deleted.
+ */
 async function removeDeleted(directory: string): Promise<void> {
   for (const name of await readdir(directory)) {
     if (/^[0-9A-F]{24}(\.cut.*)?$/.test(name) || name === FLUSH_MARK_NAME || name.startsWith(EXTENT_FILE_NAME))

@@ -24,8 +24,9 @@ const SOCKET_BUFFER_BYTES_MAX = 300_000;
 const VOTES_AT_ONCE = 300_000;
 const PIECE_BYTES = 16_000;
 /**
- * The most bytes that the socket may accept before backpressure stops the client. It is more than the kernel buffers
- * for a Unix socket in both directions, and less than the total that the test sends (`ASKED_BYTES`).
+ * The test fails if the socket accepts more than this many bytes, because backpressure should have stopped the client
+ * by then. The value is above the size of the kernel's socket buffers, and below the total that the test tries to send
+ * (`ASKED_BYTES`).
  */
 const TAKEN_BYTES_MAX = 1_000_000;
 

@@ -86,7 +86,10 @@ export async function* verifiedWal(options: VerifiedWalOptions): AsyncGenerator<
   }
 }
 
-/** Returns the message of an error that means the WAL is permanently unreadable. Throws for any other error. */
+/**
+ * Decides whether a read error means that the WAL is corrupt or gone. If so, returns the error's message. Otherwise,
+ * throws.
+ */
 function corruptionReason(error: unknown): string {
   if (error instanceof ObjectStoreError && error.kind !== 'not-found')
     throw new StrataError('unavailable', `object store: ${error.message}`, { cause: error });

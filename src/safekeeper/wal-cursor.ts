@@ -1,10 +1,10 @@
 /**
- * A reader's position in a timeline's WAL. The cursor returns the existing WAL and then follows new WAL. The caller
- * does the framing: wal-stream.ts for Strata's readers, and replication.ts for Postgres clients.
+ * Reads a timeline's WAL for one reader: first the existing WAL, and then new WAL as it arrives. The caller encodes it
+ * for the network: wal-stream.ts for Strata's readers, and replication.ts for Postgres clients.
  *
- * Ordinary readers get only committed WAL. A leader that catches up another safekeeper passes its term, and gets all
- * flushed WAL as long as this log follows that leader. The term is checked again after each read, because a new leader
- * may have truncated the log meanwhile.
+ * Ordinary readers get only committed WAL. The leading proposer also needs uncommitted WAL, to copy it to a lagging
+ * safekeeper. It passes its term, and gets all flushed WAL for as long as it is this safekeeper's leader. The term is
+ * checked again after each read, because a new leader may have truncated the WAL meanwhile.
  *
  * WAL that is no longer on disk is read from the object store. A cursor prevents the deletion of local WAL that it has
  * yet to read (retained-wal.ts).
@@ -76,8 +76,8 @@ export class WalCursor {
   }
 
   /**
-   * Waits until the timeline's WAL advances or `poke` is called. If `isEnough` is given, it is called at each such
-   * event, and the wait ends only when it returns true. The wait also ends on abort or timeout.
+   * Waits for new WAL, or for a call of `poke`. If `isEnough` is given, keeps waiting until that function returns true.
+   * A timeout or an abort always ends the wait.
    */
   async arrival(timeoutMs?: number, isEnough?: () => boolean): Promise<void> {
     if (this.#signal.aborted) return;
@@ -131,9 +131,11 @@ export class WalCursor {
 }
 
 /**
- * Reads WAL from the object store. If no object has the part of the first segment that precedes the log, that part is
- * synthesized from zeros and page headers. Postgres' own readers start at a segment boundary, but use no data from
- * before the log.
+ * Reads WAL from the object store.
+ *
+ * Postgres' tools read from a segment boundary, so they can ask for bytes that precede the start of this safekeeper's
+ * WAL. If the store lacks those bytes, returns zeros and page headers in their place. The tools use no data from that
+ * range.
  */
 async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
   const { identity, kept: retained, offloadedWal } = timeline;
@@ -156,7 +158,8 @@ async function fetchOffloaded(timeline: Timeline, lsn: Lsn, endLsn: Lsn): Promis
  * Returns the oldest LSN from which the timeline's WAL is available without gaps, on this disk or in the object store.
  */
 export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: Timeline): Promise<Lsn> {
-  // Read the local start LSN before listing the object store, because WAL leaves the disk only after the store has it.
+  // Read the start of the local WAL first, and only then list the object store. WAL that is deleted from the disk in
+  // between is already in the store, so this order shows no false gap.
   let oldestLsn = retained.localStartLsn;
   for (const { fromLsn, endLsn } of (await offloadedWal?.list(identity))?.toReversed() ?? []) {
     if (fromLsn < oldestLsn && endLsn >= oldestLsn) oldestLsn = fromLsn;
@@ -165,9 +168,11 @@ export async function oldestWalLsn({ identity, kept: retained, offloadedWal }: T
 }
 
 /**
- * Returns the earliest WAL record boundary on this disk. Another safekeeper's lost copy of the WAL can be recreated
- * from that LSN, because no earlier WAL is needed from a safekeeper's disk (retained-wal.ts). Corruption could produce
- * a false boundary, so the boundary must be followed by a complete record or by the end of the committed WAL.
+ * Returns the LSN from which another safekeeper can recreate its lost copy of the WAL. This is the earliest record
+ * boundary on this disk. No safekeeper needs earlier WAL on its disk (retained-wal.ts).
+ *
+ * Corrupt data could look like a boundary. A boundary is therefore accepted only if a complete record, or the end of
+ * the committed WAL, follows it.
  */
 export async function resumePoint(
   timeline: Pick<Timeline, 'kept' | 'identity' | 'commitLsn' | 'directory'>,

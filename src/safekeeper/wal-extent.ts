@@ -26,7 +26,10 @@ export interface WalExtent {
    * rebuilt without the oldest WAL.
    */
   readonly logStartLsn: Lsn;
-  /** The first byte on this disk: `logStartLsn`, or a later segment boundary. */
+  /**
+   * The LSN of the oldest WAL byte that is still on this disk. It is `logStartLsn` at first, and a segment boundary
+   * once old segments have been deleted.
+   */
   readonly localStartLsn: Lsn;
   /** All WAL from `logStartLsn` to this LSN has been seen in the object store. */
   readonly offloadedLsn: Lsn;

@@ -19,8 +19,8 @@ import { WalStore } from './wal-store.ts';
 const COPY_TIMEOUT_MS = 10 * 60_000;
 
 /**
- * Creates this safekeeper's local copy of a timeline's WAL, ending at `endLsn`. Downloads only the last segment from
- * the object store, or nothing if the copy has no WAL yet.
+ * Recreates a timeline's WAL on this disk from the object store, so that it ends at `endLsn`. Only the last segment is
+ * downloaded. If `endLsn` equals `logStartLsn`, the WAL is empty and nothing is downloaded.
  */
 export async function fetchWal(
   directory: string,

@@ -34,7 +34,10 @@ export interface RepairOptions {
   readonly sources: readonly WalSource[];
   /** The token for reading from `sources`. */
   readonly token: Token;
-  /** Returns false once the timeline has failed, or a rebuilt copy of its WAL has taken over its directory. */
+  /**
+   * Returns true while the repair can still write to the timeline's directory. That ends when the timeline fails, or is
+   * replaced by a rebuilt copy.
+   */
   readonly isHere: () => boolean;
   /** Called for each corrupt location. The WAL before `lsn` is intact. */
   readonly onDamage: (lsn: Lsn, reason: string) => void;
@@ -67,8 +70,8 @@ export async function repairWal(options: RepairOptions): Promise<number> {
     for (;;) {
       const sound = await intactPrefix(timeline, lsn, prevLsn, commitLsn);
       if (sound === undefined) return count;
-      // If the intact WAL ends within the range that was just repaired, the same corruption extends beyond that range.
-      // Do not count it as a new corrupt location.
+      // Count each corrupt location only once. If the check stops again within the range that was just repaired, it has
+      // found more of the corruption that was already counted.
       const isNew = sound.endLsn > repairedLsn;
       if (!isNew && sound.endLsn === lsn && repairBytes > commitLsn - lsn) {
         const { timelineId } = identity;
@@ -216,8 +219,8 @@ async function writeWal({ timeline, isHere }: RepairOptions, fromLsn: Lsn, bytes
       (found) => found.size,
       () => undefined,
     );
-    // Do not recreate a deleted WAL segment that is still being appended to: the writer has the deleted file open, and
-    // would continue writing to it.
+    // Fail if the missing WAL segment is still being appended to. Recreating it would not help, because the writer has
+    // the deleted file open and would keep writing there.
     if (size === undefined && segmentStart(lsn) + WAL_SEGMENT_SIZE > timeline.commitLsn)
       throw new StrataError('unavailable', `${path} was removed while it was being written`);
     // Recreate the first segment with the page headers that precede the log's start.

@@ -64,7 +64,8 @@ test('a short write, as on a nearly full disk, is continued with the remaining b
   const { directory, store } = await newStore(context);
   const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000, 300]);
   const first = wal.ends[0]! - wal.startLsn;
-  // Freeze the clock, because after a slow write the WAL store would switch from synchronous writes to the thread pool.
+  // Freeze the clock, so that no write appears slow. The test mocks the synchronous write call, and after a slow write
+  // the WAL store would use the thread pool instead.
   context.mock.method(performance, 'now', () => 0);
   await store.write(wal.startLsn, [wal.bytes.subarray(0, first)]);
   const { writevSync } = fs;
@@ -106,8 +107,8 @@ test('WAL recovery ends at the last complete record and zeroes everything after 
   const tail = (await readFile(segmentPath(directory, endLsn))).subarray(segmentOffset(endLsn));
   assert(tail.every((byte) => byte === 0));
 
-  // Write different WAL, as a new leader would, that ends exactly where a record of the old WAL began. Recovery must
-  // not take that old record as its continuation.
+  // Check that recovery cannot mistake a stale record for new WAL. As a new leader would, write different WAL that ends
+  // exactly where a record of the old WAL began.
   const other = makeWal(MID_SEGMENT_LSN, [100, 200, 300, 20_000], 77);
   const from = wal.ends[2]! - MID_SEGMENT_LSN;
   await store.write(endLsn, [other.bytes.subarray(from)]);

@@ -44,7 +44,10 @@ const syncFile = promisify(fsync);
 
 /** The suffix of a segment copy that is saved before acknowledged WAL is truncated, for manual recovery. */
 const CUT_SUFFIX = '.cut';
-/** Zeros are written after a small WAL write to preallocate disk blocks. Writes of at least this size get none. */
+/**
+ * WAL writes of at least this size count as large. Only smaller writes are followed by zeros that preallocate disk
+ * blocks.
+ */
 const LARGE_WRITE_BYTES = 64 * 1024;
 const ZERO_AHEAD = Buffer.alloc(256 * 1024);
 /** The most buffers in one writev call (IOV_MAX is 1024). */
@@ -62,9 +65,11 @@ const writtenBytes = counters(
 ).of();
 
 /**
- * The directory of the timeline whose WAL this process wrote last. Consecutive writes to the same directory suggest
- * that no other timeline is active. The write may then block the main thread, because that delays no other timeline.
- * This saves a round trip to the thread pool, which takes about half as long as a flush of a fast disk.
+ * The directory of the timeline whose WAL this process wrote last. It is used to guess whether only one timeline is
+ * active.
+ *
+ * A lone timeline can write synchronously on the main thread, because that delays no other timeline. This saves a round
+ * trip to the thread pool, which takes about half as long as a flush of a fast disk.
  */
 let lastWriter: string | undefined;
 /**
@@ -145,8 +150,8 @@ export class WalStore {
   }
 
   /**
-   * Saves copies of the segments that will be truncated. Existing copies are not overwritten, because an earlier
-   * attempt may have truncated the originals.
+   * Saves copies of the WAL segments that are about to be truncated, for manual recovery. An existing copy is never
+   * overwritten, because an earlier attempt may already have truncated the original.
    */
   async #keepCut(endLsn: Lsn): Promise<void> {
     const segments = await this.#segments();
@@ -168,8 +173,8 @@ export class WalStore {
   }
 
   /**
-   * Writes the chunks consecutively from `lsn`. They are durable when the promise resolves, or at once if the result is
-   * undefined.
+   * Durably writes the chunks one after another, starting at `lsn`. Returns undefined if the write has completed
+   * synchronously. Otherwise, returns a promise that resolves once it is durable.
    */
   write(lsn: Lsn, chunks: readonly Buffer[]): Promise<void> | undefined {
     let bytes = 0;
@@ -355,8 +360,8 @@ export class WalStore {
 }
 
 /**
- * Returns the bytes that precede a log's `startLsn` in its first segment: zeros, plus the headers of the first page and
- * of the page that contains `startLsn`.
+ * Returns filler for the part of the first WAL segment that precedes `startLsn`, where the WAL begins. The filler is
+ * zeros, except for the headers of the segment's first page and of the page that contains `startLsn`.
  */
 export function firstSegmentHead(identity: TimelineIdentity, startLsn: Lsn): Buffer {
   const head = Buffer.alloc(segmentOffset(startLsn));

@@ -17,7 +17,10 @@ import { WalCursor } from './wal-cursor.ts';
 export const GATHER_MS = 50;
 const GATHER_BYTES = 256 * 1024;
 
-/** The LSN up to which a reader wants WAL without the batching delay, because a request is waiting for it. */
+/**
+ * Tracks the LSN that a WAL reader urgently needs, because a request is waiting for it. The safekeeper sends the WAL up
+ * to that LSN without the usual batching delay.
+ */
 export class Hurry {
   #lsn: Lsn = 0;
   /** Called when the reader raises the LSN up to which it wants WAL without delay. */
