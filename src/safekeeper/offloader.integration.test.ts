@@ -273,7 +273,7 @@ test('a record that spans two segments is verified in full before either is offl
   await repaired.close();
 });
 
-test('a safekeeper skips segments that a peer has offloaded, and takes over if it is down', async (context) => {
+test('a safekeeper skips WAL that a peer has offloaded, and offloads for a stopped peer', async (context) => {
   const { led, store, log, count } = await segmentsOnDisk(context);
 
   const parity = parseInt(led.timeline.timelineId.slice(-6), 16) % 2;

@@ -42,7 +42,7 @@ test('a safekeeper batches new WAL for a reader, unless the reader asks for it a
   await chunks.return();
 });
 
-test("a reader's target LSN for undelayed WAL only increases, and each increase is reported", () => {
+test('a reader can only raise the LSN that it urgently needs, and each raise is reported', () => {
   const hurry = new Hurry();
   let raised = 0;
   hurry.onRaised = () => void raised++;
