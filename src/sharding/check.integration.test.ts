@@ -1,6 +1,6 @@
 /**
- * Tests the detection of schemas that cannot be sharded, and the routing decisions that the randomized tests do not
- * cover, with a real catalog.
+ * Tests the sharding check against a real Postgres catalog. Covers schemas that cannot be sharded, and routing
+ * decisions that the randomized tests miss.
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

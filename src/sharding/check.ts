@@ -17,8 +17,8 @@ export interface ShardCheck {
   /** The checked statements, most frequent first. */
   readonly statements: readonly CheckedStatement[];
   /**
-   * How often the checked statements were executed in total. Transaction control statements and changes of settings
-   * count neither here nor in `routable_calls`.
+   * The total number of executions of the checked statements. Statements that only control transactions or change
+   * settings are excluded, both here and from `routable_calls`.
    */
   readonly calls: number;
   readonly routable_calls: number;
@@ -33,8 +33,8 @@ export type CheckedStatement = CountedStatement & Verdict;
 
 interface Verdict {
   /**
-   * Where the statement would run. `shard_if_equal` means that it has several shard key values, and is accepted only
-   * when they are equal.
+   * Which shards would run the statement. `shard_if_equal` means that the statement gives several values for the shard
+   * key. It runs on one shard if they turn out to be equal, and is rejected otherwise.
    */
   readonly route: Plan['route'] | 'shard_if_equal' | 'rejected';
   readonly rejection?: {
@@ -91,8 +91,8 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
 }
 
 /**
- * Replaces the placeholders in a pg_stat_statements query that are not valid SQL. Each replacement has the same length
- * as the original, so that error positions stay correct.
+ * Makes a query from pg_stat_statements parsable, by replacing the placeholders that are not valid SQL. Each
+ * replacement has the length of the original, so that error positions stay correct.
  */
 function parsable(query: string): string {
   return (

@@ -1,6 +1,7 @@
 /**
- * Shard keys. Two values that Postgres considers equal have the same canonical text, so that text decides the shard.
- * Types whose equality is not that simple, such as numeric, float and citext, cannot be keys.
+ * Converts shard key values to the canonical text that decides their shard. Values that Postgres considers equal must
+ * have the same canonical text. Types with a more complex equality, such as numeric, float and citext, therefore cannot
+ * be shard keys.
  */
 import { Rejection } from './rejection.ts';
 

@@ -1,9 +1,9 @@
 /**
- * Separates the literals of a statement from its shape without parsing it, so that statements of one shape can share a
- * plan. A literal is an unsigned decimal integer or a plain string. The shape is the text with U+0001 in place of each
- * integer and U+0002 in place of each string.
+ * Lets statements that differ only in their literals share a routing plan. This module extracts the literals without
+ * parsing the statement. Only unsigned decimal integers and plain strings count as literals. The remaining text, the
+ * *shape*, has U+0001 in place of each integer and U+0002 in place of each string.
  *
- * For planning, each literal is replaced by a unique constant, its *marker*. The parser folds a minus sign into the
+ * To plan a shape, each literal is replaced by a unique constant, its *marker*. The parser folds a minus sign into the
  * constant after it, so for `-5` the planner sees the negated marker.
  */
 import { isUtf8 } from 'node:buffer';
@@ -97,8 +97,9 @@ export function findLiterals(bytes: Buffer, from: number, to: number): Literals 
 }
 
 /**
- * Turns a statement's shape back into SQL that can be parsed. Each literal's placeholder becomes a unique constant, its
- * marker. `markers[i]` is the marker of the i-th literal, without quotes if it is a string.
+ * Turns a statement whose literals were extracted (its shape) back into parsable SQL, so that it can be planned. Each
+ * literal is represented by a unique constant. `markers[i]` is the constant for the i-th literal, without quotes if it
+ * is a string.
  */
 export function withMarkers(shape: string): { readonly sql: string; readonly markers: readonly string[] } {
   const markers: string[] = [];
@@ -132,8 +133,8 @@ function integerText(bytes: Buffer, at: number, end: number): string {
 }
 
 /**
- * Returns the end offset of a string literal. Like the scanning functions below, it returns -1 for a token that this
- * simple scanner might read differently from Postgres, such as a string with a backslash.
+ * Returns the offset at which a string literal ends. Returns -1 if this simple scanner might read the string
+ * differently from Postgres, for example because it contains a backslash.
  */
 function stringEnd(bytes: Buffer, start: number, to: number): number {
   for (let at = start + 1; at < to; at++) {
@@ -190,8 +191,8 @@ function numberEnd(bytes: Buffer, at: number, to: number): number {
 }
 
 /**
- * Checks the text after a number that ends at offset `at`. Returns -1 if a word or a period directly follows, because
- * Postgres versions differ in how they read such text. Otherwise, returns `at`.
+ * Checks that a number is properly terminated at offset `at`, and returns `at` if so. Returns -1 if a word or a period
+ * directly follows the number, because Postgres versions differ in how they read such text.
  */
 function wordEnd(bytes: Buffer, at: number, to: number): number {
   return at < to && (KINDS[bytes[at]!]! <= DOLLAR || bytes[at] === PERIOD) ? -1 : at;

@@ -5,7 +5,10 @@ import { Rejection, type RejectionCode } from './rejection.ts';
 import { planScatter, type ScatterPlan } from './scatter/scatter.ts';
 import { AmbiguousName, type SessionView, type ShardedSchema } from './schema/declaration.ts';
 
-/** A request to route a statement. The search path is needed only if an earlier attempt returned `ambiguous`. */
+/**
+ * A request to route a statement. The search path can be omitted at first. If the result is `ambiguous`, the caller
+ * repeats the request with the search path.
+ */
 export interface Question extends SessionView {
   readonly sql: string;
   /** If true, the statement is planned as a scatter read. */

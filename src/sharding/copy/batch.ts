@@ -8,7 +8,7 @@ export const ALL_SHARDS = -1;
 export const FIRST_SHARD = 0;
 export const ROW_BYTES_MAX = 256 * 1024 * 1024;
 
-/** Finds the row boundaries of one COPY format. */
+/** Splits COPY data into rows. Each implementation handles one kind of COPY format. */
 export interface RowReader {
   /** The number of the current line, as Postgres counts it. */
   readonly line: number;
@@ -28,8 +28,8 @@ const EMPTY = Buffer.alloc(0);
 export class Batch {
   readonly #sizes: number[];
   /**
-   * Alternating values: a shard index, then the end offset of the consecutive COPY rows that go to that shard. The
-   * first rows begin at offset 0.
+   * The destination of each run of consecutive COPY rows that go to the same shard. A run is stored as two numbers: its
+   * shard index and its end offset. The first run begins at offset 0.
    */
   readonly #runs: number[] = [];
   #length = 0;

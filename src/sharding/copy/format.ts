@@ -27,8 +27,9 @@ const OPTIONS = new Set([
 ]);
 
 /**
- * Returns the COPY format for a table sharded by column `key`. Throws a `Rejection` (ST-S011) for options that cannot
- * be honoured exactly. Postgres reports other invalid options before it asks for data.
+ * Derives the row format of a COPY into a table whose shard key is the column `key`. Throws a `Rejection` (ST-S011) for
+ * options that would behave differently on shards than on one Postgres. Other invalid options are left for Postgres to
+ * report.
  */
 export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFormat {
   const options = optionsOf(copy);
@@ -69,8 +70,8 @@ export function copyFormat(copy: CopyStmt, table: Relation, key: string): CopyFo
     ? names(copy.attlist)
     : table.columns.filter(({ isGenerated }) => !isGenerated).map(({ name }) => name);
   if (!columns.includes(key)) throw new Rejection('ST-S003', `the COPY into ${table.name} has no column ${key}`);
-  // Reject `\` and `.` as the quote character, because before Postgres 18 the end-of-data marker `\.` has priority over
-  // a quote that is part of it.
+  // Reject `\` and `.` as the quote character. Before Postgres 18, the end-of-data marker `\.` is recognized even if
+  // one of its two characters is the quote character.
   const quote = character('quote', '"', '\r\n\\.');
   return {
     kind,

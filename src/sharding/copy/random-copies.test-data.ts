@@ -9,7 +9,7 @@ export interface RandomCopy {
   /** The part of the COPY statement after the table name. */
   readonly clauses: string;
   readonly data: Buffer;
-  /** True if the router may reject this COPY data although Postgres accepts it. */
+  /** True if the test accepts a rejection of this COPY data by the router, even when Postgres would load the data. */
   readonly isDoubtful: boolean;
 }
 

@@ -17,7 +17,10 @@ const WORD_OFFSETS = Uint8Array.from(
   (_, step) => 4 * ([step, 5 * step + 1, 3 * step + 5, 7 * step][step >> 4]! % 16),
 );
 
-/** The MD5 input block. The functions below write a key's canonical text into it, and return the length or -1. */
+/**
+ * The input buffer for the MD5 hash. Each function below writes a shard key's canonical text into it and returns the
+ * length, or -1 if it cannot handle the key.
+ */
 const block = new Uint8Array(64);
 const view = new DataView(block.buffer);
 
@@ -103,7 +106,8 @@ function bucketOfBlock(length: number): number {
   let b = 0xefcdab89 | 0;
   let c = 0x98badcfe | 0;
   let d = 0x10325476;
-  // Only the first word of the MD5 hash is needed. It is final after 61 of the 64 steps, and is then in `b`.
+  // Skip the last three of MD5's 64 steps. The bucket depends only on the first word of the hash, which is already
+  // final, in `b`, after 61 steps.
   for (let step = 0; step < 61; step++) {
     const round = step >> 4;
     const mixed =

@@ -107,8 +107,8 @@ for (const version of testsAll ? [15, 16, 17, 18, 19] : [17]) {
 
       const whole = await load(client, copy, copy.data);
       if (parts instanceof Rejection) {
-        // The splitter may reject an invalid key (ST-S010) in a row that Postgres would discard because of the WHERE
-        // clause.
+        // With a WHERE clause, tolerate a rejection for an invalid shard key (ST-S010). The splitter checks every row,
+        // including rows that Postgres would filter out.
         const isExpected =
           copy.isDoubtful || parts.code === 'ST-S011' || (parts.code === 'ST-S010' && sql.includes('WHERE'));
         assert.ok(whole instanceof Error || (isExpected && parts.code !== 'ST-S013'), `${parts.message}\n${context}`);

@@ -40,15 +40,15 @@ export class TupleReader implements RowReader {
       start = end;
     }
     if (!isLast) return start;
-    // The binary COPY data ends in the middle of the header or a row. Forward the rest anyway, so that Postgres decides
-    // whether that is an error.
+    // The input has ended. If a header or row is incomplete, forward its bytes anyway, so that Postgres decides whether
+    // that is an error.
     batch.add(this.#part === 'header' ? ALL_SHARDS : FIRST_SHARD, data.length);
     return data.length;
   }
 
   /**
-   * Reads the header of COPY's binary format. Like the method that reads a tuple, it returns the end offset, or -1 if
-   * more data is needed.
+   * Reads the header of COPY's binary format. Returns the offset at which the header ends, or -1 if more data is
+   * needed.
    */
   #readHeader(data: Buffer, batch: Batch): number {
     if (data.length < HEADER_BYTES) return -1;

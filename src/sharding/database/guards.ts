@@ -1,9 +1,9 @@
 /**
- * Triggers that protect shard keys, even from writes by functions and foreign keys. They reject a change of a row's
- * shard key, and a row whose key differs from the statement's. The triggers fire only to raise an error.
+ * Triggers that keep rows on the correct shard, even when a function or a foreign key action writes them. They raise an
+ * error if a row's shard key changes, or if it differs from the statement's shard key. Valid writes do not fire them.
  *
- * The setting `strata.buckets` has the buckets that the statement may write. It is empty or undefined outside the
- * router's sessions (compute/shim/sessions/shard-guard.c).
+ * The setting `strata.buckets` has the buckets that the statement is allowed to write. It is empty or undefined outside
+ * the router's sessions (compute/shim/sessions/shard-guard.c).
  */
 import { SAFE_PATH } from './tables.ts';
 

@@ -22,18 +22,19 @@ const OBJECTS = `
   UNION ALL SELECT 'pg_namespace'::regclass, to_regnamespace('strata_shards')`;
 
 /**
- * Sets the planner cost of the built-in regex, LIKE and jsonb predicates. They can raise an error, so they must not be
- * evaluated on leftover rows that belong to another shard. Postgres evaluates a scan's conditions in order of
- * increasing cost, so a slightly higher cost makes them run after the shard key comparison. A condition with several
- * function calls already costs more than that comparison.
+ * Makes Postgres evaluate the built-in regex, LIKE and jsonb predicates after the shard key comparison. These
+ * predicates could otherwise raise an error on leftover rows that belong to another shard.
+ *
+ * Postgres evaluates a scan's conditions in order of increasing cost, so a slightly higher planner cost is enough.
+ * Conditions with several function calls need no change, because they already cost more than the comparison.
  */
 const setPredicateCost = (cost: number): string => `
   UPDATE pg_proc SET procost = ${cost} WHERE oid < 16384 AND prorettype = 'bool'::regtype AND procost < 2
     AND prosrc ~ 'regex|like|^jsonb_(bool|path_)'`;
 
 /**
- * Detaches the `strata_shards` objects from plpgsql. Otherwise, dropping one would drop the extension, with all user
- * functions.
+ * Removes the `strata_shards` objects from the plpgsql extension, of which Strata has made them members. This must
+ * precede dropping any of them. The drop would otherwise cascade to plpgsql, and so to the user's PL/pgSQL functions.
  */
 const LEAVE_EXTENSION = `
   DELETE FROM pg_depend WHERE deptype = 'e' AND refobjid = (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')
@@ -69,9 +70,10 @@ const MARK_EXTENSION_ROUTINES = `
     FROM jsonb_array_elements(content::jsonb #> '{catalog,routines}') WITH ORDINALITY AS r (routine, place)))::json`;
 
 /**
- * Upgrades the `strata_shards` schema in one transaction. The trigger function `record_change` is replaced in place
- * rather than dropped. `strata.require_key` is turned off, because earlier releases let user functions look up rows
- * without the shard key.
+ * Upgrades the `strata_shards` schema of an earlier Strata release, in one transaction. All functions are dropped and
+ * recreated, except for the trigger function `record_change`, which is replaced in place.
+ *
+ * Also turns off `strata.require_key`, so that existing user functions can still look up rows without the shard key.
  */
 const UPGRADE = `
   SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;

@@ -1,7 +1,9 @@
 /**
- * Each shard allocates from its own range (block) of each sequence, so IDs are unique. The IDs generated for one shard
- * key never decrease, for two reasons. A new shard gets a block above all others. When a split is undone, the shard
- * that takes the rows back continues from the removed shard's last values.
+ * Keeps sequence values unique across shards. Each shard allocates from its own range of each sequence, called a block.
+ *
+ * The IDs generated for one shard key never decrease, even when its rows move. After a split, the new shard gets a
+ * block above all others. After a split is undone, the shard that takes the rows back continues from the removed
+ * shard's last values.
  */
 import type { Client } from 'pg';
 import { SEQUENCE_BLOCK } from '../buckets.ts';
@@ -29,8 +31,9 @@ export const SEQUENCES = `
     UPDATE strata_shards.shard SET sequences = NULL WHERE (sequences -> 'end')::int <= owned_end $$`;
 
 /**
- * Selects, as JSON, the last value of each sequence that this shard has used. The result is sent to another shard along
- * with the row changes (row-changes.ts). The query must run with a safe search path.
+ * Selects, as JSON, the last value that this shard has taken from each sequence. When a split is undone, the result
+ * goes to the shard that takes the rows back (row-changes.ts). Run the query with a search path that excludes user
+ * schemas.
  */
 export const DRAWN_SEQUENCES = `
   SELECT jsonb_build_object('sequences',
@@ -40,8 +43,9 @@ export const DRAWN_SEQUENCES = `
     AND last_value > (number - 1) * ${SEQUENCE_BLOCK} AND last_value < max_value`;
 
 /**
- * Finds the highest ID in use, in sequences and in the columns that they fill. This matters for a database restored
- * from a dump of a sharded database, whose rows already have IDs from several shards' sequence ranges.
+ * Finds the highest ID in use, so that new shards can get sequence ranges above it. It checks both the sequences and
+ * the columns that they fill. The columns matter after restoring a dump of a sharded database, whose rows have IDs from
+ * several shards' ranges.
  */
 const HIGHEST_ID = `
   SELECT greatest(
@@ -55,8 +59,8 @@ const HIGHEST_ID = `
   WHERE class = 'sharded' AND (attidentity <> '' OR pg_get_expr(adbin, adrelid) LIKE 'nextval(%')`;
 
 /**
- * Returns the lowest shard number that a new shard can take without reusing IDs: the sequence ranges of that number and
- * of all higher numbers are unused. May scan the sharded tables.
+ * Returns the lowest number that a new shard can have. A shard's number determines its range of sequence values, which
+ * must lie above all IDs in use. Finding those IDs can require a scan of the sharded tables.
  */
 export async function firstFreeNumber(client: Client): Promise<number> {
   await client.query('SET search_path = pg_catalog, pg_temp');

@@ -17,8 +17,8 @@ export class Slot {
   readonly type: KeyType | undefined;
   readonly #source: KeySource | undefined;
   /**
-   * The columns or expressions from which the shard key analysis has inferred that this expression has a single value.
-   * Empty for a constant or a parameter. Undefined until such an inference has been made.
+   * Why this expression is known to have a single value: the single-valued columns or expressions that it equals. Empty
+   * for a constant or a parameter, which needs no reason. Undefined if it is not known to have a single value.
    */
   #reasons: readonly Slot[] | undefined;
   readonly #waiting: Rule[] = [];

@@ -17,9 +17,9 @@ export interface InList {
 }
 
 /**
- * Records the columns that a SQL condition requires to equal a constant or parameter. Only the columns in `filtered`
- * count. They belong to the tables whose rows the condition can remove, which excludes the preserved side of an outer
- * join.
+ * Records which columns a SQL condition restricts to a single value. Only the columns in `filtered` are considered. The
+ * caller passes the columns of the tables whose rows the condition can remove. For example, the ON condition of a LEFT
+ * JOIN cannot remove rows of the left table.
  */
 export function applyCondition(
   condition: Node | undefined,

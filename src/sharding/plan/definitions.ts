@@ -1,7 +1,8 @@
 /**
- * Plans DDL and maintenance statements, which run on all shards. The router checks the resulting database schema
- * afterwards (schema/stored-schema.ts). This module therefore rejects only the problems that are not visible in that
- * schema.
+ * Plans DDL and maintenance statements, which run on all shards.
+ *
+ * Most DDL that is unsafe for sharding is detected after it has run, when the router checks the resulting schema
+ * (schema/stored-schema.ts). This module rejects only what that check would miss.
  */
 import type { AlterTableCmd, AlterTableStmt, CallStmt, ColumnDef, DefElem, IndexStmt, Node } from 'libpg-query';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -20,21 +21,21 @@ export interface AllShardsPlan {
   readonly isSeparate: boolean;
   readonly changesSchema: boolean;
   /**
-   * True if the DDL statement reads rows, so that rows which a shard split has left on the wrong shard must be deleted
-   * first.
+   * True if each shard must first delete the leftover rows that belong to other shards, because the DDL statement would
+   * read them. A shard split leaves such rows behind.
    */
   readonly needsClean: boolean;
   /** Set if Postgres rejects the statement outside a transaction block. */
   readonly needsBlock?: true;
   readonly declared?: Declared;
   /**
-   * Set if the DDL statement calls a user function to compute a column of a sharded table. That function must not use
-   * unsharded tables.
+   * Set if the DDL statement calls a user function to fill a column of a sharded table. It restricts the function to
+   * the rows that each shard owns, and forbids access to unsharded tables.
    */
   readonly access?: 'ownKeys';
   /**
-   * Set if the DDL statement makes each shard compute a column of its own copy of a reference table. The copies may
-   * then differ.
+   * Set if the DDL statement fills a column of a reference table. Each shard computes the values separately, so the
+   * table's copies can differ afterwards.
    */
   readonly computesReference?: true;
   /** The quoted name of the table on which the statement enables or disables all triggers. */
@@ -77,8 +78,9 @@ function isTemporary(tree: unknown): boolean {
 }
 
 /**
- * Returns true if a sequence RESTART, for example at `max(id) + 1`, lies beyond the first shard's range of sequence
- * values. Only Float nodes are checked, because the parser returns such a large integer as a Float.
+ * Returns true if the statement restarts a sequence at a value beyond the range that is reserved for the first shard.
+ * That can happen with a restart at `max(id) + 1`. The parser represents such a large integer as a Float node, so only
+ * those nodes are checked.
  */
 function restartsBeyondFirstBlock(tree: unknown): boolean {
   if (typeof tree !== 'object' || tree === null) return false;
@@ -106,8 +108,8 @@ function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {
 }
 
 /**
- * Plans CREATE INDEX. A unique index without the shard key is rejected here if it is built CONCURRENTLY, because that
- * statement could not be rolled back after the later schema check.
+ * Plans CREATE INDEX. A unique index must include the shard key, which is normally checked after the statement has run.
+ * CREATE INDEX CONCURRENTLY cannot be rolled back at that point, so it is checked here instead.
  */
 function planIndex(
   { relation, unique, concurrent, indexParams = [] }: IndexStmt,
@@ -163,8 +165,8 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
 }
 
 /**
- * Returns true if ALTER COLUMN TYPE has no USING clause, or only a plain cast of the column, as ORMs write. This
- * function does not validate the new type, which is checked later.
+ * Returns true if ALTER COLUMN TYPE only converts the column's values to the new type. That is the case without a USING
+ * clause, or with the plain cast that ORMs generate. The new type itself is validated later.
  */
 function keepsValues(column: ColumnDef | undefined, name: string): boolean {
   const using = column?.raw_default;

@@ -52,9 +52,10 @@ interface ReferencePlan {
   readonly route: 'reference';
   readonly deletes: boolean;
   /**
-   * Restricts the data that the triggers of this write to a reference table may access on each shard. `ownKeys` allows
-   * the rows of sharded tables that the shard owns, but no unsharded tables. `noKey` allows no sharded tables. Absent
-   * if the triggers need both kinds of table.
+   * Which data the triggers fired by this reference table write can access on each shard.
+   * - `ownKeys`: the shard's own rows of sharded tables, but no unsharded tables.
+   * - `noKey`: no sharded tables.
+   * - Absent: no restriction, because the triggers need both kinds of table.
    */
   readonly access?: 'ownKeys' | 'noKey';
 }
@@ -101,8 +102,8 @@ function routeOf(usage: Usage, statement: Node): Plan {
       throw new Rejection('ST-S009', `${confirmed.what} is called without a shard key`, confirmed.location);
     }
     if (writtenReference !== undefined) return planReferenceWrite(usage);
-    // A statement that locks rows runs on the home shard. Locks on different shards' copies of a reference table would
-    // not conflict.
+    // Send a statement that locks rows to the home shard. Two sessions that locked the same row in different shards'
+    // copies of a reference table would not block each other.
     return home !== undefined || locksRows ? { route: 'home', writes: usage.writes } : { route: 'any' };
   }
   if (home !== undefined) {
@@ -129,8 +130,9 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
   const reachesShards = (table: Relation) => schema.changedWith(table).some((each) => hasClass(each, 'sharded'));
   const changed = deletedFrom.filter(reachesShards).flatMap((table) => schema.changedWith(table));
   if (changed.length === 0) return { ...plan, access: 'noKey' };
-  // Reject a statement that both deletes from and inserts into this reference table. The other shards would see a
-  // deleted and reinserted row as an update, and so would not cascade the delete.
+  // Reject a statement that both deletes from and inserts into a reference table whose foreign keys cascade to sharded
+  // tables. The other shards would receive a deleted and reinserted row as an update, and so would not cascade the
+  // delete.
   const replaced = insertedInto
     .flatMap((table) => schema.withDescendants(table))
     .find((table) => changed.includes(table) && reachesShards(table));
@@ -144,8 +146,8 @@ function planReferenceWrite({ schema, home, insertedInto, deletedFrom }: Usage):
 }
 
 /**
- * Plans an SQL PREPARE. Only catalog queries, as pg_dump prepares them, are accepted. They always run on the home
- * shard, so the later EXECUTE finds the statement there.
+ * Plans the SQL command PREPARE. It is accepted only for catalog queries, which pg_dump needs. These always run on the
+ * home shard, so a later EXECUTE finds the prepared statement there.
  */
 function planPrepare(query: Node, schema: ShardedSchema): Plan {
   const usage = new Usage(schema);

@@ -45,8 +45,8 @@ export class Queries {
   readonly #analyzeWrite: AnalyzeWrite;
   #nesting = 0;
   /**
-   * Set while a view or policy definition is being analyzed. Errors then use this location, because positions in the
-   * definition mean nothing to the client.
+   * While a view or policy is being analyzed, the position in the client's statement that refers to it. Errors report
+   * this position, because one inside the definition would mean nothing to the client.
    */
   #within: { readonly location: number | undefined } | undefined;
 
@@ -66,8 +66,8 @@ export class Queries {
     const parent = this.with(withClause, outer);
     const scope = { from: this.from(fromClause, parent), parent };
     applyCondition(select.whereClause, scope, scope.from.slots, this.#usage.lists);
-    // In `VALUES ... ORDER BY name`, the name may refer to a column of the VALUES list. Resolve ORDER BY as if there
-    // were columns with unknown names, so that the name is not mistaken for a column of an outer query.
+    // Keep the name in `VALUES ... ORDER BY name` from being mistaken for a column of an outer query. It could be a
+    // column of the VALUES list, so resolve it as if this query had columns with unknown names.
     const seesRows = select.valuesLists !== undefined && select.sortClause !== undefined;
     this.expressions(expressions, seesRows ? { from: { ...NO_FROM, columns: [UNKNOWN_COLUMNS] }, parent } : scope);
     const isSetOperation = larg !== undefined && rarg !== undefined;
@@ -88,7 +88,7 @@ export class Queries {
       const cte = this.#cte(definition, scope, clause!.recursive === true);
       if (!('SelectStmt' in definition.ctequery!)) writes.push(cte);
       all.set(definition.ctename!, cte);
-      // Without RECURSIVE, a CTE sees only those before it.
+      // Without RECURSIVE, a CTE can refer only to the CTEs that precede it in the WITH clause.
       if (!clause!.recursive) scope = { from: NO_FROM, ctes: new Map(all), parent };
       this.#usage.expand();
     }
@@ -159,9 +159,9 @@ export class Queries {
     const named = (columns: readonly Column[]) => rename(columns, names(definition.aliascolnames));
     const isShared = !('SelectStmt' in query) || (mayRecurse && refersTo(query, definition.ctename!));
     if (!isShared) return { definition, expand: () => named(this.select(query.SelectStmt, scope)) };
-    // Analyze a recursive or data-modifying CTE only once, and give each reference copies of its columns. All
-    // references see the same rows, so a condition on one of them must not count as restricting the shard key inside
-    // the CTE.
+    // A recursive or data-modifying CTE runs once, and all references to it share its rows. A condition on one
+    // reference therefore does not restrict the shard key inside the CTE. Analyze the CTE once, and give each reference
+    // separate copies of its columns.
     let columns: readonly Column[] | undefined;
     const expand = (): readonly Column[] => {
       if (columns === undefined) {
@@ -184,7 +184,8 @@ export class Queries {
     if ('RangeVar' in item) return fromRows(withAlias(this.#relation(item.RangeVar, parent), item.RangeVar.alias));
     if ('RangeTableSample' in item) {
       const { relation, ...expressions } = item.RangeTableSample;
-      // With REPEATABLE, TABLESAMPLE selects rows by their physical positions, which differ between shards.
+      // Reject TABLESAMPLE with REPEATABLE. Its sample depends on the physical positions of rows, which differ between
+      // shards.
       if (expressions.repeatable) throw new Rejection('ST-S011', 'TABLESAMPLE with REPEATABLE is not supported');
       this.expressions(expressions, lateral);
       return this.#item(relation!, parent, before);
@@ -236,9 +237,9 @@ export class Queries {
       return { name, slot: isOneOfThem ? (join.jointype === 'JOIN_RIGHT' ? b : a) : undefined };
     });
     const others = both.columns.filter(({ name }) => !merged.some((column) => column.name === name));
-    // USING and NATURAL output each join column once, so both of its inputs must be absent from `others`, the remaining
-    // columns. An input whose name the planner does not know cannot be removed. The positions of the remaining columns
-    // are then unknown.
+    // Check whether the positions of the join's output columns are known. USING and NATURAL merge each pair of join
+    // columns into one, so `others` should lack two columns per pair. If it does not, some join column has a name that
+    // the planner does not know, and the later positions are uncertain.
     const isCertain = common !== undefined && others.length === both.columns.length - 2 * merged.length;
     const columns = [...merged, ...(isCertain ? [] : [UNKNOWN_COLUMNS]), ...(common === undefined ? [] : others)];
     if (join.alias !== undefined) {
@@ -273,9 +274,9 @@ export function tableColumns(table: Relation): Column[] {
 }
 
 /**
- * Returns the output columns of a query. `inputs` has the column lists that produce its rows: the target list, each row
- * of VALUES, or both sides of a set operation. If a condition restricts an output column to one value, the
- * corresponding input columns that are in `pushable` count as restricted too.
+ * Returns a query's output columns, and links them to its input columns for the shard key analysis. `inputs` is the
+ * target list, the rows of VALUES, or both sides of a set operation. `pushable` has the input columns to which a
+ * condition on the output also applies.
  */
 function output(inputs: readonly (readonly Column[])[], pushable: ReadonlySet<Slot | undefined>): Column[] {
   const prefixes = inputs.length === 1 ? inputs : inputs.map(knownPrefix);
@@ -318,8 +319,8 @@ function valuesRow(row: Node, scope: Scope): Column[] {
 }
 
 /**
- * Returns true if a filter on an output column of this SELECT gives the same result when it is applied to the input
- * rows instead. Aggregates need no check, because a plain column in the select list is constant within each group.
+ * Returns true if a condition on this SELECT's output can be pushed down to its input rows without changing the result.
+ * Aggregates do not prevent that, because a plain column in the select list is constant within each group.
  */
 function isTransparent(select: SelectStmt): boolean {
   const { limitCount, limitOffset, lockingClause, distinctClause, groupClause, targetList, sortClause } = select;

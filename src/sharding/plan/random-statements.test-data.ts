@@ -1,7 +1,7 @@
 /**
- * Generates random statements that the shard planner only just accepts or rejects. Most conditions compare shard keys,
- * and they can appear in any clause, join or kind of subquery. Every result is deterministic, apart from the order of
- * its rows.
+ * Generates random statements to test the shard planner, near the boundary between what it accepts and rejects. Most
+ * conditions compare shard keys, and they can appear in any clause, join or kind of subquery. Each statement's result
+ * is deterministic, apart from the row order.
  */
 import type { Declaration } from '../../api/shards/layout.ts';
 
@@ -71,7 +71,8 @@ export function randomStatement(random: Random): RandomStatement {
     values.push(`${number}`);
     return `$${values.length}::int`;
   };
-  // Sometimes omit a column's table qualifier, which often makes the name ambiguous or refer to another query level.
+  // Occasionally omit a column's table qualifier, to test name resolution. The bare name is often ambiguous, or refers
+  // to a column of another query level.
   const name = (column: string): string => (chance(4) ? column.split('.')[1]! : column);
   const keyOf = (tables: readonly Columns[]): string => name(pick(tables)[chance(95) ? 0 : 1]);
   const other = (tables: readonly Columns[]): string => name(pick(tables)[1 + random(2)]!);
@@ -210,8 +211,8 @@ export function randomStatement(random: Random): RandomStatement {
         ? pick(['ON CONFLICT DO NOTHING', 'ON CONFLICT (k, id) DO UPDATE SET x = t.x + 1, k = excluded.k'])
         : '';
     const newKey = (): string => (chance(75) ? '' : `, k = ${pick([value, () => 't.k', () => 't.id + 10'])()}`);
-    // Postgres requires every bound parameter to appear in the statement, and the generated FROM item `joined` may
-    // contain some. A statement that does not otherwise use `joined` therefore includes it in an unreferenced CTE.
+    // The INSERT statements do not use the generated FROM item `joined`, but its parameters are still sent. Postgres
+    // rejects parameters that a statement does not mention, so include `joined` in an unreferenced CTE.
     const unused = joined ? `WITH unused AS (SELECT FROM ${joined.sql}) ` : '';
     return `${oneOf(
       () => `UPDATE ${table} t SET x = t.x + 1${newKey()} ${using('FROM')}`,

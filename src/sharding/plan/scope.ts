@@ -31,8 +31,8 @@ export interface From {
   /** The columns of the FROM clause, for resolving unqualified names and `*`. */
   readonly columns: readonly Column[];
   /**
-   * The columns of this FROM clause, as the shard key analysis tracks them. Only these columns can be restricted to one
-   * value by a condition at this query level.
+   * The shard key analysis' records for the columns of this FROM clause. A condition at this query level can restrict
+   * only these columns, and not those of an outer query.
    */
   readonly slots: readonly Slot[];
 }
@@ -84,8 +84,8 @@ export function knownPrefix(columns: readonly Column[]): readonly Column[] {
 }
 
 /**
- * Returns copies of the columns, such that the shard key analysis infers facts in one direction only. If an original is
- * known to have a single value, so is its copy. A condition on a copy does not restrict the original.
+ * Returns copies of the columns, so that conditions on the copies do not restrict the originals in the shard key
+ * analysis. A copy is still known to have a single value if its original is.
  */
 export function copies(columns: readonly Column[]): Column[] {
   return columns.map((column) => {
@@ -111,8 +111,8 @@ export function findTable(scope: Scope | undefined, qualifiers: readonly string[
 }
 
 /**
- * Resolves a column reference. Always returns undefined for the system column `tableoid`. The planner's column lists
- * omit it, so the name could otherwise resolve to an unrelated column, for example of an outer query.
+ * Resolves a column reference. The system column `tableoid` is never resolved. The planner does not track it, and could
+ * otherwise confuse it with a column of the same name in an outer query.
  */
 export function findColumn(scope: Scope | undefined, fields: readonly string[]): Column | undefined {
   if (scope === undefined || fields.at(-1) === 'tableoid') return undefined;

@@ -1,6 +1,6 @@
 /**
- * Analyzes SELECT, INSERT, UPDATE and DELETE for routing. A statement may write only rows that have its own shard key
- * value, both before and after the write.
+ * Analyzes SELECT, INSERT, UPDATE and DELETE statements for routing. Every row that a statement writes must have the
+ * statement's shard key value, both before and after the write.
  */
 import type { DeleteStmt, InsertStmt, Node, OnConflictClause, RangeVar, ResTarget, UpdateStmt } from 'libpg-query';
 import { Rejection } from '../rejection.ts';
@@ -112,9 +112,9 @@ export class Statements {
   }
 
   /**
-   * Rejects an update of a reference table's column that is in the primary key, is referenced by a foreign key, or has
-   * a sequence. The other shards find their copy of the row by primary key, and update it without running foreign key
-   * actions.
+   * Rejects updates that cannot be copied to the other shards' copies of a reference table. These are updates of a
+   * column that is in the primary key, is referenced by a foreign key, or has a sequence. The other shards find the row
+   * by its primary key, and run no foreign key actions when they update it.
    */
   #checkReferenceUpdate(table: Relation, column: string, location: number | undefined): void {
     const { schema } = this.#usage;
@@ -135,8 +135,8 @@ export class Statements {
   }
 
   /**
-   * Rejects a delete from a reference table that has DELETE triggers. Every shard runs the delete on its own copy, so
-   * that its foreign key actions apply. A trigger would therefore fire once per shard.
+   * Rejects a DELETE from a reference table that has DELETE triggers, because each trigger would fire once per shard.
+   * Every shard runs the DELETE itself, in order to apply foreign key actions to its own rows.
    */
   #checkReferenceDelete({ table, location }: Target): void {
     const { schema, deletedFrom } = this.#usage;

@@ -1,4 +1,7 @@
-/** Collects the tables and functions that a statement uses, and the shard key columns that it must fix to one value. */
+/**
+ * Collects the tables and functions that a statement uses. Also collects the shard key columns, which the statement
+ * must restrict to one value in order to run on a single shard.
+ */
 import { unquoted } from '../../postgres/sql-text.ts';
 import type { Relation, Routine } from '../schema/catalog.ts';
 import { isOpaque, qualifiedName, type ShardedSchema, type TableClass } from '../schema/declaration.ts';
@@ -22,11 +25,14 @@ const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
 const GENERATORS = /random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)/;
 const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role)/;
 /**
- * Functions that do not force a statement onto the home shard. Other functions do if they are volatile, or if their
- * names match `SERVER_STATE`.
+ * Functions that any shard can run, although they are volatile or match `SERVER_STATE`. All other such functions must
+ * run on the home shard.
  */
 const ANY_SERVER = new RegExp(`^(?:${GENERATORS.source}|${UTILITIES.source})$`);
-/** Limits that bound the analysis time, because each reference to a view or CTE analyzes it again. */
+/**
+ * Limits on the work of analyzing one statement. They are needed because a view or CTE is analyzed again for each
+ * reference to it.
+ */
 const EXPANSIONS_MAX = 2000;
 const NODES_MAX = 2_000_000;
 
@@ -43,8 +49,8 @@ export class Usage {
    */
   readonly keys: { readonly slot: Slot; readonly rejection: () => Rejection }[] = [];
   /**
-   * The statement's `column IN (...)` conditions. The planner takes a shard key's value from one of them only if no
-   * equality condition gives that value.
+   * The statement's `column IN (...)` conditions. They are a fallback source for the shard key's value, used only if no
+   * equality condition gives it.
    */
   readonly lists: InList[] = [];
   sharded: Use | undefined;
@@ -58,8 +64,8 @@ export class Usage {
   readonly insertedInto: Relation[] = [];
   readonly deletedFrom: Relation[] = [];
   /**
-   * A call of a function that the user has declared safe for sharding. Such a call is correct only on the shard of the
-   * statement's shard key.
+   * Set if the statement calls a function that the user has declared safe for sharding. The statement then needs a
+   * shard key, because the function is correct only on that key's shard.
    */
   confirmed: Use | undefined;
   setsConfig: Use | undefined;
@@ -69,10 +75,7 @@ export class Usage {
   writes = false;
   /** True if the statement calls a volatile function other than `set_config`. */
   callsVolatile = false;
-  /**
-   * True if the statement reads the statement timestamp, which differs between shards, unlike the transaction
-   * timestamp.
-   */
+  /** True if the statement reads the statement timestamp, which differs between shards. */
   readsStatementTime = false;
   readonly schema: ShardedSchema;
   #expansions = 0;
@@ -106,8 +109,8 @@ export class Usage {
   }
 
   /**
-   * Records that the statement writes a table. If `onlyInserts` is true, the tables that foreign key actions could
-   * change are ignored, because an insert triggers no such action.
+   * Records that the statement writes a table, and checks the tables that foreign key actions could change as well. If
+   * `onlyInserts` is true, skips those other tables, because an insert causes no foreign key action.
    */
   write(table: Relation, location: number | undefined, onlyInserts: boolean): TableClass {
     const what = `table ${qualifiedName(table)}`;
@@ -144,8 +147,8 @@ export class Usage {
   }
 
   /**
-   * Records a `nextval` call. It must run on the home shard if the sequence is too small to give each shard its own
-   * range of values, or if its name is not a constant.
+   * Records a `nextval` call. The call forces the statement onto the home shard, unless it names a sequence that is
+   * large enough to give each shard its own range of values. `sequence` is undefined if the name is not a constant.
    */
   draw(sequence: string | undefined, location: number | undefined): void {
     const parts = sequence?.match(/"(?:[^"]|"")+"|[^\s."]+/g) ?? [];

@@ -11,8 +11,8 @@ export interface Combination {
    */
   readonly original: string;
   /**
-   * The per-shard query of a scatter read, with a bucket condition that matches nothing. It returns no rows, and only
-   * supplies the column collations for combining the shards' rows.
+   * A variant of the per-shard query that returns no rows. The query that combines the shards' rows includes it, so
+   * that each column gets its original collation.
    */
   readonly empty: string;
   readonly merges: readonly Merge[];
@@ -26,8 +26,8 @@ export interface Combination {
 export type TextRow = readonly (string | null)[];
 
 /**
- * Matches the types that cannot be sent between shards as text. Postgres either cannot parse their text form, or needs
- * the same server's catalog to do so.
+ * Matches the types whose values cannot be sent from one shard to another as text. For `record`, Postgres cannot parse
+ * the text. For types such as `regclass`, the text depends on the shard's own catalog.
  */
 const NOT_PORTABLE = /^(?:record|reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type))(?:\[\])?$/;
 
@@ -43,8 +43,8 @@ export function combinationSql(
   const unfit = typeNames.find((type) => NOT_PORTABLE.test(type));
   if (unfit !== undefined) throw notScatterable(`sorting, limiting or grouping rows with type ${unfit}`);
 
-  // The first row of the VALUES list has typed NULLs, which set the column types. A NULL of type `name` gets COLLATE
-  // "default". Otherwise, the built-in collation of `name` could override the collation of the original column.
+  // Set the column types of the VALUES list through a first row of typed NULLs. The type `name` has a built-in
+  // collation, which could override that of the original column, so reset it with COLLATE "default".
   const typed = typeNames.map((type) => `NULL::${type}${/^name(?:\[\])?$/.test(type) ? ' COLLATE "default"' : ''}`);
   const values = [typed, ...rows.map((row) => row.map(literal))].map((row) => `(${row.join(',')})`).join(',');
   const received = `WITH original AS (${original}) SELECT * FROM (VALUES ${values} OFFSET 1) v`;

@@ -1,4 +1,7 @@
-/** Turns COPY TO STDOUT into a query and the text of its options. */
+/**
+ * Splits a COPY TO STDOUT statement into the SELECT that produces its rows and the text of its options, so that it can
+ * be planned as a scatter read.
+ */
 import type { CopyStmt, DefElem, Node, SelectStmt } from 'libpg-query';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { names } from '../parse.ts';

@@ -1,7 +1,7 @@
 /**
- * Checks the expressions of a scatter read. Only expressions and subqueries that have the same value on every shard are
- * accepted, also inside views and policies. A subquery must not depend on the order of a reference table's rows, which
- * differs between shards.
+ * Checks that every expression and subquery of a scatter read would have the same value on any shard. The check
+ * includes the views and policies that the statement uses. For example, a subquery must not depend on the order of a
+ * reference table's rows, because that order differs between shards.
  */
 import type { FuncCall, Node, RangeVar, SelectStmt, TypeCast } from 'libpg-query';
 import { names, parseStatements } from '../parse.ts';
@@ -89,8 +89,8 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const what = `function ${name.join('.')}`;
   if (call.over !== undefined) throw notScatterable('window functions', location);
   if (aggregate === undefined && !isPlainFunction(call)) throw notScatterable(what, location);
-  // Accept an extension's immutable overloads of a built-in function. They are assumed to do for the extension's types
-  // what the built-in function does.
+  // Ignore immutable overloads that an extension adds to a built-in function. They are assumed to be as safe in a
+  // scatter read as the built-in function.
   const overloads = schema
     .findRoutines(name.at(-2), name.at(-1)!)
     .filter(({ isOfExtension, volatility }) => isOfExtension !== true || volatility !== 'i');
@@ -98,8 +98,9 @@ function checkCall(call: FuncCall, { schema, isInSubquery, isInOutput }: Place):
   const other = schemas.find((each) => each !== undefined && each !== 'pg_catalog');
   if (other !== undefined) throw notScatterable(`function ${other}.${name.at(-1)}`, location);
   if (aggregate === undefined || !isInSubquery) return;
-  // Reject two kinds of aggregates in a subquery. A sum or average of floats depends on the order of the rows. An
-  // aggregate of outer columns belongs to the outer query.
+  // In a subquery, reject `sum` and `avg`, because for floats their result depends on the row order. Also reject an
+  // aggregate that might use columns of the outer query, because Postgres would treat it as an aggregate of that outer
+  // query.
   const mayBeOuter = isInOutput && (call.args ?? call.agg_filter) !== undefined;
   if (aggregate === 'sum' || aggregate === 'avg' || mayBeOuter)
     throw notScatterable(`${what} in this subquery`, location);

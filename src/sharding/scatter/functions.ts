@@ -1,7 +1,7 @@
 /**
- * The built-in functions that a scatter read may call. All other names are rejected, because the router's copy of the
- * catalog cannot tell an aggregate from a plain function. `now()` and `age()` are not allowed, because each shard has
- * its own transaction time.
+ * The list of built-in functions that a scatter read is allowed to call. A fixed list is needed because the router's
+ * copy of the catalog cannot tell an aggregate from a plain function. The list omits `now()` and `age()`, because each
+ * shard has its own transaction time.
  */
 import type { FuncCall } from 'libpg-query';
 import { names } from '../parse.ts';

@@ -1,6 +1,7 @@
 /**
- * Splits a query with aggregates or GROUP BY. Each shard returns all its groups with partial aggregates. HAVING and the
- * expressions around aggregates are computed after the merge.
+ * Splits a scatter read with aggregates or GROUP BY into a per-shard query and a combining query. Each shard returns
+ * all its groups with partial aggregates. The combining query merges them, and then evaluates HAVING and the
+ * expressions around the aggregates.
  */
 import type { FuncCall, Node, SelectStmt } from 'libpg-query';
 import { contains, names } from '../parse.ts';
@@ -61,8 +62,9 @@ export function splitGroups(
       return group;
     }
     if ('FuncCall' in node && aggregateOf(node.FuncCall) !== undefined) {
-      // Reject COLLATE inside an aggregate that is part of a larger expression. The combining query reads the aggregate
-      // from a column, whose collation is only implicit and so would not override that of the other operands.
+      // Reject COLLATE inside an aggregate that is part of a larger expression. The combining query would read the
+      // aggregate's value from a column. The explicit collation would thereby become implicit, and no longer override
+      // the collations of the other operands.
       if (!isRoot && contains(node, 'CollateClause')) {
         throw notScatterable('COLLATE in an aggregate within an expression', node.FuncCall.location);
       }

@@ -16,12 +16,15 @@ const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
 /**
- * An OFFSET 0 clause. It is added to a subquery as an optimization barrier, so that Postgres cannot move the subquery's
- * expressions into the scan of the outer table that they refer to.
+ * An OFFSET 0 clause, which is added to a lateral subquery as an optimization barrier. Without it, Postgres could
+ * evaluate the subquery's expressions while it scans the outer table, on rows that the shard does not own.
  */
 const OFFSET_ZERO: SelectStmt = { limitOffset: { A_Const: { ival: {} } }, limitOption: 'LIMIT_OPTION_COUNT' };
 
-/** Wraps an expression so that it is evaluated only for rows that satisfy `isOwned`, the bucket condition. */
+/**
+ * Keeps an expression of a scatter read from raising an error on rows that the shard does not own. Each part that could
+ * fail is wrapped in a CASE that first tests the condition `isOwned`.
+ */
 export function guarded(expression: Node, isOwned: Node): Node {
   if ('ColumnRef' in expression || !contains(expression, 'ColumnRef')) return expression;
   if (!isSafe(expression)) return { CaseExpr: { args: [{ CaseWhen: { expr: isOwned, result: expression } }] } };

@@ -1,6 +1,6 @@
 /**
- * Splits a scatter read without aggregates into a per-shard query and a combining query. Each shard returns its first
- * LIMIT + OFFSET rows, with all sort keys.
+ * Splits a scatter read without aggregates into a per-shard query and a query that combines the shards' rows. Each
+ * shard returns at most LIMIT + OFFSET rows, and includes the values by which they are sorted.
  */
 import type { SelectStmt } from 'libpg-query';
 import type { Output, SortKey } from './outputs.ts';

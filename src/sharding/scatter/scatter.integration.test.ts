@@ -46,8 +46,8 @@ interface Result {
 }
 
 async function run(client: Client, text: string, { types, values }: Parameters): Promise<Result> {
-  // node-postgres uses `types` both as the list of parameter types and as the provider of result parsers, so this value
-  // serves as both.
+  // Declare the parameter types, and get all results as unparsed text. node-postgres reads both settings from its
+  // `types` option, so this value is an array that also has a `getTypeParser` method.
   const asText = Object.assign([...types], { getTypeParser: () => (value: string) => value });
   const config = { text, values: [...values], types: asText, rowMode: 'array' as const };
   const { fields, rows } = await client.query<(string | null)[]>(config);

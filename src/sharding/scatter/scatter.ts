@@ -39,8 +39,9 @@ export interface ScatterPlan {
   readonly pieces: readonly string[];
   readonly bucket: string;
   /**
-   * The name of a table with a row security policy that could fail on another shard's leftover rows (source.ts). The
-   * scatter read must be rejected if row security is active for that table.
+   * Set to the table's name if one of its row security policies could raise an error on leftover rows that belong to
+   * another shard (source.ts). The router must then reject the scatter read if row security applies to the session's
+   * role.
    */
   readonly unsafePolicyTable?: string;
   readonly combination?: Combination;
@@ -65,9 +66,11 @@ export function shardQuery({ pieces, bucket }: ScatterPlan, { first, end }: Buck
 }
 
 /**
- * Builds the query that combines the shards' rows. `typeNames` has `format_type(oid, -1)` for each column of the
- * per-shard query. The result's columns have the names and types of the client's statement, without type modifiers.
- * Throws a `Rejection` if a column type cannot be combined, even if `rows` is empty.
+ * Builds the query that combines the rows which the shards returned for a scatter read. Its result has the column names
+ * and types of the client's statement, but no type modifiers.
+ *
+ * `typeNames` has the type of each column of `rows`, as `format_type(oid, -1)` prints it. Throws a `Rejection` if one
+ * of these types is unsupported, even if `rows` is empty.
  */
 export function combineQuery(plan: ScatterPlan, typeNames: readonly string[], rows: readonly TextRow[]): string {
   assert.ok(plan.combination !== undefined, 'the plan is not combined');

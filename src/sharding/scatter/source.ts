@@ -1,6 +1,6 @@
 /**
- * Finds the one sharded table of a scatter read. Each row of the FROM clause must come from exactly one row of that
- * table, so that the shards produce disjoint parts of the rows.
+ * Finds the one sharded table that a scatter read uses. Each row of the FROM clause must derive from exactly one row of
+ * that table. That ensures that each result row comes from exactly one shard.
  */
 import type { Node, RangeVar, SelectStmt } from 'libpg-query';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -91,8 +91,8 @@ class ScatterUsage extends Usage {
 }
 
 /**
- * Returns the tables of a FROM item that are not on the nullable side of an outer join, and whose names are not hidden
- * by a join alias.
+ * Returns the tables of a FROM item that contribute to every one of its rows, which excludes the nullable side of an
+ * outer join. Also excludes tables whose names are hidden by a join alias.
  */
 function preservedTables(item: Node): RangeVar[] {
   if ('RangeVar' in item) return [item.RangeVar];

@@ -1,4 +1,7 @@
-/** Turns parts of a parse tree into SQL. The text is parsed again, and is used only if it gives the same tree. */
+/**
+ * Converts parts of a parse tree back to SQL text. To guard against conversion errors, the text is parsed again, and is
+ * used only if that gives the same tree.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import type { BoolExpr, Node, SelectStmt } from 'libpg-query';
 import { deparseSync } from 'pgsql-deparser';

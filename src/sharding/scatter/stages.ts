@@ -1,6 +1,10 @@
 /**
- * A combined read has three stages. The shards return partial rows `p`. The home shard merges them into rows `m`, and
- * computes the result from those. The columns of `p` and `m` are named c0, c1 and so on.
+ * The three stages of a scatter read whose results must be combined:
+ * - Each shard returns partial rows, which the generated SQL calls `p`.
+ * - The home shard merges those into rows called `m`.
+ * - The home shard computes the final result from `m`.
+ *
+ * The columns of `p` and `m` are named c0, c1 and so on.
  */
 import type { Aggregate } from './functions.ts';
 

@@ -23,7 +23,7 @@ export function isUserTable({ kind, isSystem }: Relation): boolean {
 /** Thrown if several schemas have a relation of the given name, and the search path is not known. */
 export class AmbiguousName extends Error {}
 
-/** The session state that a routing verdict may depend on, in addition to the schema. */
+/** The session state that can affect which shards run a statement. */
 export interface SessionView {
   readonly searchPath?: readonly string[] | undefined;
   /** The qualified names of the tables whose row security policies do not apply to the session's role. */
@@ -35,8 +35,9 @@ export class ShardedSchema {
   readonly declaration: Declaration;
   readonly keyType: KeyType;
   /**
-   * A function that the user has not yet declared safe for sharding, and that any statement could call without naming
-   * it, for example through an operator. If there are several, this is the first.
+   * A function that statements can call implicitly, for example through an operator, and that the user has not declared
+   * safe for sharding. While there is such a function, the planner rejects statements, because any of them might call
+   * it.
    */
   readonly implicitRoutine: Routine | undefined;
   readonly #relations: ReadonlyMap<number, Relation>;
@@ -91,8 +92,8 @@ export class ShardedSchema {
   }
 
   /**
-   * Runs the synchronous function `work`. Meanwhile, this schema resolves names with the session's search path, and
-   * ignores the row security policies from which the session's role is exempt.
+   * Runs the synchronous function `work` with one session's view of this schema. Names are resolved with the session's
+   * search path. Row security policies are ignored if the session's role is exempt from them.
    */
   under<T>({ searchPath, exempt = [] }: SessionView, work: () => T): T {
     this.#searchPath = searchPath;
@@ -106,9 +107,8 @@ export class ShardedSchema {
   }
 
   /**
-   * Returns the table's row security policies, or none if the session's role is exempt from them. Use this only if the
-   * statement names the table directly. Within a view, Postgres applies the policies to the view's owner instead of the
-   * session's role.
+   * Returns the table's row security policies that apply to the session's role. Do not use this for a table that is
+   * read through a view. There, the view's owner determines which policies apply.
    */
   policiesOf(table: Relation): readonly string[] {
     return this.#exempt.includes(qualifiedName(table)) ? [] : table.policies;
@@ -118,7 +118,10 @@ export class ShardedSchema {
     return [...new Set(Array.from(this.#confirmed, (oid) => qualifiedName(this.routine(oid))))];
   }
 
-  /** Returns all overloads of a name, because only Postgres knows the argument types. */
+  /**
+   * Returns all functions with this name. The planner cannot choose among overloads, because it does not know the
+   * argument types.
+   */
   findRoutines(schema: string | undefined, name: string): Routine[] {
     return this.#visible(this.#routinesByName.get(name), schema);
   }

@@ -1,6 +1,6 @@
 /**
- * Finds the constraints and functions that would not hold across shards, because each shard enforces them only on its
- * own rows.
+ * Finds the parts of a schema that would break after sharding, such as unique constraints that each shard could enforce
+ * only on its own rows, and functions that may need other shards' rows.
  */
 import type { ForeignKey, Relation } from './catalog.ts';
 import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';

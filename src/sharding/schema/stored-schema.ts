@@ -34,8 +34,8 @@ export interface SchemaContent {
 /** One shard's copy of the schema description that routers use to plan statements. */
 export interface StoredSchema {
   /**
-   * The random ID of this version of the schema. A counter could repeat, because a restore can take a branch back to an
-   * earlier schema.
+   * The ID of this version of the schema. It is random rather than a counter, because a counter would repeat its values
+   * after the branch is restored to an earlier state.
    */
   readonly id: number;
   readonly content: SchemaContent;
