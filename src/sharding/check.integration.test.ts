@@ -149,7 +149,7 @@ test('each reason for rejecting a statement on shards has a stable error code', 
   });
 });
 
-test('the $n placeholders of pg_stat_statements do not make a statement unroutable', () =>
+test("the shard check can route queries with pg_stat_statements' $n placeholders", () =>
   assertVerdicts({
     'SAVEPOINT $1': 'session',
     'release $1': 'session',
@@ -173,7 +173,7 @@ test('a function that the user has declared safe may run in a statement with a s
   );
 });
 
-test('all statements are rejected while an operator calls a function not declared shard-safe', async () => {
+test('an operator whose function is not declared shard-safe makes the planner reject SQL', async () => {
   await client.query(`
     CREATE FUNCTION beats(int, int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM orders';
     CREATE OPERATOR >>> (LEFTARG = int, RIGHTARG = int, FUNCTION = beats)`);
