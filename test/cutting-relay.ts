@@ -14,8 +14,8 @@ export interface Relay {
   /** Directory of the Postgres server's socket. */
   readonly target: string;
   /**
-   * Shared memory whose first element, one of `MOMENTS`, selects when the relay disconnects a session. The relay resets
-   * it to `none` when it does so.
+   * Shared memory through which the test tells the relay when to disconnect a session. Its first element is one of
+   * `MOMENTS`. The relay resets it to `none` when it disconnects.
    */
   readonly moment: Int32Array;
 }

@@ -31,7 +31,7 @@ async function cancelOverTls(client: Client, { isDirect, isSplit }: TlsCancelOpt
   await once(secured.resume(), 'close');
 }
 
-/** Starts a long query and cancels it over TLS. Throws unless the first request that follows its start cancels it. */
+/** Starts a long query, and sends one cancel request over TLS. Asserts that this single request cancels the query. */
 export async function assertCancelsOverTls(client: Client, options?: TlsCancelOptions): Promise<void> {
   const started = once(client, 'notice');
   const query = client.query(`DO $$ BEGIN RAISE NOTICE 'started'; PERFORM pg_sleep(60); END $$`);

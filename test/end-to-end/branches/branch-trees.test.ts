@@ -11,8 +11,8 @@ import { RandomTree } from './tree-steps.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 /**
- * The number of full rounds in the random branch test. The test also has a short round, which omits some steps, such as
- * those that restart the pageserver.
+ * How many times the random branch test runs its full set of steps. If this is 0, the test runs one reduced set, which
+ * omits steps such as restarting the pageserver.
  */
 const FULL_ROUNDS = rounds(0, 3);
 

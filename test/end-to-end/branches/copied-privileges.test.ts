@@ -35,8 +35,8 @@ const STATEMENTS = [
 ];
 
 /**
- * Queries the role memberships, privileges and settings that the test compares between branches. It omits
- * `pg_maintain`, because newer Postgres versions grant that role to the project owners' group role.
+ * Queries the role memberships, privileges and settings that the test compares between branches. Membership in
+ * `pg_maintain` is left out, because project owners get it only on newer Postgres versions.
  */
 const STATE = `
   SELECT concat_ws(' ', roleid::regrole, member::regrole, grantor::regrole, admin_option, inherit_option, set_option)

@@ -88,7 +88,8 @@ test('a deleted project is recovered intact, and is purged after the recovery pe
 
   const before = spaceOf(timelineIds);
   assert(before > 1_000_000, `${before} bytes`);
-  // The platform was restarted with a recovery period of one second, so this deletion soon becomes permanent.
+  // Delete the project. The deletion soon becomes permanent, because the platform now keeps deleted projects
+  // recoverable for only one second.
   assert.equal((await platform.api('DELETE', path)).status, 200);
   await waitUntil(async () => (await platform.api('GET', `${path}/storage`)).status === 404, 'its time is over');
   const isFree = (): boolean => {

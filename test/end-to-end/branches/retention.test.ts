@@ -1,7 +1,7 @@
 /**
- * Tests garbage collection on a platform whose pageserver's clock is eight days ahead. The retention period, branch
- * points and running computes retain what they need. All other history is deleted, and `strata storage` reports
- * accurate sizes.
+ * Tests the garbage collection of history, with the pageserver's clock set eight days ahead. History must survive if it
+ * is within the retention period, at a branch point, or needed by a running compute. All other history must be deleted,
+ * and `strata storage` must report accurate sizes.
  */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
@@ -118,8 +118,8 @@ describe('history is deleted after the retention period, unless it is still in u
     const before = of(await collect(), 'main').history_size;
 
     disk.setClockAhead(8 * DAY_SECONDS);
-    // The clock is now eight days ahead, but no history may expire yet. The pageserver accepts a clock jump only after
-    // a restart.
+    // Check that no history has expired yet, although the clock is now eight days ahead. The pageserver trusts such a
+    // clock jump only after it has been restarted.
     assert.equal(of(await collect(), 'main').oldest_timestamp, undefined);
     const beforeKill = platform.killService('pageserver');
     await waitUntil(

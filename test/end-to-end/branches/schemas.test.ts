@@ -21,7 +21,8 @@ describe("a branch's current and past schemas can be dumped and compared", () =>
     ]);
     dev = created.branch.id;
     await platform.psql('ALTER TABLE orders ADD paid boolean', created.connection_uris[0]!.connection_uri);
-    // A function that would shadow Postgres' own if Strata used an unsafe search path.
+    // Create a function that would shadow Postgres' `set_config`. It raises an error if Strata ever calls it because of
+    // an unsafe search path.
     await platform.psql(`CREATE FUNCTION public.set_config(text, name, boolean) RETURNS text LANGUAGE plpgsql
       AS $$ BEGIN RAISE EXCEPTION 'called by %', current_user; END $$`);
   });

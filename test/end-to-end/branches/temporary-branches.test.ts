@@ -14,7 +14,7 @@ let lsn: string;
 
 before(async () => {
   platform = await TestPlatform.start();
-  // The rows do not fit in a pipe, so a command that prints them waits for its reader.
+  // Create more rows than fit in a pipe's buffer, so that a command that prints them blocks until its output is read.
   await platform.psql('CREATE TABLE lines AS SELECT n, md5(n::text) FROM generate_series(1, 50000) AS n');
   lsn = await platform.psql('SELECT pg_current_wal_lsn()');
   const bin = join(platform.dataDir, 'bin');

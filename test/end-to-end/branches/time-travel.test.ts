@@ -155,8 +155,8 @@ describe('a branch created at a past time has exactly the commits made by then',
     assert.match(now, /^requested +20\d\d-.*[+-]\d\d:\d\d \(.+\)$/m, 'the moment is repeated with its zone');
     const again = await at(gap.last_commit_at);
     assert.equal(again.last_commit_at, gap.last_commit_at, 'and back');
-    // Read the head before and after the lookup, because Postgres' background WAL records can advance it without any
-    // commit.
+    // Looking up the current time must return the branch's head. Read the head both before and after that lookup,
+    // because Postgres' background WAL records can advance it without any commit.
     const [before, head, after] = [await at(), await at(text(Date.now())), await at()].map(({ lsn }) => parseLsn(lsn));
     assert(before! <= head! && head! <= after!, 'a time after the last commit is the head');
     assert.equal((await at(gap.lsn, '--branch', 'grandchild')).branch_name, 'main');

@@ -71,8 +71,8 @@ export async function checkPages(client: Client, { name }: Table): Promise<void>
 }
 
 /**
- * Returns a digest of the `ctid` and `xmin` of every row in `tables` and in three system catalogs. The test's in-memory
- * model of the tables does not predict these values.
+ * Returns a digest of the physical state of rows: the `ctid` and `xmin` of every row in `tables` and in three system
+ * catalogs. It covers what the test's in-memory copy of the tables cannot predict.
  */
 export async function physicalDigest(client: Client, tables: readonly Table[]): Promise<string> {
   const digests = [...tables.map(({ name }) => name), 'pg_attribute', 'pg_depend', 'pg_index'].map(

@@ -1,7 +1,4 @@
-/**
- * The platform for the test that builds a random tree of branches, with the operations and faults that the test applies
- * to those branches.
- */
+/** A running platform for the random branch test, with methods that operate on its branches and inject faults. */
 import assert from 'node:assert/strict';
 import { chmodSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -131,7 +128,10 @@ export class TreePlatform {
     }
   }
 
-  /** Sends SIGKILL to one backend, or to the postmaster. Either ends the compute. */
+  /**
+   * Crashes the compute with SIGKILL. The signal goes to the backend `backendPid` if that is given, and otherwise to
+   * the postmaster.
+   */
   async killCompute(endpoint: Endpoint, backendPid?: number): Promise<void> {
     const running = this.#postmaster(endpoint);
     assert(running !== undefined, `${endpoint.id} is running`);
@@ -149,8 +149,8 @@ export class TreePlatform {
   }
 
   /**
-   * Removes all history except branch points and leased LSNs. The pageserver is restarted, because it accepts a clock
-   * jump only at startup.
+   * Makes the pageserver delete all history except at branch points and leased LSNs. To expire the history, this moves
+   * the pageserver's clock ahead, and restarts the pageserver so that it accepts the jump.
    */
   async collectGarbage(): Promise<void> {
     this.#clock.setClockAhead(RETENTION_SECONDS + 600);

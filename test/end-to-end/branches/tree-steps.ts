@@ -264,8 +264,8 @@ export class RandomTree {
   }
 
   /**
-   * Creates a branch while the parent has one prepared and one open transaction. The parent then ends the open
-   * transaction, and reads the rows that it changed.
+   * Creates a branch at the parent's head, while the parent has one prepared and one open transaction. Afterwards, ends
+   * the open transaction on the parent, and reads that transaction's rows there.
    */
   async #branchAtHead(parent: Branch): Promise<void> {
     const { contents } = parent;
@@ -290,8 +290,8 @@ export class RandomTree {
   }
 
   /**
-   * Returns a random past point of some branch. Usually it first creates a newer base (shared page cache) for that
-   * branch, which a compute at the past point must not use.
+   * Picks a random past state of a branch. In two of three cases, it also creates a base (shared page cache) at a later
+   * LSN of that branch. This tests that a compute at the past state does not use the newer pages.
    */
   async #pointBeforeNewBase(): Promise<Point> {
     if (this.#points.length === 0) await this.#transaction(pick(this.#random, this.#branches));
@@ -370,8 +370,8 @@ export class RandomTree {
   }
 
   /**
-   * Deletes all bases (shared page caches), sometimes under a running compute that has not yet read from them, and then
-   * checks the branch.
+   * Tests that a branch stays correct after all bases (shared page caches) are deleted. In half of the cases, the
+   * branch's compute is running during the deletion.
    */
   async #deleteBases(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'keep cache');
@@ -422,9 +422,9 @@ export class RandomTree {
   }
 
   /**
-   * Starts a compute with an empty cache, runs the pageserver's garbage collection, and only then reads the branch's
-   * pages. As a side effect, the shared page caches (bases) of other branches may now be at LSNs that the pageserver no
-   * longer retains.
+   * Tests that a running compute can still fetch its pages after the pageserver's garbage collection. The compute
+   * starts with an empty cache, and reads the tables only after the collection. As a side effect, other branches' bases
+   * (shared page caches) can be left at LSNs that the pageserver no longer has.
    */
   async #collectGarbage(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');

@@ -73,15 +73,15 @@ export const CATALOG_REWRITES: readonly string[] = [
 ];
 
 /**
- * A transaction that is still open during the upgrade. It avoids a full scan of the table `locked`, which would prune
- * the multixacts that the test needs.
+ * SQL for a transaction that the test leaves open during the major upgrade. It touches only three rows of the table
+ * `locked`, because a full scan would prune the multixacts that the test needs.
  */
 export const UNCOMMITTED = `BEGIN; DELETE FROM events WHERE day = 3; SELECT FROM locked WHERE id IN (1, 2, 3) FOR SHARE;
   SAVEPOINT inner_update; UPDATE locked SET n = -1 WHERE id IN (1, 2, 3)`;
 
 /**
- * Changes each kind of page written before the major upgrade, and then freezes the rows, which reads the old
- * multixacts.
+ * Statements to run after the major upgrade. They modify each kind of page that the old version wrote. They then freeze
+ * all rows, which makes Postgres read the old version's multixacts.
  */
 export const FURTHER_WRITES: readonly string[] = [
   `${insertIndexed(1000)}; DELETE FROM indexed WHERE id % 7 = 0; UPDATE indexed SET n = n + 1 WHERE id % 11 = 0;
@@ -116,8 +116,8 @@ function insertIndexed(count: number): string {
 }
 
 /**
- * Returns SQL that sets the sequence to the highest ID in use. After a crash or on a new branch, a sequence can skip
- * ahead. `setval` prevents that, because it writes the exact value to the WAL.
+ * Returns SQL that makes the sequence's next value predictable, by setting it to the highest ID in use. Without
+ * `setval`, which writes the exact value to the WAL, a sequence can skip ahead after a crash or on a new branch.
  */
 function fixSequence(): string {
   return `SELECT setval('indexed_id_seq', max(id)) FROM indexed`;
@@ -128,8 +128,9 @@ function longText(seed: string): string {
 }
 
 /**
- * A subtransaction that locks or updates a row that its parent has locked creates a multixact. The rows get multixacts
- * with only lockers, with a committed update and with an aborted update. They fill more than one page of each SLRU.
+ * Returns SQL that creates three kinds of multixact: with only lockers, with a committed update, and with an aborted
+ * update. There are enough of them to fill more than one page of each multixact SLRU. Each arises when a subtransaction
+ * locks or updates a row that its parent transaction has locked.
  */
 function createMultixacts(): string {
   return `DO $$ BEGIN

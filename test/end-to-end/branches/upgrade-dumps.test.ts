@@ -28,8 +28,8 @@ import {
 } from './upgrade-oracles.ts';
 
 /**
- * Major versions to upgrade to, by source version. The last target is upgraded in place, and the others as new
- * branches.
+ * For each old Postgres major version, the versions to which the test upgrades it. The upgrade to the last version in a
+ * list is done in place. Each of the other upgrades creates a new branch.
  */
 const TARGETS = new Map([
   [15, [16, 19, 17, 18]],

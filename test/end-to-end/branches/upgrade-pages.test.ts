@@ -1,7 +1,8 @@
 /**
- * Tests that after a major upgrade, the pageserver can build a page from WAL records of both Postgres versions, each in
- * its own format. Each page is compared with the image that wal_consistency_checking adds to the record. The
- * pageserver's redo does not use those images.
+ * Tests that after a major upgrade, the pageserver can build one page from WAL records of both Postgres versions.
+ *
+ * The expected pages are the images that `wal_consistency_checking` adds to each record. They are an independent check,
+ * because the pageserver's redo does not use them.
  */
 import assert from 'node:assert/strict';
 import { readFileSync, rmSync } from 'node:fs';
@@ -61,8 +62,8 @@ interface ScrubReport {
 }
 
 /**
- * Restarts the platform, and deletes the given subdirectories of its data directory while it is stopped. This removes
- * the pages that they cache.
+ * Stops the platform, deletes the given subdirectories of its data directory, and starts it again. The test uses this
+ * to discard cached pages.
  */
 async function restartWithout(platform: TestPlatform, ...directories: readonly string[]): Promise<void> {
   await platform.stop();
@@ -104,8 +105,8 @@ function describePages(from: PgVersion, to: PgVersion): void {
     }
 
     /**
-     * Runs a round of the workload and flushes it to a layer. Returns the WAL's images of each page of the table and
-     * its indexes.
+     * Runs one round of the workload, and makes the pageserver flush it to a layer. Returns the page images that
+     * Postgres wrote to the WAL for the test's table and its indexes, grouped by page.
      */
     async function write(round: number): Promise<Map<string, Image[]>> {
       const lsnOf = async (name: string): Promise<Lsn> => parseLsn(await platform.psql(`SELECT ${name}()`));

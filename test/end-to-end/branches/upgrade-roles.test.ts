@@ -1,6 +1,6 @@
 /**
- * Tests that project owners can still manage roles after an upgrade from Postgres 15, or that the upgrade warns them.
- * Postgres 16 changed which roles can manage other roles.
+ * Tests role management after an upgrade from Postgres 15, whose rules for it differ from those of Postgres 16 and
+ * later. Project owners must either keep their ability to manage roles, or be warned by the upgrade.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
@@ -27,8 +27,8 @@ const STATEMENTS = [
 ];
 
 /**
- * Lists, for each role, the roles whose privileges it has. Plain membership is not compared, because from Postgres 16
- * on, project owners are members of more roles without inheriting from them.
+ * Lists, for each role, the other roles whose privileges it has. The test compares this rather than role membership.
+ * From Postgres 16 on, project owners have additional memberships that give them no privileges.
  */
 const STATE = `SELECT member.rolname, role.rolname FROM pg_roles AS member, pg_roles AS role
   WHERE member.oid >= 16384 AND role.rolname NOT IN ('pg_maintain', 'pg_create_subscription')

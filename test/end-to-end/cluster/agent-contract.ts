@@ -46,8 +46,7 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const pair = await startLinkServer();
     cleanup.add(() => pair[Symbol.asyncDispose]());
     const { server: link, metadata, log } = pair;
-    // The hook that prepares a branch's WAL for a read replica can be a no-op, because the contract tests start no
-    // replica.
+    // Pass a no-op as the callback that prepares a branch's WAL for a read replica. These tests start no replica.
     const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
     const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);
@@ -150,8 +149,7 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
   const newSpec = async (): Promise<ComputeSpec> => {
     const timelineId = randomBytes(16).toString('hex');
     const tenantId = await cluster.sql(cluster.metadataUrl, 'SELECT tenant_id FROM projects');
-    // The first listed timeline is the template from which projects are branched, because the pageserver loads it
-    // first.
+    // Branch from the template timeline. It is first in the list, because the pageserver loads it first.
     const ancestorTimelineId = (await asControl.listTimelines())[0]!.timelineId;
     relay.point(timelineId, [secondAddress('pageserver', address), ...addressesOf(group)]);
     const ancestorLsn = (await asControl.timelineStatus(ancestorTimelineId)).lastRecordLsn;

@@ -162,8 +162,8 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
     assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
-    // Merge `target` into `dev` first. The fast-forward below requires `dev` to contain the rows that the background
-    // writers have added to `target`.
+    // Bring `dev` up to date by merging `target` into it. The fast-forward below is possible only if `dev` has all of
+    // `target`'s changes.
     await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
     await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
@@ -218,7 +218,8 @@ void describe('a cluster on several hosts serves branches and survives failures'
         await cluster.kill('safekeeper-1');
         await cluster.start('safekeeper-1');
         await cluster.kill('safekeeper-2');
-        await committing(); // The quorum now needs safekeeper-1, which restarted while the control plane was down.
+        // With safekeeper-2 down, these commits need safekeeper-1, which restarted while the control plane was down.
+        await committing();
         await cluster.start('safekeeper-2');
       }
       await cluster.start('control', REAL_HEARTBEATS);

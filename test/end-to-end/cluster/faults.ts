@@ -6,7 +6,10 @@ import type { TestCluster } from '../../harness/cluster.ts';
 
 export interface Fault {
   readonly name: string;
-  /** What must keep working during the fault: everything, commits on an active endpoint, or nothing. */
+  /**
+   * What must keep working during the fault. `all` means everything, `commits` means only commits on an active
+   * endpoint, and `nothing` means that any operation can fail.
+   */
   readonly leaves: 'all' | 'commits' | 'nothing';
   readonly begin: () => unknown;
   /** Ends the fault. The test then restarts any roles that have exited. */

@@ -44,9 +44,9 @@ void describe('projects move between pageservers without losing data', { skip: n
   }
 
   /**
-   * Runs `fault` while clients write and one session reads uncached pages. `fault` can await `readsOn` to wait until
-   * that session has read more pages. The reading session must see no error, and a new branch must have every
-   * acknowledged commit.
+   * Runs `fault` while clients write, and while one session reads uncached pages. Asserts that the reading session gets
+   * no error, and that a new branch has every acknowledged commit. `fault` can await its argument `readsOn` to wait
+   * until the session has read more pages.
    */
   async function underLoad(fault: (readsOn: () => Promise<void>) => Promise<unknown>): Promise<void> {
     const table = `cold_${++round}`;

@@ -102,13 +102,13 @@ class Run {
     await eventually(`the cluster is whole after ${when}`, async () => {
       for (const [name, { isRunning }] of cluster.processes) if (!isRunning) await cluster.launch(name);
       if (![...cluster.processes.values()].every(({ output }) => /^ready$|standing by/m.test(output))) return false;
-      // Keep waiting while both control planes have reported that they lead. The deposed one must first exit, and
-      // restart as the standby.
+      // The cluster is not healthy yet while both control planes claim to be the leader. The deposed one must first
+      // exit, and restart as the standby.
       if (['control', 'control-2'].every((name) => /^ready$/m.test(cluster.processes.get(name)!.output))) return false;
       const nodes = await this.#askLeader(() => cluster.nodes());
       const isWhole = nodes.length === 9 && nodes.every((node) => node.state === 'up' && node.is_spare !== true);
-      // A branch that was created during the fault has only two copies of its WAL at first. Wait for the third, so that
-      // the next fault cannot leave only one.
+      // Wait until all three safekeepers have every timeline. A branch that was created during the fault starts out on
+      // only two of them, so the next fault could leave it with one.
       const { safekeepers } = await this.#askLeader(() => cluster.api<SafekeeperList>('GET', '/safekeepers'));
       const hasAllCopies = new Set(safekeepers.map((each) => each.timeline_count)).size === 1;
       return isWhole && hasAllCopies && cluster.postmasterCount(this.#endpointId) === 1;

@@ -18,8 +18,8 @@ suite('a compute works with a page cache smaller than its database', () => {
       CREATE UNLOGGED TABLE unlogged AS ${rows};
       CREATE INDEX ON indexed USING gist (at); CREATE INDEX ON indexed USING hash (n);
       CREATE INDEX ON indexed USING spgist (name); CREATE TABLE cut AS ${rows}; CREATE TABLE dropped AS ${rows}`);
-    // Make the shim enlarge the page map while an index on an unlogged table is being built. This tests the moment at
-    // which the shim cannot yet tell that the index's file is unlogged.
+    // Make the shim enlarge the page map in the middle of building an index on an unlogged table. At that moment, the
+    // shim does not know yet that the index's file is unlogged, which is the case under test.
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);
     await superuser
@@ -48,7 +48,7 @@ suite('a compute works with a page cache smaller than its database', () => {
 
     // A suspend empties shared buffers, but keeps the compute's cache.
     await platform.cli(['endpoints', 'suspend', 'main']);
-    // The preceding read of all tables has pushed every evictable page out of the cache.
+    // Check the rows again. The earlier reads have evicted every evictable page, so those pages now come from storage.
     assert.equal(await content(), original);
     const found = await platform.psql(`SET enable_seqscan = off; SELECT
       (SELECT count(*) FROM indexed WHERE tags && ARRAY(SELECT generate_series(0, 999))),

@@ -62,8 +62,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
   }
 
   /**
-   * Checks that storage still has all rows. First runs a vacuum and an insert, which would write any corruption in the
-   * compute's cache through to storage.
+   * Checks that corruption in the compute's cache has not reached storage. First runs a vacuum and an insert, which
+   * would write such corruption to storage. Then drops the caches, and verifies the rows.
    */
   async function assertStorageIsIntact(): Promise<void> {
     await platform.psql('VACUUM note');
@@ -73,8 +73,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
   }
 
   test('a corrupt page cache that branches and replicas share is replaced', async () => {
-    // Write 9 MB of WAL, so that the next base (shared page cache) is at an LSN after the table was created. The LSN of
-    // a new base can be up to 8 MB behind the end of the WAL.
+    // Make sure that the next base (shared page cache) includes the table. A new base can be up to 8 MB behind the end
+    // of the WAL, so write 9 MB of WAL.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
     await dropCaches();
@@ -186,8 +186,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
 
   test('a kept cache from an earlier Strata release is reused only for its unlogged tables', async () => {
     await platform.psql('TRUNCATE scratch');
-    // The compute now starts without a cache, so this insert goes into indexes that were just copied from their init
-    // forks.
+    // Start the compute without a cache, which resets the unlogged table's indexes to copies of their init forks. The
+    // insert then writes to those fresh copies.
     await dropCaches();
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
     await updateNotes();

@@ -140,8 +140,8 @@ describe('project owners and network clients cannot reach the host or other proj
     await client.query('BEGIN; LOCK TABLE pg_authid, pg_database IN ACCESS EXCLUSIVE MODE');
     await platform.psql('SELECT 1');
     assert.equal(platform.postmasters().length, 2);
-    // The idle project's endpoint must still suspend, although the locks block Strata's activity check on the other
-    // project.
+    // The locks block Strata's check of whether this project's endpoint is idle. That must not keep the other project's
+    // endpoint from suspending.
     await waitUntil(() => platform.postmasters().length === 1, 'the idle endpoint is suspended', 60_000);
     await client.query('COMMIT');
     await client.end();

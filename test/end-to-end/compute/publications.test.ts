@@ -18,7 +18,10 @@ import { VanillaPostgres } from '../../harness/vanilla.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
 const CATCH_UP_MS = 120_000;
-/** `feed` has no key, so a change that is applied twice shows up as a duplicate. `accounts` is updated in place. */
+/**
+ * The published tables. `feed` has no primary key, so that a change that is applied twice shows up as a duplicate row.
+ * `accounts` is for testing updates.
+ */
 const TABLES = 'CREATE TABLE feed (id int, body text); CREATE TABLE accounts (id int PRIMARY KEY, balance int)';
 
 for (const [name, args] of Object.entries({
@@ -150,8 +153,8 @@ for (const [name, args] of Object.entries({
     });
 
     /**
-     * Creates a dedicated replication role, as Debezium's manual describes. In Postgres 15, that needs the API or a
-     * superuser.
+     * Creates a dedicated replication role, as Debezium's manual describes, and returns its connection string. In
+     * Postgres 15, a project owner cannot create such a role with SQL, so this uses the CLI.
      */
     const streamingRole = async (): Promise<string> => {
       const create = () => platform.psql(`CREATE ROLE debezium REPLICATION LOGIN PASSWORD 'secret'`);

@@ -59,8 +59,8 @@ test('replicas are added under load, share the clients, and are removed when idl
   const late = await Promise.all(Array.from({ length: 4 }, connectVerified));
   const computes = await Promise.all(late.map(computeOf));
   assert.equal(new Set(computes).size, 2);
-  // Consecutive connections alternate between the computes, so half of the cancel requests arrive at the compute that
-  // does not have the session.
+  // Check that a cancel request works even if it arrives at the wrong compute. New connections alternate between the
+  // two computes, so cancelling twice per session covers both.
   for (const client of [late[0]!, late[0]!, late[1]!, late[1]!]) await assertCancelsOverTls(client);
   for (let n = 0; n < 2; n++)
     await platform.psql('SELECT 1', `${uri}?options=endpoint%3D${endpointId}&sslmode=require`);
@@ -113,8 +113,8 @@ test('with fall_back_to_primary, clients reach the primary while no replica can 
       'it has clients again',
     );
   }
-  // Cancel a query of the session that is still on the primary. The cancel request is a new connection, so it arrives
-  // at the read replica, and must work nevertheless.
+  // Check that a session that is still on the primary can be cancelled. The cancel request opens a new connection,
+  // which now goes to the read replica.
   await assertCancelsOverTls(direct);
   const { rows } = await pooled.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
   await platform.psql(`SELECT pg_terminate_backend(${rows[0]!.pid}, 10000)`);

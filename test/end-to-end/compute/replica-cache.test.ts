@@ -9,8 +9,8 @@ const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await 
 
 suite('a read replica works with a page cache smaller than its database', () => {
   test('a replica with a full cache evicts pages, and still returns the rows of its replay LSN', async () => {
-    // Most replayed pages stay in shared buffers unless the test evicts them with `pg_buffercache_evict`, which needs
-    // Postgres 17.
+    // The test needs `pg_buffercache_evict` to push replayed pages out of shared buffers, where most of them would
+    // otherwise stay. That function exists only from Postgres 17 on.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);

@@ -1,6 +1,6 @@
 /**
- * Tests read replicas from a client's view. Committed changes appear, and every row matches the replay LSN, across
- * failures of the replica, the primary and changes to the branch.
+ * Tests read replicas as clients see them. Committed changes must appear, and all rows must be consistent with the
+ * replica's replay LSN. This must hold when the replica or the primary fails, and when the branch is changed.
  */
 import assert from 'node:assert/strict';
 import { appendFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs';
@@ -203,7 +203,8 @@ describe('a read replica follows its primary through suspends, crashes and resto
     await waitUntil(async () => (await valueOf(admin, sleeps)) === 'true', 'the query has its snapshot');
     await platform.psql('DELETE FROM fleeting WHERE n > 1');
     await waitUntil(async () => {
-      // The snapshot of an autovacuum ANALYZE may still keep the dead rows from being removed, so retry.
+      // Repeat the VACUUM until it removes the dead rows. A concurrent autovacuum ANALYZE can hold a snapshot that
+      // still needs them.
       await platform.psql('VACUUM fleeting');
       return (await platform.psql(`SELECT pg_relation_size('fleeting')`)) === '8192';
     }, 'they are removed');
@@ -275,8 +276,8 @@ describe('a read replica follows its primary through suspends, crashes and resto
     /** Kills the primary during a transaction that holds locks. Resolves to an LSN inside that transaction. */
     async function crashInTransaction(): Promise<string> {
       const open = await platform.connect(main);
-      // Take a checkpoint while the transaction has more than 64 subtransactions. A standby cannot start from such a
-      // checkpoint.
+      // Create a checkpoint from which a hot standby cannot start, by taking it while a transaction has more than 64
+      // subtransactions.
       await open.query(`BEGIN; ALTER TABLE altered ADD m int;
         ${'SAVEPOINT a; INSERT INTO nested VALUES (1); '.repeat(70)} LOCK nested`);
       await platform.psql('CHECKPOINT', main);
@@ -293,9 +294,8 @@ describe('a read replica follows its primary through suspends, crashes and resto
     await crashInTransaction();
     assert.equal(await platform.psql('SELECT count(*) FROM altered, nested', uri), '0');
 
-    // Prepare a transaction, and then crash the primary during a newer one. The replica must release the newer
-    // transaction's locks. Replaying a shutdown checkpoint alone would not release them, because of the older prepared
-    // transaction.
+    // Check that the replica releases a crashed transaction's locks while an older transaction is still prepared. In
+    // this situation, replaying a shutdown checkpoint is not enough to release them.
     await platform.psql(
       `BEGIN; SAVEPOINT a; ALTER TABLE held ADD m int; INSERT INTO held VALUES (1, 2); PREPARE TRANSACTION 'held'`,
     );

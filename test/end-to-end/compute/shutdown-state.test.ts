@@ -1,6 +1,6 @@
 /**
- * Tests state that Postgres keeps outside the WAL. It survives a suspend exactly, and survives a crash as well as in a
- * plain Postgres.
+ * Tests state that Postgres does not fully record in the WAL, such as statistics and free space maps. A suspend must
+ * preserve it exactly. A crash must lose no more of it than in a plain Postgres.
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';

@@ -16,7 +16,10 @@ import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/pl
 import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_SUBSCRIPTION_ROUNDS'] ?? 1);
-/** Row counts of successive transactions. Large transactions are streamed to parallel apply workers. */
+/**
+ * The number of rows that each successive transaction writes. The last is large, so that Postgres streams it to a
+ * parallel apply worker.
+ */
 const ROWS = [10, 10, 10, 10, 10, 10, 10, 10, 10, 3000];
 const CATCH_UP_MS = 120_000;
 
@@ -252,8 +255,8 @@ describe('a branch subscribes to another Postgres, and applies each change once'
     const admin = await platform.connectAdmin(id);
     await admin.query('ALTER SUBSCRIPTION news ENABLE');
     await admin.end();
-    // Reset a password while the endpoint is suspended. That makes the next start repeat its checks of the imported
-    // Postgres cluster. Those checks must not disable the subscription again.
+    // Check that the subscription stays enabled when Strata repeats its startup checks of the imported database.
+    // Resetting a password while the endpoint is suspended triggers those checks.
     await platform.cli(['endpoints', 'suspend', id, '--project', project]);
     const role = `/projects/${project}/branches/${branch}/roles/stratadb_owner`;
     assert.equal((await platform.api('POST', `${role}/reset_password`)).status, 200);

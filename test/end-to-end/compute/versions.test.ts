@@ -67,9 +67,9 @@ describe('one platform runs projects of different Postgres major versions', () =
     assert.match(await sql(advised), /Seq Scan on t/);
     await sql(`LOAD 'auto_explain'; SET auto_explain.log_io = on`);
 
-    // Without --enable-logical-replication, a logical replication slot would be lost with the compute, so Strata
-    // rejects creating one. Check that with a superuser, because a role from an imported cluster may have the privilege
-    // to create slots.
+    // Check that even a superuser cannot create a logical replication slot without --enable-logical-replication. Such a
+    // slot would be lost with the compute. A superuser is tested because imported roles can have the privilege to
+    // create slots.
     const admin = await platform.connectAdmin(place.endpointId);
     await assert.rejects(
       admin.query(`SELECT pg_create_logical_replication_slot('s', 'pgoutput')`),

@@ -17,8 +17,8 @@ import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
 const TWO_32 = 2 ** 32;
 /**
- * The number of transaction statuses per `pg_xact` page. The test starts at the first ID of a page, because Postgres
- * then needs no existing file for that page.
+ * The number of transactions per `pg_xact` page. The test's first transaction ID is the first of a page, so that
+ * Postgres creates that page instead of reading it from a file.
  */
 const XIDS_PER_CLOG_PAGE = 32768;
 const FIRST_XID = TWO_32 - XIDS_PER_CLOG_PAGE;
@@ -59,8 +59,8 @@ async function makeOldCluster(server: VanillaPostgres): Promise<void> {
 }
 
 /**
- * Creates a stopped cluster with `fileCount` `pg_xact` files, and with rows from its first transactions that have not
- * been read since.
+ * Creates a stopped Postgres cluster that appears to have run many transactions: `pg_xact` has `fileCount` files. Its
+ * oldest transactions have written rows that were never read, and so have no hint bits.
  */
 async function makeBusyCluster(server: VanillaPostgres, fileCount: number): Promise<void> {
   await server.initdb();
@@ -116,8 +116,8 @@ describe('a branch starts correctly after many transactions, and across wraparou
     async () => {
       await using server = new VanillaPostgres(19);
       await server.initdb();
-      // Start the next multixact offset shortly below 2^32: one page before the `pg_multixact/members` segment that
-      // contains that offset.
+      // Make the multixact offsets pass 2^32 during the test. They start one page before the `pg_multixact/members`
+      // segment that contains offset 2^32.
       setCounters(server, { nextMultiOffset: TWO_32 - (TWO_32 % (32 * MEMBERS_PER_PAGE)) - MEMBERS_PER_PAGE });
       const args = ['import', '--pgdata', server.dataDir, '--name', 'members'];
       const imported = await platform.cliJson<{ connection_uri: string }>(args);
