@@ -73,7 +73,7 @@ test('a branch reads unvacuumed tables without dirtying pages, and hides uncommi
   await platform.cli(['branches', 'delete', 'reader', '--now']);
 });
 
-test('each branch of a random tree matches a model, with and without shared cached pages', async (context) => {
+test('randomly created branches have the expected rows, with and without shared caches', async (context) => {
   context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
   const tree = new RandomTree(world, randomFrom(SEED));
   try {

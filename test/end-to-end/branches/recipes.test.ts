@@ -29,7 +29,7 @@ async function run(script: string, variables: Readonly<Record<string, string>>):
   return (await promisify(execFile)('/bin/sh', ['-e', '-c', script], { cwd: directory, env })).stdout;
 }
 
-test("the guide's recipe restores a dropped table completely, and keeps later changes", async () => {
+test('following the guide restores one dropped table, and keeps other later changes', async () => {
   await platform.psql(`
     CREATE TABLE customers (id int PRIMARY KEY);
     CREATE TABLE orders (

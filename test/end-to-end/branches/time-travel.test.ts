@@ -93,7 +93,7 @@ describe('a branch created at a past time has exactly the commits made by then',
     for (const id of rows) assert(known.has(Math.abs(id)), `${id} was committed`);
   }
 
-  test('a branch at a time has every commit acknowledged by then, and none that began later', async () => {
+  test('a branch created at a past time has the commits made by then, and no later ones', async () => {
     assert(noted.length > 100, `${noted.length} commits are enough to be a load`);
     const moments = [0.3, 0.7].map((share) => startMs + Math.floor(BURST_MS * share));
     for (const ms of [startMs, ...moments, ...idleMs, endMs]) check(await rowsAt(ms), ms);

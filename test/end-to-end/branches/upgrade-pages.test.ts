@@ -183,7 +183,7 @@ function describePages(from: PgVersion, to: PgVersion): void {
       await assertRight();
     });
 
-    test('pages with WAL of both versions are correct after a compaction', async () => {
+    test('compaction correctly replays WAL from before and after a major upgrade', async () => {
       const { lsnEnd } = deltaRuns(layers()).at(-1)!;
       const isMerged = () => deltaRuns(layers()).some((run) => run.lsnStart < lsnEnd && run.lsnEnd > lsnEnd);
       // Keep writing until a compaction has included the first WAL records of the new major version. The compaction

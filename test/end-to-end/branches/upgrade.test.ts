@@ -164,7 +164,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, to);
     });
 
-    test("an upgraded branch has statistics, Strata's objects and the new owner privileges", async () => {
+    test("after an upgrade, statistics, Strata's objects and owner privileges are in place", async () => {
       const { sql, uri } = project;
       const statistics = `SELECT count(*) FROM pg_stats WHERE tablename = 'items'; SELECT count(*) FROM pg_stats_ext`;
       assert.equal(await sql(statistics), '4\n1');

@@ -129,7 +129,7 @@ void describe('clients connect through any cluster proxy', { skip: isShort || no
     assert.equal(await psql(proxies[1]!, 'SELECT 1'), '1');
   });
 
-  test('a draining proxy is not ready, and a safekeeper is ready once it has caught up', async () => {
+  test('/readyz fails while a proxy drains, and succeeds once a safekeeper has caught up', async () => {
     const env = { STRATA_HEALTH_PORT: '55490', STRATA_DRAIN_TIMEOUT: '600' };
     const status = async (name: string, path = '/readyz') =>
       (await fetch(`http://${cluster.hosts.get(name).address}:55490${path}`)).status;

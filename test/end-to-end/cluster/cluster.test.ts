@@ -256,7 +256,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     for (const uri of [main, replica]) await shows(uri, 'SELECT max(id) FROM items', '3');
   }
 
-  test('an endpoint fails over from a hung agent, whose primary is stopped on its return', () =>
+  test('an endpoint moves off a hung agent, and its old primary stops when that resumes', () =>
     loseAgent(
       (name) => cluster.signal(name, 'SIGSTOP'),
       (name) => cluster.signal(name, 'SIGCONT'),
@@ -276,7 +276,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     ),
   );
 
-  test("a replica releases replayed locks when its primary's agent is killed", { skip: isShort }, async () => {
+  test("a replica drops its primary's locks when the primary's agent is killed", { skip: isShort }, async () => {
     // Suspend the replica, so that it wakes on a different agent than the primary.
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
@@ -326,7 +326,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await cluster.start(host);
   }
 
-  test('a safekeeper with an empty disk joins under a new ID, which replaces its old ID', async () => {
+  test('a safekeeper that has lost its disk rejoins the quorum under a new node ID', async () => {
     const dev = await cluster.connectionString('dev');
     await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
     await cluster.cli(['endpoints', 'suspend', idOf(dev)]);

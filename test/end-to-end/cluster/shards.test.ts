@@ -49,7 +49,7 @@ void describe("a sharded branch works across a cluster's hosts and proxies", { s
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2', 'agent-3']));
   });
 
-  test('a proxy that was idle during a shard split or its undo still reads the right shards', async () => {
+  test('a proxy that misses a shard split, or its undo, still reads from the right shards', async () => {
     const idle = await cluster.connect(urls[1]!);
     for (const [index, action] of ['s2/split', 's5/undo'].entries()) {
       await change(action);

@@ -90,7 +90,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await platform.psql('SELECT 1');
   }
 
-  test('pg_cron can be created once it is preloaded and the endpoint names its database', async () => {
+  test('CREATE EXTENSION pg_cron works once it is preloaded and cron.database_name is set', async () => {
     const create = () => platform.psql('CREATE EXTENSION pg_cron');
     await assert.rejects(create(), { hint: /projects update PROJECT --preload pg_cron/ });
     await assert.rejects(platform.cli(['projects', 'update', project, '--preload', 'pg_corn']), /pg_corn.*pg_cron/);

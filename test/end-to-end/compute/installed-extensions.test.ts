@@ -84,7 +84,7 @@ describe('installed pgvector works on all branches', { skip: noBuild('vector') }
     }
   }
 
-  test("a missing extension's error names the install command, which needs no reconnect", async () => {
+  test("a missing extension's error says how to install it, and open sessions can then use it", async () => {
     const session = await platform.connect();
     await assert.rejects(session.query('CREATE EXTENSION vector'), { hint });
     await assert.rejects(session.query('CREATE EXTENSION vectorscale'), { hint: /"strata extensions" lists/ });

@@ -44,7 +44,7 @@ function uriOf(database: string): string {
   return uri.href;
 }
 
-test('a project owner can run the SQL that owner.sql allows, and gets a reason for the rest', async () => {
+test("a project owner's statements succeed or fail with a reason, as listed in owner.sql", async () => {
   const lines = readFileSync(join(import.meta.dirname, 'owner.sql'), 'utf8').split('\n');
   const wrong: string[] = [];
   await withClient(async (client) => {
@@ -67,7 +67,7 @@ test('a project owner can run the SQL that owner.sql allows, and gets a reason f
   assert.deepEqual(wrong, []);
 });
 
-test("an event trigger never runs as a superuser, in extension scripts or Strata's sessions", async () => {
+test("extension scripts and Strata's sessions never run an event trigger as a superuser", async () => {
   await platform.psql('CREATE DATABASE events');
   await withClient(async (client) => {
     await client.query(`
@@ -273,7 +273,7 @@ test('outgoing connections can reach other branches, but no internal service', a
   rmSync(directory, { recursive: true });
 });
 
-test("a project owner's missing privileges are granted again, even with read-only databases", async () => {
+test("Strata restores a project owner's lost privileges, even if a database is read-only", async () => {
   await platform.psql('CREATE DATABASE archive');
   await platform.psql('CREATE ROLE reader; GRANT reader TO CURRENT_USER');
   await platform.psql(

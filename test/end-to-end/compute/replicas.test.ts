@@ -118,7 +118,7 @@ describe('a read replica follows its primary through suspends, crashes and resto
     );
   });
 
-  test("a replica's pool follows role and database changes without blocking the API", async () => {
+  test('pooled clients of a replica see role and database changes, which do not block the API', async () => {
     const inDatabase = (text: string, pathname: string): string => Object.assign(new URL(text), { pathname }).href;
     const [reader, writer] = [await uriOf(replica.id, '&pooled=true'), await uriOf(writerId, '&pooled=true')];
     const databases = `${project}/branches/${branchId}/databases`;
@@ -229,7 +229,7 @@ describe('a read replica follows its primary through suspends, crashes and resto
     assert.equal(await platform.psql('SELECT max(n) FROM notes', uri), '4');
   });
 
-  test("transactions open or prepared during a replica's wake appear once they commit", async () => {
+  test('a replica that wakes during open or prepared transactions sees them once they commit', async () => {
     await suspend(replica.id);
     const [open, other] = [await platform.connect(main), await platform.connect(main)];
     await open.query('BEGIN; INSERT INTO notes VALUES (-1); SAVEPOINT a; INSERT INTO notes VALUES (-2); RELEASE a');

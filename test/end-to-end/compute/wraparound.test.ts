@@ -187,7 +187,7 @@ describe('a branch starts correctly after many transactions, and across wraparou
       assert.deepEqual(await rows(client), [1, 2, 3]);
     });
 
-    test(`transaction statuses are fetched only when read (Postgres ${version})`, async () => {
+    test(`a compute fetches pg_xact files only when it reads them (Postgres ${version})`, async () => {
       await using server = new VanillaPostgres(version);
       await makeBusyCluster(server, 5);
       const args = ['import', '--pgdata', server.dataDir, '--name', `busy-${version}`];

@@ -72,7 +72,7 @@ describe("a branch's connection string works unchanged in drivers, shells and .e
     assert.deepEqual(await read('sh', ['-c', command]), everywhere(BRANCHES));
   });
 
-  test('a pooled connection string reaches the pool in every driver, also with --host', async () => {
+  test('every driver gets a pooled session from a --pooled connection string', async () => {
     const pooled: string[] = [];
     for (const name of BRANCHES)
       pooled.push((await platform.cli(['connection-string', name, '--pooled'])).stdout.trim());
