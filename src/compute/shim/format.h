@@ -119,9 +119,9 @@ struct map_entry {
  * the counters that every cache miss updates.
  */
 struct map_use {
-	uint64_t limit;               /* maximum number of local pages; 0 means unlimited */
-	_Atomic uint64_t evictions;   /* number of pages evicted so far */
-	_Atomic uint64_t fetch_lsn;   /* LSN at which absent pages are now fetched; 0 means the start LSN */
+	uint64_t limit;             /* maximum number of local pages; 0 means unlimited */
+	_Atomic uint64_t evictions; /* number of pages evicted so far */
+	_Atomic uint64_t fetch_lsn; /* LSN at which absent pages are now fetched; 0 means the start LSN */
 	/* LSN at which the compute started from a kept cache; 0 if it started with a new cache */
 	uint64_t kept_lsn;
 	_Atomic uint64_t written_lsn; /* highest LSN of any page written since the compute started */
