@@ -61,8 +61,8 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     await listen(
       libraryDirs === undefined || host.family === 6
         ? { host: host.address, port: taken }
-        : // Bind this socket to the address's network device. Otherwise it would conflict with the socket that listens on
-          // the same port for all loopback addresses.
+        : // Bind this socket to the address's network device. Otherwise it would conflict with the socket that listens
+          // on the same port for all loopback addresses.
           { fd: await openOnDevice(libraryDirs, host.address, taken) },
     );
     return servers;
