@@ -82,8 +82,8 @@ describe("clients can verify Strata's servers with the CA certificate that Strat
     const { username, password } = new URL(platform.connectionString);
     const uri = `postgresql://${username}:${password}@${endpoint!.host}/stratadb?sslmode=require`;
     const program = `const { Client } = require('pg'); const client = new Client(process.argv[1]);
-      client.connect().then(() => client.query('SELECT 1 AS one')).then(({ rows }) => console.log(rows[0].one)).then(()
-        => client.end());`;
+      client.connect().then(() => client.query('SELECT 1 AS one')).then(({ rows }) => console.log(rows[0].one))
+        .then(() => client.end());`;
     const env = { ...process.env, NODE_EXTRA_CA_CERTS: root };
     const { stdout } = await run(process.execPath, ['-e', program, uri], { env });
     assert.equal(stdout, '1\n');
