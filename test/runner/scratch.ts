@@ -8,8 +8,8 @@ import { tmpdir } from 'node:os';
 
 const MEMORY = '/dev/shm';
 const FREE_BYTES_MIN = 6 * 2 ** 30;
-const ON_DISK =
-  /\/(base|storage|safekeeper|object-store|store|remote|pgdata|shim|wal)\/|\/(backup|compute-size|shared-memory)/;
+const DIRECTORIES_ON_DISK = /\/(base|storage|safekeeper|object-store|store|remote|pgdata|shim|wal)\//;
+const FILES_ON_DISK = /\/(backup|compute-size|memory-limit|shared-memory)/;
 
 /** Returns /dev/shm if it is large enough and allows execution, or else the usual temporary directory. */
 export function scratchParent(): string {
@@ -20,5 +20,5 @@ export function scratchParent(): string {
 }
 
 export function needsDisk(file: string): boolean {
-  return ON_DISK.test(file);
+  return DIRECTORIES_ON_DISK.test(file) || FILES_ON_DISK.test(file);
 }
