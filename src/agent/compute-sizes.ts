@@ -33,8 +33,8 @@ export class LocalComputeSizes implements ComputeSizes {
   }
 
   /**
-   * For an agent in a pod, after the endpoint's compute has failed. Returns true, and says so in the compute's log, if
-   * the kernel has killed a process of the container for lack of memory since the last call.
+   * Returns true if the kernel has killed a process in this agent's pod for lack of memory since the last call, and
+   * then writes that to the compute's log. Call it after the endpoint's compute has failed.
    */
   async wasKilledForMemory(endpointId: string): Promise<boolean> {
     const count = await countMemoryKills();

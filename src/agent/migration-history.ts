@@ -61,7 +61,7 @@ export async function copyMigrationHistory(from: Client, to: Client, role: strin
 function isHistory(table: Candidate): boolean {
   const tool = toolTableOf(table);
   if (tool === undefined || (tool.migration === undefined && tool.isCurrentVersion === undefined)) return false;
-  // Later versions of Drizzle add the migration's name.
+  // Later versions of Drizzle add a column with the migration's name to their history table.
   const known = [...tool.columns, ...(tool.incidental ?? []), 'name'];
   return table.columns.every(({ name }) => known.includes(name));
 }

@@ -26,7 +26,7 @@ import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { dumpDatabase, dumpSchema } from './database-schema.ts';
 import { copyMigrationHistory } from './migration-history.ts';
 
-/** What a copy needs to know about a running compute. It can be passed to another process. */
+/** Describes a running compute that a schema copy reads or writes. It can be passed to another process. */
 export type Server = Pick<Compute, 'adminAddress'>;
 
 const BEGINNING_MAX = 200;

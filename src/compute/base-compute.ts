@@ -85,7 +85,7 @@ export abstract class BaseCompute {
     void running.lease.lost.then((reason) => this.#onLeaseLost(reason));
     const endWatch = watchForHang(running.postgres.pid!, this.socketPath, (evidence) => {
       this.die(`${HUNG_REASON}: ${evidence}`);
-      running.postgres.kill(); // `die` does nothing during a suspend, which would otherwise wait for the hung process.
+      running.postgres.kill(); // Kill it here, because `die` does nothing during a suspend, which would then hang.
     });
     void running.postgres.exited.then(({ code, signal }) => {
       endWatch();

@@ -3,15 +3,16 @@
  *
  * Start: a proposer is elected, after which the branch's WAL is complete and committed up to an LSN E. A data directory
  * at E is built from the pageserver or taken from the kept cache. Postgres starts with the shim, and its WAL streams to
- * the safekeepers. Postgres is spawned first, and the shim holds it until the directory is written (shim/hold.c).
+ * the safekeepers. Postgres is spawned first, and the shim pauses its startup until the directory is written
+ * (shim/hold.c).
  *
  * The election takes about as long as the other steps, and E is nearly always where the kept cache or the pageserver
  * ends. Postgres is therefore started speculatively at that LSN during the election. Until the election confirms the
  * LSN, no client learns of this Postgres and none of its WAL is sent. If the branch ends elsewhere, this Postgres is
  * killed, its directory is discarded, and another starts at E.
  *
- * On a platform for tests, the election for a timeline without WAL is deferred (wal/wal-stream.ts). E is then the
- * timeline's start, and the compute's own WAL is the only copy of its commits (wal/own-wal.ts).
+ * On a test platform, the election for a timeline without WAL is deferred (wal/wal-stream.ts). E is then the timeline's
+ * start, and the compute's own WAL is the only copy of its commits (wal/own-wal.ts).
  *
  * Suspend: a clean shutdown, which counts as clean only once a quorum has the last WAL. The directory becomes the kept
  * cache.
@@ -86,7 +87,10 @@ const SUSPEND_TIMEOUT_MS = 60_000;
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
 const FIRST_CLIENT_MS = 100;
-/** The longest delay of a deferred election. Most tests have released their database by then. */
+/**
+ * How long a primary on a test platform may defer its proposer's election. Most tests have released their database by
+ * then.
+ */
 const DEFERRED_ELECTION_MS = 2_000;
 const STALL_CHECK_MS = 250;
 /** The SQLSTATEs query_canceled and lock_not_available. */
@@ -193,8 +197,8 @@ export class Compute extends BaseCompute {
       // Open the admin session now to save time, if this start needs it. A compute without clients is started for a
       // diff or merge, which needs that session as soon as all its computes are up.
       if (spec.hasNoClients || spec.catalog !== undefined) compute.sessions.shared().catch(() => {});
-      // Clients need not wait for the stream, because the proposer's slot retains all WAL. Changes of roles do wait, so
-      // that they cannot interfere with the stream's login.
+      // Clients need not wait for WAL streaming to start, because the proposer's replication slot retains all WAL.
+      // Changes to roles do wait, so that they cannot interfere with the login of the replication connection.
       if (spec.adoption !== undefined || spec.catalog !== undefined) await times.lap('walPush', wal.open());
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
@@ -203,7 +207,8 @@ export class Compute extends BaseCompute {
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
       const isClean = spec.adoption !== undefined && (await times.lap('adoption', compute.#adopt(spec.adoption.owner)));
-      // This step waits mostly for pages of another database's catalogs, so it runs beside the next one.
+      // Drop the table in which logical following stored its position. That mostly waits for catalog pages of another
+      // database, so run it concurrently with the next step.
       const leaving = spec.leavesFollow === 'logical' ? times.lap('follow', compute.#leaveFollow()) : undefined;
       leaving?.catch(() => {});
       if (spec.catalog !== undefined) {
@@ -249,7 +254,6 @@ export class Compute extends BaseCompute {
     return this.#startCatalog;
   }
 
-  /** See `Proposer.unacknowledgedLsn`. */
   get unacknowledgedLsn(): Lsn | undefined {
     return this.#wal.proposer?.unacknowledgedLsn;
   }
@@ -359,7 +363,9 @@ export class Compute extends BaseCompute {
     await dropFollowState(await this.sessions.shared(), (database) => this.openSession(database));
   }
 
-  /** Resolves to true if the adoption has left no inherited credential in any database. */
+  /**
+   * Adopts an imported cluster. Resolves to true if that has also removed all inherited credentials from its databases.
+   */
   async #adopt(owner: RoleSpec): Promise<boolean> {
     const { environment, log } = this.options;
     const isCopy = this.spec.leavesFollow === 'physical';
@@ -521,7 +527,10 @@ interface BranchToStart {
   readonly leaseFile: LeaseFile | undefined;
 }
 
-/** Where the branch's WAL ends, and who leads it. A deferred election has term 0, and no proposer. */
+/**
+ * The result of a proposer election: the LSN at which the branch's WAL ends, and the elected proposer. If the election
+ * was deferred, the term is 0 and there is no proposer.
+ */
 interface Election {
   readonly startLsn: Lsn;
   readonly term: number;
@@ -544,7 +553,10 @@ async function electOrDefer(
   return { startLsn: proposer.startLsn, term: proposer.term, proposer };
 }
 
-/** Runs a deferred election. The mark of the compute's WAL gets the new term before any of that WAL is sent. */
+/**
+ * Runs a proposer election that was deferred at the compute's start. Records the new term with the compute's own WAL
+ * (wal/own-wal.ts) before any of that WAL is sent.
+ */
 async function electLate(
   options: ComputeOptions,
   timeline: StoredTimeline,
@@ -584,8 +596,8 @@ interface Instance extends RunningPostgres {
   readonly lsn: Lsn;
   readonly isKept: boolean;
   /**
-   * The time just before Postgres was released, in milliseconds since 1970. All of its writes to the data directory,
-   * except the lock file, are later.
+   * The time just before the shim let Postgres finish its startup, in milliseconds since 1970. All of its writes to the
+   * data directory, except the lock file, are later.
    */
   readonly startedAtMs: number;
   /** Serves WAL from before the compute's start to logical decoding. Undefined without logical replication. */
@@ -741,7 +753,8 @@ interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKe
 
 /**
  * Prepares the data directory. Reuses the kept cache if it is intact and the branch has not changed since, and
- * otherwise builds a new directory. `hold` spawns a held Postgres in a directory, in place of any earlier one.
+ * otherwise builds a new directory. `hold` spawns a postmaster that waits for the given directory to be written, and
+ * replaces any postmaster that it spawned before.
  */
 async function prepareDirectory(
   { options, election }: Pick<BranchToStart, 'options' | 'election'>,
@@ -794,8 +807,8 @@ async function prepareDirectory(
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const fetching = pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
-  fetching.catch(() => {}); // It is awaited later.
-  await ownTurn(); // Let the request leave before the synchronous steps.
+  fetching.catch(() => {}); // Prevent an unhandled rejection. The basebackup is awaited below.
+  await ownTurn(); // Yield, so that the basebackup request is sent before the synchronous steps below.
   signal.throwIfAborted();
   const instanceDir = newInstance(cacheDir, replaced?.instanceDir);
   const postgres = hold(instanceDir);
@@ -805,7 +818,8 @@ async function prepareDirectory(
   const target = { ...common, certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
   writeStartupFiles(target, basebackup);
-  // A single-user session and the move of unlogged relations still change the control file.
+  // Let the postmaster initialize early only if the control file is final. A single-user session changes that file, and
+  // so does moving unlogged relations from the old data directory.
   const needsSingleUser = spec.adoption !== undefined || (spec.disableSubscriptions === true && mayHave);
   if (!needsSingleUser && replaced === undefined) postgres.initialize();
   const base = await writeSharedInstance(options, { target, basebackup, signal }, () =>

@@ -180,7 +180,7 @@ async function startPostgres(
     base = await writeSharedInstance(options, { target, basebackup, signal }, () =>
       writeStandbyDirectory(target, basebackup, { checkpointLsn, redoLsn, safekeepers: walAddresses(environment) }),
     );
-    await ownTurn(); // Spawning Postgres blocks the event loop.
+    await ownTurn(); // Yield to other work first, because spawning Postgres blocks the event loop.
     access.follow((token) => renewToken(target.instanceDir, token, user));
     await clearStaleSocket(socketDir, SOCKET_NAME);
     signal.throwIfAborted();

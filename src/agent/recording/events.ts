@@ -1,17 +1,18 @@
 /**
- * The lines of a recording, each a JSON object. The agent writes the first, and the shim appends the events
- * (compute/shim/sessions/recording.c). A file never outlives its compute's directory, so it needs no version.
+ * The format of a recording, which logs the statements and locks of a compute's sessions. Each line is a JSON object.
+ * The agent writes the first line, and the shim appends the events (compute/shim/sessions/recording.c). A file never
+ * outlives its compute's directory, so it needs no version.
  *
  * The events of one backend are in order. Each belongs to that backend's next `statement` event. Relations and
  * databases are OIDs.
  */
 
-/** The first line: the relations that existed when the recording started, by the OID of their database. */
+/** The first line of a recording: the relations that existed when it started, by the OID of their database. */
 export type Catalog = Readonly<Record<number, RecordedDatabase>>;
 
 export interface RecordedDatabase {
   readonly name: string;
-  /** The report adds the indexes that these relations get later. */
+  /** The database's relations by OID. Indexes created during the recording are added while the report is built. */
   readonly relations: Record<number, Relation>;
 }
 
@@ -29,10 +30,10 @@ export interface Relation {
 export interface LockEvent {
   readonly kind: 'lock' | 'unlock';
   readonly relation: number;
-  /** Postgres' number of the lock mode. */
+  /** The lock mode, as Postgres numbers it. */
   readonly mode: number;
   readonly atUs: number;
-  /** The backend's total wait for pages from storage so far. */
+  /** The total time that the backend has waited for pages from storage so far. */
   readonly waitedUs: number;
   readonly timeoutMs: number;
 }
@@ -41,7 +42,7 @@ export interface StatementEvent {
   readonly kind: 'statement';
   readonly startUs: number;
   readonly atUs: number;
-  /** The statement's wait for pages from storage. */
+  /** The time that the statement waited for pages from storage. */
   readonly waitUs: number;
   /** True if the transaction has changed something, and is still open. */
   readonly isUncommitted: boolean;
@@ -58,9 +59,9 @@ export type RecordedEvent = { readonly pid: number; readonly database: number } 
   | { readonly kind: 'usage'; readonly relation: number; readonly scans: number; readonly rows: number }
   /** The file number of a table after a command that locked it exclusively. */
   | { readonly kind: 'file'; readonly relation: number; readonly file: number; readonly command: string }
-  /** An index after a command that locked it exclusively, as its creation does. */
+  /** Describes an index that a command has locked exclusively, for example by creating it. */
   | { readonly kind: 'index'; readonly relation: number; readonly table: number; readonly name: string }
   | { readonly kind: 'drop'; readonly relation: number }
-  /** A transaction that changed something has ended. It is abandoned if its session ended first. */
+  /** A transaction that made changes has ended. `isAbandoned` is true if its session ended without committing it. */
   | { readonly kind: 'end'; readonly atUs: number; readonly isAbandoned: boolean }
 );

@@ -2,7 +2,8 @@
  * Turns the lock events of one session into *spans*: the periods in which a table was blocked. A lock on an index or a
  * TOAST table counts for its table, because a query locks all indexes of the tables that it plans.
  *
- * A lock joins an open span of its table that blocks at least as much. A span ends when its last lock is released.
+ * A new lock joins its table's open span if that span already blocks everything that the lock blocks. A span ends when
+ * its last lock is released.
  */
 import type { TableLock } from '../../api/v2/rehearsal/recordings.ts';
 import type { LockEvent, RecordedDatabase } from './events.ts';
@@ -20,7 +21,7 @@ export interface Span {
   readonly table: number;
   readonly start: LockEvent;
   end?: LockEvent;
-  /** The strongest mode, and the locked relations, of the statement that opened the span. */
+  /** The strongest lock mode, and the locked relations, of the statement that began blocking the table. */
   mode: number;
   readonly relations: Set<number>;
   lockCount: number;
@@ -28,9 +29,9 @@ export interface Span {
 
 export class LockSpans {
   readonly #relations: RecordedDatabase['relations'];
-  /** The open spans, by table and by what they block. */
+  /** The lock spans that have not ended, keyed by table and by whether they block reads. */
   readonly #open = new Map<string, Span>();
-  /** The span of each held lock, by relation and mode. */
+  /** For each lock that is still held, the period of blocking that it belongs to. Keyed by relation and mode. */
   readonly #held = new Map<string, Span>();
   #opened = new Set<Span>();
   /** The tables that an earlier statement blocked and the current one has released. */
@@ -70,7 +71,8 @@ export class LockSpans {
   }
 
   /**
-   * Ends a statement. Returns the spans that it opened, and those of the `scanned` tables that were blocked.
+   * Call at the end of a statement. Returns the lock spans (periods in which a table is blocked) that it began, and the
+   * subset of the `scanned` tables that were blocked while it ran.
    *
    * DROP INDEX CONCURRENTLY and REINDEX CONCURRENTLY lock the old index only after all queries have stopped using it.
    * A span is therefore omitted if it consists of indexes that the statement dropped.
@@ -87,7 +89,10 @@ export class LockSpans {
   }
 }
 
-/** Describes the spans of one statement, longest first. Repeated spans of a table become one lock. */
+/**
+ * Converts one statement's lock spans into the locks to report, longest first. Spans that block the same table in the
+ * same way are reported as one lock with a count.
+ */
 export function locksOf(spans: readonly Span[], relations: RecordedDatabase['relations'], endUs: number): TableLock[] {
   const longestFirst = spans.toSorted((a, b) => heldUs(b, endUs) - heldUs(a, endUs));
   return [...Map.groupBy(longestFirst, ({ table, mode }) => keyOf(table, mode)).values()].map((repeated) => {
@@ -108,7 +113,7 @@ export function locksOf(spans: readonly Span[], relations: RecordedDatabase['rel
   });
 }
 
-/** Returns the length of a span. One that is still open lasts until `endUs`. */
+/** Returns how long a table was blocked. If its locks have not been released, measures until `endUs`. */
 export function heldUs({ start, end }: Span, endUs: number): number {
   return (end?.atUs ?? endUs) - start.atUs;
 }

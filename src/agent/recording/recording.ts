@@ -13,7 +13,7 @@ import type { Compute } from '../../compute/compute.ts';
 import type { Catalog, RecordedDatabase, RecordedEvent } from './events.ts';
 import { Report } from './report.ts';
 
-/** The size at which the shim stops recording. */
+/** The size of the recording file at which the shim stops appending events. */
 const FILE_BYTES_MAX = 64 << 20;
 const SESSION_END_TIMEOUT_MS = 10_000;
 

@@ -1,7 +1,7 @@
 /**
- * Builds the report of a recording from its events. Only tables that existed at the start are reported. Locks on a new
- * index count after the statement that created it. Its creator's exclusive lock blocks nothing, because other sessions
- * see the index only after the commit.
+ * Builds a report from the recorded statements and locks of a compute's sessions. Only tables that existed when the
+ * recording started are reported. Locks on a new index count only after the statement that created it. That statement's
+ * exclusive lock blocks nothing, because other sessions see the index only after the commit.
  */
 import { isQuickQuery, type RecordedStatement, type Recording } from '../../api/v2/rehearsal/recordings.ts';
 import { withoutPassword } from '../../base/log-line.ts';
@@ -13,7 +13,7 @@ const TABLES_MAX = 50;
 const NEW_INDEX = { kind: 'i', file: 0, bytes: 0 };
 const LEADING_COMMENTS = /^(?:[\s;]+|--.*|\/\*(?:(?!\/\*)[^])*?\*\/)*/;
 
-/** What a statement did, as far as the events have shown. */
+/** The effects of the current statement, accumulated from the events read so far. */
 interface Effects {
   readonly dropped: Set<number>;
   /** The tables that got a new file, and whether their rows were copied into it. */

@@ -1,4 +1,7 @@
-/** The thread of a `Remover`. It answers each list of paths with an error, or with undefined. */
+/**
+ * The worker thread that deletes directories for remover.ts. It replies to each list of paths with an error, or with
+ * undefined on success.
+ */
 import { rmSync } from 'node:fs';
 import { parentPort } from 'node:worker_threads';
 

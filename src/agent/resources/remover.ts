@@ -7,7 +7,7 @@ import { Worker } from 'node:worker_threads';
 
 export class Remover {
   #thread: Worker | undefined;
-  /** The thread answers in order. */
+  /** The pending removal requests, oldest first. The worker thread replies in the same order. */
   readonly #waiting: PromiseWithResolvers<void>[] = [];
 
   /** Removes the paths in order. Missing paths are ignored. */

@@ -160,7 +160,8 @@ export async function applyCatalog(client: Client, { first, passwords, logins }:
 
 /** Sets the role's password. Resolves to false if the role does not exist. */
 export async function setPassword(client: Client, { name, scramVerifier }: RoleSpec): Promise<boolean> {
-  // ALTER ROLE is slower, because it runs all SCRAM iterations to check that the password is not empty.
+  // Update pg_authid directly. ALTER ROLE is slower, because it runs all SCRAM iterations to check that the password is
+  // not empty.
   const { rowCount } = await client.query(
     `UPDATE pg_authid SET rolcanlogin = true, rolpassword = nullif($2, '') WHERE rolname = $1`,
     [name, scramVerifier],

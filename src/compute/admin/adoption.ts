@@ -46,7 +46,7 @@ import { runSingleUser, type SingleUserOptions } from '../process/single-user.ts
 const HEIR_PREFIX = 'superuser of the platform; heir of what it owned: ';
 /** The COMMENT ON ROLE text that is set on the owner group to mark an imported cluster's adoption as complete. */
 const ADOPTED = 'group of owners; the cluster was adopted';
-/** Has no user objects, so it only gets the owners' privileges. */
+/** This database has no user objects to reassign, so adoption only grants the project owners' privileges in it. */
 const PRISTINE_DATABASE = 'template0';
 /** The maximum number of names listed in one message of the report on adopting an imported cluster. */
 const NAMES_SHOWN = 8;
@@ -56,13 +56,13 @@ const NAMES_SHOWN = 8;
  */
 const COPY_OIDS = { heir: 2_000_000_001, group: 2_000_000_002, owner: 2_000_000_003 };
 /**
- * The settings of adoption's sessions. Only the last commit waits for the disk, which also makes all earlier WAL
- * durable. A crash before it loses the marker, so the adoption is repeated. The lock timeout is needed although no
- * client is connected, because prepared transactions keep their locks.
+ * The settings of adoption's sessions. Only adoption's last commit waits for the disk, which also makes all earlier WAL
+ * durable. After a crash before that commit, the cluster is not marked as adopted, so the adoption is repeated. The
+ * lock timeout is needed although no client is connected, because prepared transactions keep their locks.
  */
 const QUICK_SESSION = `SET synchronous_commit = off; SET check_function_bodies = off; SET jit = off;
   SET lock_timeout = '2s'`;
-/** The session touches few pages, and its shutdown flushes the WAL. */
+/** Settings for adoption's single-user session. It touches few pages, and its shutdown flushes the WAL. */
 const SINGLE_USER_SETTINGS = {
   search_path: 'pg_catalog',
   shared_buffers: '8MB',
@@ -174,8 +174,8 @@ export interface AdoptOptions {
   /** The project's owner role. It is created if it does not exist, and otherwise gets this password. */
   readonly owner: RoleSpec;
   /**
-   * True for a child of a followed branch, whose original is still in use (source-ties.ts). A client waits for its
-   * adoption, so the checks that only produce notes are skipped.
+   * True if the cluster is a child of a followed branch, and thus a copy of a server that is still in production
+   * (source-ties.ts). A client is waiting for the adoption, so checks that only add notes to the report are skipped.
    */
   readonly isCopy?: boolean;
 }
@@ -195,7 +195,7 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
   if (options.isCopy) await cutClusterTies(client);
   const { rows: databases } = await client.query<DatabaseFound>(DATABASES);
   const notes: string[] = [];
-  // The sessions of the databases start while the roles are adopted.
+  // Adopt the roles in the background, so that the connections to the databases can open meanwhile.
   const ready = (async (): Promise<Reassignment> => {
     notes.push(...(await adoptRoles(options, heir ?? undefined)));
     await reassignDatabases(client, databases, heir ?? owner.name);
@@ -424,7 +424,8 @@ async function inDatabase(
   try {
     if (isClosed) await client.query(`${allow} false`);
     if (!(session instanceof Error)) return await session.query(QUICK_SESSION).then(() => adopt(session, name));
-    // A copy must not start with a database that keeps its ties to production, and that an owner could open later.
+    // Fail if a database in a copy of production cannot be opened. It would keep production's credentials and jobs, and
+    // a project owner could connect to it later.
     if (isCopy && !isMissingLocale(session)) throw session;
     return name === PRISTINE_DATABASE ? [] : [`the database does not accept connections: ${session.message}`];
   } finally {
@@ -455,7 +456,7 @@ async function openExtensions(client: Client): Promise<void> {
 
 /** Resets the privileges on built-in functions, because users may have been granted functions such as pg_read_file. */
 async function resetBuiltInPrivileges(client: Client): Promise<string[]> {
-  // A join would read all of pg_proc.
+  // Use a subquery, because a join would read all of pg_proc.
   const initial = 'SELECT initprivs FROM pg_init_privs WHERE classoid = f.tableoid AND objoid = f.oid';
   const { rows } = await client.query<{ name: string }>(
     `UPDATE pg_proc AS f SET proacl = (${initial})

@@ -143,7 +143,10 @@ async function cleanDatabase(connect: Connect, database: string, secrets: Inheri
   }
 }
 
-/** What can hold credentials in a database. Servers, user mappings and foreign tables all depend on a wrapper. */
+/**
+ * Which features that can store credentials a database uses: foreign-data wrappers and pg_cron. Foreign servers, user
+ * mappings and foreign tables cannot exist without a wrapper.
+ */
 interface SecretStores {
   readonly hasWrappers: boolean;
   readonly hasScheduler: boolean;

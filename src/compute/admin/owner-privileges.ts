@@ -137,7 +137,10 @@ export async function renewOwnerPrivileges(client: Client, connect: Connect, pgV
   await grantInCluster(client, pgVersion);
 }
 
-/** Grants the settings, and records the revision. Call it last, after `grantInDatabase` has run in every database. */
+/**
+ * Grants project owners their privileges on configuration parameters, and records which revision of the owners'
+ * privileges the cluster has. Call it last, after `grantInDatabase` has run in every database.
+ */
 export async function grantInCluster(client: Client, pgVersion: PgVersion): Promise<void> {
   const known = await client.query<{ name: string }>(
     'SELECT name FROM unnest($1::text[]) AS name WHERE current_setting(name, true) IS NOT NULL',

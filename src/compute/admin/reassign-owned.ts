@@ -7,7 +7,8 @@
  * objects have an owner, and Postgres changes each kind in its own way. Members of extensions remain the platform's, as
  * they do in any project.
  *
- * A child of a followed branch waits for this, and most catalogs have nothing to change. One query finds those that do.
+ * Speed matters, because the first start of a followed branch's child waits for this. Most catalogs have nothing to
+ * change, so one query first finds those that do.
  */
 import { randomBytes } from 'node:crypto';
 import { type Client, DatabaseError, escapeIdentifier } from 'pg';
@@ -88,7 +89,7 @@ interface OwnedColumns {
 export interface Reassignment {
   readonly heir: string;
   readonly columns: OwnedColumns;
-  /** Lets one database at a time change owners, because each change alters the heir's role. */
+  /** Lets only one database at a time reassign its objects, because each reassignment alters the receiving role. */
   readonly turns: Semaphore;
 }
 
@@ -101,7 +102,7 @@ interface CatalogRows {
 /** References to the bootstrap superuser, and the assignments that replace them. */
 interface References extends CatalogRows {
   readonly change: string;
-  /** The kind of the heir's new row in pg_shdepend. */
+  /** The dependency type to record in pg_shdepend for the role that replaces the bootstrap superuser. */
   readonly deptype: string;
 }
 
@@ -145,7 +146,7 @@ export async function reassignOwned(client: Client, { heir, columns, turns }: Re
   return notes;
 }
 
-/** Gives the heir the bootstrap superuser's privileges on the objects that belong to no database. */
+/** Transfers the bootstrap superuser's privileges on cluster-wide objects to the role that replaces it. */
 export function replaceSharedReferences(client: Client, { heir, columns }: Reassignment): Promise<void> {
   return replaceReferences(client, columns.acls.filter(({ isShared }) => isShared).map(aclReferences), heir, '0');
 }

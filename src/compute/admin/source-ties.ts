@@ -1,6 +1,7 @@
 /**
- * Cuts the ties between a child of a physically followed branch and production, whose exact copy the child is. It is
- * part of the child's adoption (adoption.ts), so it happens once, before any client connects. Every step is idempotent.
+ * Keeps a child of a physically followed branch from acting on production, of which it is an exact copy. It removes the
+ * child's passwords and subscription slot names, rolls back its prepared transactions and deactivates its pg_cron jobs.
+ * This is part of adoption (adoption.ts), so it happens once, before any client connects. Every step is idempotent.
  */
 import { type Client, escapeLiteral } from 'pg';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
@@ -20,7 +21,8 @@ const REQUIRE_PASSWORDS = `UPDATE pg_user_mapping
  */
 export async function deactivateJobs(options: SingleUserOptions): Promise<void> {
   const question = `SELECT 'yes' AS scheduler FROM pg_extension WHERE extname = '${JOB_SCHEDULER}'`;
-  // The trigger on cron.job fails without the scheduler. Prepared transactions hold their locks in single-user mode.
+  // Disable triggers, because the one on cron.job fails if pg_cron is not loaded. Set a lock timeout, because prepared
+  // transactions hold their locks even in single-user mode.
   const settings = { search_path: 'pg_catalog', session_replication_role: 'replica', lock_timeout: '1s' };
   const { values, complaints } = await runSingleUser({ ...options, settings }, [question], (answers) =>
     new Map(answers).has('scheduler')
@@ -34,7 +36,10 @@ export async function deactivateJobs(options: SingleUserOptions): Promise<void> 
   throw new StrataError('internal', `could not deactivate the jobs of ${JOB_SCHEDULER}: ${complaints.join('; ')}`);
 }
 
-/** Removes what the whole cluster shares. The roles get a password that is not kept. */
+/**
+ * Removes production's role passwords, subscription passwords and subscription slot names from a copy of its cluster.
+ * The roles get a random password, which is discarded.
+ */
 export async function cutClusterTies(client: Client): Promise<void> {
   await client.query('UPDATE pg_authid SET rolpassword = $1 WHERE rolpassword IS NOT NULL AND oid <> 10', [
     await scramVerifier(newPassword()),
@@ -52,7 +57,10 @@ export async function listPrepared(client: Client): Promise<Map<string, string[]
   return new Map(rows.map(({ database, gids }) => [database, gids]));
 }
 
-/** `prepared` lists the prepared transactions of the client's database. */
+/**
+ * In one database of a copy of production, rolls back the `prepared` transactions, removes the stored credentials and
+ * deactivates the pg_cron jobs.
+ */
 export async function cutDatabaseTies(client: Client, prepared: readonly string[]): Promise<void> {
   // Production's transaction manager will never finish a prepared transaction here, so its locks would stay.
   for (const gid of prepared) await client.query(`ROLLBACK PREPARED ${escapeLiteral(gid)}`);

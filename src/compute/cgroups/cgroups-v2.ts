@@ -111,7 +111,7 @@ function placeIn(
       );
       const atMs = Date.now();
       const heldBytes = statistic(memory, 'anon') + statistic(memory, 'shmem');
-      // This is 0 on kernels that do not measure memory pressure.
+      // The time stalled on memory is 0 on kernels that do not measure memory pressure.
       const stalledSeconds = Number(/^some .*total=(\d+)/m.exec(waits!)?.[1] ?? 0) / 1e6;
       return {
         atMs,

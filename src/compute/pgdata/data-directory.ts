@@ -318,7 +318,10 @@ export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMap 
   return reuse.map;
 }
 
-/** `count` has the cluster's numbers of replication origins, replication slots and prepared transactions. */
+/**
+ * Writes the Postgres configuration. `count` says how many replication origins, replication slots and prepared
+ * transactions the cluster has.
+ */
 function writeConfiguration(target: InstanceTarget, count: { origins: number; slots: number; prepared: number }): void {
   const owned = new OwnedFiles(target.user);
   const dataDir = join(target.instanceDir, 'data');
@@ -371,7 +374,7 @@ export function writeNodes(instanceDir: string, list: string, user: UnixUser | u
   return path;
 }
 
-/** Returns the path of the file to which the shim appends what sessions do (shim/sessions/recording.c). */
+/** Returns the path of the file in which the shim records statements and locks (shim/sessions/recording.c). */
 export function recordingFileOf(instanceDir: string): string {
   return join(instanceDir, 'recording');
 }

@@ -22,17 +22,20 @@ import { RELATION_CACHES_PATH, RELATION_CACHES_STAMP_PATH } from '../../api/file
 import type { Lsn } from '../../postgres/lsn.ts';
 
 const FILE_NAME = 'pg_internal.init';
-/** A database's file takes about 160 kB. With more databases in use, those with the newest files are saved. */
+/** The most databases whose pg_internal.init is saved, at about 160 kB each. The newest files are chosen. */
 const DATABASES_MAX = 4;
 
 export interface RelationCaches {
-  /** The file with the contents, or none if storage already has them. */
+  /** The compressed bundle of relation cache files to store. Empty if none of them changed since Postgres started. */
   readonly changed: readonly BasebackupFile[];
-  /** Returns the stamp for a shutdown that ends at `lsn`. Its length does not depend on the LSN. */
+  /**
+   * Returns the checksum file that marks the relation caches as valid for a shutdown that ends at `lsn`. Its length
+   * does not depend on the LSN.
+   */
   readonly stampAt: (lsn: Lsn) => BasebackupFile;
 }
 
-/** Reads the files of a cleanly stopped Postgres, which started at `sinceMs` (milliseconds since 1970). */
+/** Reads the relation cache files of a cleanly stopped Postgres. `sinceMs` is when it started, in Unix time. */
 export function readRelationCaches(dataDir: string, fullVersion: string, sinceMs: number): RelationCaches {
   const find = (directory: string): { path: string; mtimeMs: number }[] => {
     const path = `${directory}/${FILE_NAME}`;
@@ -52,7 +55,10 @@ export function readRelationCaches(dataDir: string, fullVersion: string, sinceMs
   };
 }
 
-/** Returns the basebackup's stored files, with the two above replaced by the relation cache files that are valid. */
+/**
+ * Returns the files that a basebackup restores from WAL, with the bundle of relation caches unpacked into
+ * pg_internal.init files. The bundle is dropped if its checksum does not match this LSN and Postgres version.
+ */
 export function withRelationCaches(
   { decodingFiles, lsn }: Pick<Basebackup, 'decodingFiles' | 'lsn'>,
   fullVersion: string,

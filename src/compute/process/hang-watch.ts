@@ -23,7 +23,10 @@ const STUCK_SESSION_SAMPLES = 9;
 /** Each test connection costs a fork, so it is opened only at every third sample. */
 const CONNECT_SAMPLES = 3;
 const SERVER_PROCESS = /^postgres: (walsender|walwriter|walreceiver|startup|checkpointer|background writer|io worker)/;
-/** The connection errors that Postgres causes. Others, such as a lack of file descriptors, are no evidence. */
+/**
+ * The connection errors that point to Postgres itself. Other errors, such as a lack of file descriptors in the agent,
+ * do not show that Postgres hangs.
+ */
 const REFUSALS = ['ENOENT', 'ECONNREFUSED', 'EAGAIN'];
 
 /** Calls `onHang` with the evidence at each sample while Postgres hangs. Returns a function that ends the watch. */
@@ -72,7 +75,7 @@ class HangWatch {
     this.#socketPath = socketPath;
   }
 
-  /** Returns the evidence if Postgres hangs. */
+  /** Returns a description of the symptom if Postgres hangs. */
   sample(): string | undefined {
     const previous = this.#processes;
     const children = childrenOf(this.#postmaster);

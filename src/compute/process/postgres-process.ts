@@ -86,23 +86,26 @@ export class PostgresProcess {
   }
 
   /**
-   * Spawns a postmaster whose data directory is still being written. The shim holds it (shim/hold.c), and
-   * it reads no file until `initialize` or `release`. The caller must end with `release` or `kill`.
+   * Spawns a postmaster whose data directory is still being written. The shim pauses its startup (shim/hold.c), so it
+   * reads no file until `initialize` or `release` is called. The caller must finally call `release` or `kill`.
    */
   static hold(options: PostgresProcessOptions): PostgresProcess {
     return new PostgresProcess(options, true);
   }
 
   /**
-   * Lets a held postmaster lock its data directory and initialize its shared memory. Its configuration files,
-   * PG_VERSION and the control file must be final.
+   * Lets a postmaster whose startup is paused (shim/hold.c) lock its data directory and initialize its shared memory.
+   * Its configuration files, PG_VERSION and the control file must be final.
    */
   initialize(): void {
     if (!this.#isInitializing) this.#child.stdin?.write('\n');
     this.#isInitializing = true;
   }
 
-  /** Lets a held postmaster finish its start, and waits like `start`. `baseDir` is the page map's base, if any. */
+  /**
+   * Lets a postmaster whose startup is paused finish starting, and waits for it as `start` does. `baseDir` is the
+   * directory of the cached pages that it shares with other computes, if any.
+   */
   release(baseDir: string | undefined, signal?: AbortSignal): Promise<void> {
     this.initialize();
     this.#child.stdin?.end(`${baseDir ?? ''}\0`);
@@ -235,7 +238,7 @@ function spawnPostmaster(
   try {
     for (const path of cgroupEntrances) entrances.push(openSync(path, 'w'));
     return spawn(command[0]!, command.slice(1), {
-      cwd: isHeld ? '/' : dataDir, // The data directory of a held postmaster may not exist yet.
+      cwd: isHeld ? '/' : dataDir, // With a paused startup, the data directory may not exist yet.
       detached: true, // Postgres gets its own process group, so that only the supervisor handles a Ctrl-C.
       stdio: [isHeld ? 'pipe' : 'ignore', log, log, ...entrances],
       env,

@@ -1,7 +1,7 @@
 /*
- * Holds a postmaster that was started before its data directory is complete. Executing and linking Postgres and
- * initializing its shared memory take most of a start, and overlap in this way with the work of the agent
- * (compute/process/postgres-process.ts). The agent sends two messages on standard input:
+ * Pauses (*holds*) the startup of a postmaster that was spawned before its data directory is complete. Executing and
+ * linking Postgres and initializing its shared memory take most of a start, and can thus run while the agent writes the
+ * directory (compute/process/postgres-process.ts). The agent sends two messages on standard input:
  *
  *   one byte                 The configuration files, PG_VERSION and the control file exist. The postmaster waits for
  *                            this before `main`.
@@ -9,7 +9,7 @@
  *                            this when it first uses any other file of the data directory. That is before it listens,
  *                            and before it starts another process.
  *
- * A postmaster whose standard input ends earlier exits.
+ * The postmaster exits if its standard input ends before both messages have arrived.
  */
 #define _GNU_SOURCE
 #include <errno.h>

@@ -135,11 +135,14 @@ void shim_log(const char *format, ...) __attribute__((format(printf, 1, 2)));
 
 /* --- hold.c --- */
 
-/* Returns false unless this postmaster is held. Otherwise, waits until it may read its configuration. */
+/*
+ * If this postmaster was spawned before its data directory was complete, waits until its configuration files exist, and
+ * returns true. Otherwise returns false.
+ */
 bool hold_begin(void);
-/* Returns true if a held postmaster may use the path before its data directory is complete. */
+/* Returns true if the postmaster may use the path while its data directory is still being written. */
 bool hold_allows(const char *path);
-/* Waits until the data directory of a held postmaster is complete. */
+/* Blocks the postmaster until the agent reports that the data directory is complete. */
 void hold_end(void);
 
 /* --- memory.c --- */

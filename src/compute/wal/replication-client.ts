@@ -107,7 +107,7 @@ export class ReplicationClient {
    * reported it as flushed.
    */
   async ensureSlot(name: string): Promise<void> {
-    // Ask first, because a rejected creation would appear as an error in the user's log.
+    // Check whether the slot exists first, because a failed creation would appear as an error in the user's log.
     const row = await this.#command(`READ_REPLICATION_SLOT "${name}"`);
     const isMissing = row?.readInt32BE(2) === NULL_LENGTH;
     if (isMissing) await this.#command(`CREATE_REPLICATION_SLOT "${name}" PHYSICAL RESERVE_WAL`);

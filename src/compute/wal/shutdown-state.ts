@@ -40,7 +40,10 @@ export interface ShutdownState {
   readonly statistics: Buffer | undefined;
   /** The state files of the replication slots, the saved list of hot pages, and the relation caches. */
   readonly files: readonly DecodingFile[];
-  /** Returns the last file, which depends on the LSN at which the appended WAL ends. */
+  /**
+   * Returns the checksum file that marks the saved relation caches as valid at `endLsn`, where the appended WAL ends.
+   * It is stored after all other files.
+   */
   readonly stampAt?: (endLsn: Lsn) => DecodingFile;
 }
 
@@ -111,7 +114,8 @@ export function encodeShutdownState(instanceDir: string, lsn: Lsn, state: Shutdo
   }
   for (const file of state.files) add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(file) });
   if (state.stampAt !== undefined) {
-    // Encode the stamp twice: the first attempt shows where the final checkpoint will end.
+    // The relation caches' checksum covers the LSN at which the final checkpoint ends. Encode its record with a dummy
+    // LSN first to find that position, and then with the real LSN.
     const trial = encode(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(state.stampAt(0)) });
     const { endLsn } = checkpointAt(controlFile, trial.endLsn, trial.startLsn);
     add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(state.stampAt(endLsn)) });

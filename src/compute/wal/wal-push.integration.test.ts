@@ -71,7 +71,7 @@ test('commits continue with one of three safekeepers down, block with two, and n
   });
   context.after(() => proposer.close());
   assert.equal(proposer.startLsn, timeline.startLsn, 'a new log begins where the branch does');
-  // Clients hold all ten walsenders when the stream first logs in.
+  // Occupy all ten walsenders, so that the WAL stream's first connection attempt fails.
   const login = { socketDir, port: 5432, user: USER, password: 'secret' };
   const occupy = () => ReplicationClient.connect({ ...login, applicationName: 'other' });
   const others = await Promise.all(Array.from({ length: 10 }, occupy));

@@ -1,9 +1,9 @@
 /**
  * The path of a primary's WAL to the safekeepers: its proposer, and the connection that feeds it (wal-push.ts).
  *
- * The stream opens after a delay, or as soon as a caller needs it. Until then, the proposer's replication slot retains
- * all WAL in Postgres. A compute on a platform for tests may defer even its election until then. Most such computes are
- * deleted first, and their timelines never reach a safekeeper.
+ * The WAL stream opens after a delay, or as soon as a caller needs it. Until then, the proposer's replication slot
+ * retains all WAL in Postgres. A compute on a test platform may also defer its proposer's election until then. Most
+ * such computes are deleted first, and their timelines never reach a safekeeper.
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
@@ -36,7 +36,7 @@ export class WalStream {
     this.#timer = setTimeout(() => void this.open().catch(() => {}), options.delayMs);
   }
 
-  /** Undefined until a deferred election is won. */
+  /** The elected proposer. Undefined while its election is still deferred or running. */
   get proposer(): Proposer | undefined {
     return this.#proposer;
   }

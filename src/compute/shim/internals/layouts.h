@@ -443,7 +443,7 @@ CONSTANT(NoLock, 0)
 CONSTANT(RowExclusiveLock, 3)
 CONSTANT(ShareLock, 5)
 CONSTANT(AccessExclusiveLock, 8)
-/* agent/recording/lock-spans.ts also names the two modes between those. */
+/* agent/recording/lock-spans.ts relies on the numbers of these two lock modes too. */
 ASSUME(ShareRowExclusiveLock == 6 && ExclusiveLock == 7)
 CONSTANT(LOCKTAG_RELATION, 0)
 WHOLE_STRUCT(LOCKTAG,

@@ -66,7 +66,7 @@ struct map_use *map_use;
 static uint8_t *map_bytes;
 static struct map_entry *map_entries;
 static _Atomic uint32_t *map_index;
-/* True while a held postmaster (hold.c) has not loaded the page map. */
+/* True while the postmaster's startup is paused (hold.c), so that the page map is not loaded yet. */
 static bool is_held;
 
 static void end_hold(void);
@@ -577,7 +577,7 @@ static const char *load_config(void)
 	return NULL;
 }
 
-/* Loads the page map and its base. Returns NULL, or a description of the problem. */
+/* Loads the page map, and the shared page cache that it refers to. Returns NULL, or a description of the problem. */
 static const char *load_pages(void)
 {
 	const char *problem = load_map(config.page_map);

@@ -14,7 +14,10 @@ struct file_key {
 const struct map_entry *map_find(const struct file_key *key);
 /* Returns true if the path is a relation file in the data directory, and sets `*key`. */
 bool map_key_of(const char *path, struct file_key *key);
-/* Call before using a path, unless `map_key_of` has seen it. Makes a held postmaster (hold.c) wait if necessary. */
+/*
+ * If the postmaster was spawned before its data directory was complete (hold.c), waits until it may use `path`. Call it
+ * before using any path that was not passed to `map_key_of`.
+ */
 void map_await(const char *path);
 /* Returns the page map entry of the file at this path, or NULL. Paths outside the data directory have no entry. */
 const struct map_entry *map_find_path(const char *path);

@@ -16,7 +16,7 @@ struct lock_watcher {
 };
 
 void lock_watch_start(struct lock_watcher watcher);
-/* Reports the last change, which is otherwise reported only at the next lock operation. */
+/* Reports the most recent lock request or release now. It would otherwise be reported at the next lock operation. */
 void lock_watch_flush(void);
 
 #endif

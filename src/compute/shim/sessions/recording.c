@@ -24,19 +24,22 @@
 /* JSON needs up to six bytes for a character. */
 #define JSON_BYTES_MAX (6 * TEXT_BYTES_MAX + 1)
 
-/* Postgres' counters of a relation. They include earlier transactions, until the idle backend reports them. */
+/*
+ * Postgres' pending statistics counters for a relation. They include earlier transactions until the backend goes idle
+ * and flushes its statistics.
+ */
 struct counts {
 	int64_t scans, rows;
 };
 
 struct relation {
 	Oid oid;
-	/* The counters before the current statement. */
+	/* The relation's scan and row counts before the current statement. */
 	struct counts before;
 	/* Whether the current statement has locked the relation. `next_used` links all such relations. */
 	bool is_used;
 	struct relation *next_used;
-	/* Whether it was locked exclusively since its file was last recorded. Only then can the file change. */
+	/* Whether the relation was locked exclusively since its file number was last recorded. Only then can it change. */
 	bool may_have_new_file;
 };
 
@@ -50,7 +53,10 @@ static ExecutorStart_hook_type next_executor;
 static enum { LOGGING_IN, RECORDED, IGNORED } state;
 static void *relations;
 static struct relation *used;
-/* Whether the counters must be read again before the next statement, for example because the backend was idle. */
+/*
+ * Whether the relations' statistics counters must be read again before the next statement, for example because the
+ * backend was idle and may have flushed them.
+ */
 static bool are_counts_stale;
 static int64_t last_end_us, last_waited_us;
 /* The current statement as JSON, or "" if it is not known yet. */

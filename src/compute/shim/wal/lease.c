@@ -29,7 +29,10 @@ struct lease_file {
 	_Atomic int64_t until_ms, until_again_ms, term, duration_ms, is_revoked;
 };
 
-/* CLOCK_MONOTONIC stops while the host sleeps, so a lease that was requested before the last sleep does not count. */
+/*
+ * Tracks how long the host has been suspended. CLOCK_MONOTONIC stops during that time, so a primary's lease is invalid
+ * if it was requested before the host last resumed.
+ */
 struct sleeps {
 	_Atomic int64_t total_ms, noticed_at_ms;
 };
