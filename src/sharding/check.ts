@@ -106,7 +106,8 @@ function verdictOf(query: string, schema: ShardedSchema): Verdict {
   if (!(settings instanceof Rejection) && settings?.length === 0) return { route: 'shard' };
   const needs = settings instanceof Rejection || settings === undefined ? {} : { settings };
   if (route === 'shard_if_equal' || !(first instanceof Rejection)) return { route: 'shard_if_equal', ...needs };
-  // If the settings do not help, the reason for that is what the user must fix.
+  // If the statement would be rejected even with the scatter settings on, also report that reason, which the user must
+  // fix.
   if (settings instanceof Rejection)
     return rejected(
       query,

@@ -21,7 +21,10 @@ export interface Question {
   readonly attempt?: 'session' | 'scatter';
 }
 
-/** The rejections after which a further attempt can succeed. Some can be due to a policy that does not apply. */
+/**
+ * The rejections after which the router plans the statement again for the session's role. Some of them can be caused by
+ * a row security policy that does not apply to that role.
+ */
 export const RETRIED: ReadonlySet<RejectionCode> = new Set([
   'ST-S001',
   'ST-S002',

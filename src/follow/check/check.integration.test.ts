@@ -1,4 +1,4 @@
-/** Runs the check against a real server. */
+/** Tests the check that precedes following, with a real Postgres server as the source. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { FollowedSource, SOURCE_PASSWORD } from '../../../test/harness/follow/followed-source.ts';

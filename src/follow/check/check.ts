@@ -14,7 +14,7 @@ import { OLDEST_MAJOR, readDependents, readFacts, type SourceFacts } from './sou
 
 export interface CheckRequest {
   readonly source: SourceConnection;
-  /** Undefined prefers the logical method. */
+  /** The requested replication method. If undefined, the logical method is preferred. */
   readonly method: FollowMethod | undefined;
   /** The branch's Postgres version. Undefined means the source's, or else the oldest later one. */
   readonly pgVersion: number | undefined;
@@ -36,7 +36,7 @@ const CREATED: Readonly<Record<FollowMethod, readonly string[]>> = {
   logical: ['a logical replication slot'],
   physical: ['a physical replication slot'],
 };
-/** In megabytes, the unit that every provider accepts. */
+/** The suggested value of `max_slot_wal_keep_size`, in megabytes, the unit that every provider accepts. */
 const SUGGESTED_SLOT_LIMIT = 20_480;
 
 /** Throws `bad-request` if the source cannot be read, or an exclusion names nothing. */
@@ -124,7 +124,8 @@ async function physical(
   const findings = await checkPhysical(source, platform).catch((error: unknown) =>
     obstacle(`could not check the source: ${(error as Error).message}`),
   );
-  // The users of a managed service cannot follow advice such as a change to pg_hba.conf.
+  // For a managed service, report a single obstacle, because its users cannot follow advice such as editing
+  // pg_hba.conf.
   if (facts.provider === 'own' || findings.every(({ kind }) => kind !== 'obstacle')) return findings;
   return obstacle(`${PROVIDER_NAMES[facts.provider]} allows no physical replication`);
 }

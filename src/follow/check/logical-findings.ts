@@ -41,7 +41,10 @@ export function followedTables({ tables }: SourceFacts, exclusions: FollowExclus
   );
 }
 
-/** Names every object, because the user did not ask to leave any of them out. */
+/**
+ * Warns of objects that are left out because they depend on an excluded object. The list is never shortened, because
+ * the user did not ask to exclude them.
+ */
 export function* dependentFindings(dependents: readonly Dependent[]): Generator<FollowFinding> {
   const tables = dependents.filter(({ type }) => type === 'table').map(({ identity }) => identity);
   const others = dependents.filter(({ type }) => type !== 'table').map(({ type, identity }) => `${type} ${identity}`);

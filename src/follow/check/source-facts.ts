@@ -10,7 +10,7 @@ export interface SourceTable {
   readonly name: string;
   /** The qualified name, quoted where necessary. */
   readonly label: string;
-  /** The labels of the table and of the partitioned tables above it. */
+  /** The qualified names of the table and of all partitioned tables of which it is a direct or indirect partition. */
   readonly lineage: readonly string[];
   readonly isPartitioned: boolean;
   readonly isReadable: boolean;
@@ -42,7 +42,7 @@ export interface SourceFacts {
   readonly schemas: readonly string[];
   readonly extensions: readonly { readonly name: string; readonly schema: string }[];
   readonly tables: readonly SourceTable[];
-  /** `table` is the label of the table that owns the sequence. */
+  /** The sequences that the role cannot read. `table` is the qualified name of the table that owns the sequence. */
   readonly unreadableSequences: readonly {
     readonly schema: string;
     readonly label: string;
@@ -111,7 +111,7 @@ export async function readFacts(source: SourceConnection): Promise<SourceFacts |
   });
 }
 
-/** An object that is left out because it depends on an excluded one. A table's `identity` is its label. */
+/** An object that is left out because it depends on an excluded one. For a table, `identity` is its qualified name. */
 export interface Dependent {
   readonly type: string;
   readonly identity: string;

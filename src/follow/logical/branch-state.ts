@@ -29,12 +29,15 @@ export interface Summary {
    * commit is a consistent moment of the source.
    */
   readonly phase: 'loading' | 'loaded' | 'following';
-  /** The source's schema that the objects were derived from, and the barrier of that snapshot. */
+  /**
+   * The fingerprint (source/probe.ts) of the source's schema at the last synchronization, and an LSN after every commit
+   * that the synchronization's snapshot saw.
+   */
   readonly fingerprint: string;
   readonly barrier: Lsn;
   /** A point in the source's history after every snapshot of the first copy. */
   readonly copied?: Mark;
-  /** The keys of the objects, each after those that it depends on. */
+  /** The keys of the branch's schema objects, in dependency order. */
   readonly order: readonly string[];
   readonly sequences: readonly Sequence[];
   readonly activity: Activity;
@@ -56,7 +59,7 @@ export class BranchState {
   readonly #session: TargetSession;
   readonly #runId = randomUUID();
   readonly #objects = new Map<string, SchemaObject>();
-  /** The rows that the next commit writes. Null deletes a row. */
+  /** The rows of the state table that the next commit writes. Null deletes a row. */
   readonly #unsaved = new Map<string, string | null>();
 
   constructor(session: TargetSession) {
@@ -64,8 +67,9 @@ export class BranchState {
   }
 
   /**
-   * Keeps earlier runs from committing, and reads the state. This commit also makes their last one durable: a commit
-   * whose session ended can be visible before the safekeepers have it.
+   * Fences off earlier runs of the engine, so that they can no longer commit, and reads the stored state. The commit of
+   * the fence also makes their last commit durable: if its session ended, that commit can be visible before the
+   * safekeepers have it.
    */
   async takeOver(): Promise<void> {
     await this.#session.begin();
@@ -126,7 +130,7 @@ export class BranchState {
     this.#unsaved.set('summary', JSON.stringify(this.summary));
   }
 
-  /** Records the last transaction that the next commit includes. */
+  /** Records the last source transaction that the target's next commit will include. */
   advance(lastCommit: History['lastCommit']): void {
     this.history = { ...this.history!, lastCommit };
   }

@@ -17,11 +17,14 @@ export class Comparison implements Disposable {
   /** Describes each table that differs. */
   readonly differences = new Map<Table, string>();
   readonly changed = new ChangedRows();
-  /** How often a table has been compared. */
+  /** The number of table comparisons completed so far. */
   doneCount = 0;
   readonly #parts: Parts;
   readonly #comparesChecksums: boolean;
-  /** For each compared table's OID, the copy and the definition that were compared. */
+  /**
+   * For each compared table's OID, a signature of its copy and its definition. If that changes, all rows are compared
+   * again.
+   */
   readonly #compared = new Map<number, string>();
 
   constructor(parts: Parts, comparesChecksums: boolean) {
@@ -38,7 +41,10 @@ export class Comparison implements Disposable {
     return this.tables.filter((object) => this.#rowsToCompare(object) !== undefined);
   }
 
-  /** Skips the tables that wait for a new copy. The caller must roll the target back. */
+  /**
+   * Runs one round of comparisons. Skips the tables that are waiting to be copied again. The caller must roll back the
+   * target's transaction.
+   */
   async round(snapshot: SourceSnapshot, stream: ChangeStream, signal: AbortSignal): Promise<void> {
     const { state, target, applier } = this.#parts;
     const current = new Map((await snapshot.take()).tables.map((table) => [table.oid, table]));
@@ -60,7 +66,7 @@ export class Comparison implements Disposable {
     this.#parts.applier.changed = undefined;
   }
 
-  /** Returns keys, null for all rows, or undefined for none. */
+  /** Returns the keys of the table's rows that must still be compared, null for all rows, or undefined for none. */
   #rowsToCompare(object: SchemaObject): ReadonlySet<string> | null | undefined {
     return this.#compared.get(object.oid) === signatureOf(object) ? this.changed.of(object.oid) : null;
   }

@@ -1,6 +1,6 @@
 /**
- * The last step of a move. It compares every table while the application still writes. Once the application has
- * stopped, it compares only what has changed since.
+ * The cutover of a logically followed branch. It compares every table with the source while the application still
+ * writes. Once the application has stopped, it compares only what has changed since.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type CutoverOptions, STOP_THE_APPLICATION } from '../../api/follow/follower.ts';
@@ -19,17 +19,22 @@ export interface Following {
   readonly parts: Parts;
   /** The number of transactions that the stream has delivered, including those without a change to any table. */
   readonly commitCount: number;
-  /** Applies every commit so far. */
+  /** Applies to the branch every transaction that the source has committed so far. */
   catchUp(signal: AbortSignal): Promise<void>;
   /** Schedules a synchronization if a table or materialized view needs one, or in order to copy the large objects. */
   refresh(copiesLargeObjects: boolean): Promise<void>;
-  /** Runs `read`, and rolls the target back. Returns false if `read` was disturbed, and must be repeated. */
+  /**
+   * Runs `read`, and rolls back the target's transaction. Returns false if `read` must be repeated, for example because
+   * of a lock or a schema change in the source.
+   */
   inspect(read: (snapshot: SourceSnapshot, stream: ChangeStream) => Promise<void>): Promise<boolean>;
   /** Schedules a new copy of the tables. */
   distrust(tables: readonly Table[]): void;
 }
 
-/** How long the source must have been without writes. The last work begins after half of that time. */
+/**
+ * How long the source must be without writes before a cutover succeeds. The final checks begin after half that time.
+ */
 const QUIET_MS = 1_000;
 const POLL_MS = 50;
 const CATCH_UP_MS_MIN = 60_000;
@@ -60,7 +65,7 @@ export class Cutover implements Disposable {
     await this.#following.refresh(false);
     for (let round = 0; round === 0 || (round < EARLY_ROUNDS_MAX && this.#hasManyChanges); round++) {
       await this.#compare();
-      // The stream has waited for the comparison.
+      // Apply the changes that have piled up during the comparison.
       await this.#following.catchUp(this.#signal);
     }
     this.#deadlineMs = Date.now() + timeoutMs;
@@ -81,7 +86,9 @@ export class Cutover implements Disposable {
     return this.#comparison.changed.keyCount >= CHANGED_KEYS_MAX;
   }
 
-  /** Returns true if the branch equals the source, which has not been written since `mark`. */
+  /**
+   * Returns true if the branch equals the source, and the source has had no writes since `#writeMark` returned `mark`.
+   */
   async #finish(mark: string): Promise<boolean> {
     const { state, target, sequences } = this.#parts;
     const { commitCount } = this.#following;
@@ -99,7 +106,10 @@ export class Cutover implements Disposable {
     return (await this.#hasSameLargeObjects()) && this.#isStill(mark);
   }
 
-  /** Looks for writers first. One that has ended by then is in the stream, or in the mark. */
+  /**
+   * Returns true if the source has had no writes since `mark`. It checks for open writing transactions first: one that
+   * ended before that check shows up in `#writeMark` after the branch has caught up.
+   */
   async #isStill(mark: string): Promise<boolean> {
     const open = await this.#writers();
     await this.#catchUp();
@@ -113,7 +123,7 @@ export class Cutover implements Disposable {
       await this.#catchUp();
       const [startedAtMs, { doneCount }] = [Date.now(), this.#comparison];
       isDone = await this.#following.inspect((...both) => this.#comparison.round(...both, this.#signal));
-      // Only waiting counts towards the time limit.
+      // Extend the deadline by the duration of a round that compared tables, so that only waiting counts against it.
       if (this.#comparison.doneCount > doneCount) this.#deadlineMs += Date.now() - startedAtMs;
       if (isDone || Date.now() < this.#deadlineMs) continue;
       const problem = 'could not compare all tables, because the source keeps locking or changing them';
@@ -137,7 +147,10 @@ export class Cutover implements Disposable {
     return changed.length + deleted.length === 0;
   }
 
-  /** Resolves to the mark that has stayed the same. */
+  /**
+   * Waits until the source has had no writes for half of `QUIET_MS`. Returns the value of `#writeMark` during that
+   * time.
+   */
   async #awaitQuiet(): Promise<string> {
     let last = '';
     for (;;) {

@@ -54,7 +54,10 @@ const BATCH_INTERVAL_MS = 100;
 const IDLE_WAIT_MS = 200;
 const IDLE_CHECK_MS = 1_000;
 const SCHEDULE_MS = 60_000;
-/** Checks of the schema and scheduled copies pause for these multiples of their duration, to spare the source. */
+/**
+ * To limit the load on the source, the pause after a schema check, and after a scheduled table copy, is at least this
+ * multiple of its duration.
+ */
 const CHECK_PAUSE_FACTOR = 4;
 const PAUSE_FACTOR = 10;
 const BUSY_PAUSE_MS = 100;
@@ -67,9 +70,12 @@ export class LogicalEngine implements Following {
   readonly #options: EngineOptions;
   readonly #end = new AbortController();
   #stream: ChangeStream | undefined;
-  /** Reads ahead during the first copy, to learn the history that the copied tables have. */
+  /**
+   * A stream that reads ahead during the first copy without applying anything. It finds the source's last commit at the
+   * time of the copy, by which a later restore of the source is detected.
+   */
   #scout: ChangeStream | undefined;
-  /** The synchronization that is due. */
+  /** The synchronization (synchronization.ts) that has been requested and has not yet completed. */
   #due: (Request & { readonly sinceMs: number }) | undefined;
   /** Why the due synchronization has to wait. */
   #obstacle: string | undefined;
@@ -78,7 +84,7 @@ export class LogicalEngine implements Following {
   #checkedAtMs = 0;
   #checkMs = 0;
   #scheduledAtMs = 0;
-  /** The part of the progress that changes only with the state's objects and summary. */
+  /** The fields of the progress report that are cached, because they change only with the branch's stored state. */
   #standing: Pick<FollowProgress, 'phase' | 'notes'> & { readonly keyless?: readonly SchemaObject[] } = {
     phase: 'copying',
   };
@@ -182,7 +188,8 @@ export class LogicalEngine implements Following {
   async #start(sessions: SourceSessions): Promise<FollowHalt | undefined> {
     const { spec, target: address, log } = this.#options;
     const probe = new Probe(await sessions.open(), spec);
-    // A source that is shutting down waits for the stream, so end the run even in the middle of a long step.
+    // A source that is shutting down waits for its replication connections, so end the run as soon as the source closes
+    // this session, even in the middle of a long step.
     probe.client.once('end', () =>
       this.#end.abort(new StrataError('unavailable', 'lost the connection to the source')),
     );
@@ -232,7 +239,10 @@ export class LogicalEngine implements Following {
     for (;;) await (this.#cutover?.() ?? this.#step());
   }
 
-  /** Commits one batch or one synchronization, or learns from its failure. With `until`, it does not wait for more. */
+  /**
+   * Commits one batch of changes or one synchronization. After a failure, it chooses what to try next. If `until` is
+   * given, it does not pause to let a larger batch accumulate.
+   */
   async #step(until?: number): Promise<void> {
     this.parts.sessions.signal.throwIfAborted();
     const due = this.#due;
@@ -260,7 +270,8 @@ export class LogicalEngine implements Following {
     const [end, startedAtMs] = [stream.receivedLsn, Date.now()];
     if ((await probe.fingerprint(stream.queuedXids())) !== state.summary.fingerprint) return this.#request({});
     const values = await sequences.readChanged(state.summary.sequences, end);
-    // Let the estimate grow only gradually, so that one slow answer does not delay the next batch.
+    // Let the estimated duration of a schema check grow only gradually, so that one slow check does not delay the next
+    // batch.
     this.#checkMs = Math.min(Date.now() - startedAtMs, 2 * this.#checkMs + 1);
     this.#checkedAtMs = startedAtMs;
     if (end <= state.position && values.size === 0) return;
@@ -295,7 +306,7 @@ export class LogicalEngine implements Following {
       this.#scout!.close();
     } else {
       await synchronization.run(() => {
-        // A stream that broke during a long copy need not undo that copy.
+        // If the replication stream broke during a long table copy, reconnect instead of rolling back the copy.
         if (this.#stream?.hasFailed) this.#closeStream();
         return this.#openStream();
       });
@@ -307,7 +318,10 @@ export class LogicalEngine implements Following {
     this.#adoptState();
   }
 
-  /** Rolls back, and chooses what to try next. Throws if there is nothing. */
+  /**
+   * Rolls back a failed step, and chooses what to try next: a new copy of some tables, a pause, or another strategy for
+   * the schema. Throws if none of these can help.
+   */
   async #recover(error: unknown, synchronization: Synchronization | undefined): Promise<void> {
     if (error instanceof HistoryDiverged || error instanceof ChangeTooLarge) throw error;
     const { state, probe, sessions, log } = this.parts;
@@ -340,7 +354,8 @@ export class LogicalEngine implements Following {
     const { state, sequences } = this.parts;
     const { system, timeline } = state.history!;
     await state.rollBack();
-    // The open stream may be on a later timeline than the stored one.
+    // Keep the source's Postgres timeline from before the rollback. After a failover, it may be newer than the stored
+    // one.
     state.history = { ...state.history, system, timeline };
     sequences.forget();
     this.#adoptState();
@@ -373,7 +388,10 @@ export class LogicalEngine implements Following {
     return opening;
   }
 
-  /** Each connection can lead to another server, so this checks its history. */
+  /**
+   * Opens a replication connection. Each one can reach another server, so this checks that the server's WAL history
+   * continues the branch's.
+   */
   async #openReplication(): Promise<Client> {
     const { sessions, state } = this.parts;
     const client = await sessions.open('logical');

@@ -55,7 +55,7 @@ for (const [name, promotes, later, evidence] of [
 }
 
 const PASS_THE_COPY = `${SETUP}; INSERT INTO t SELECT generate_series(-30000, 0)`;
-/** The rows at which the branch can be held: one that the first copy reads last, and one that the stream delivers. */
+/** IDs of rows at which the test can pause following: one that the first copy reads last, and one that is streamed. */
 const [COPIED_ROW, STREAMED_ROW] = [1, 2];
 
 for (const [name, row, later, evidence] of [

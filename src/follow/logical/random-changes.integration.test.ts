@@ -72,7 +72,7 @@ test(`after random schema changes, writes and kills, the dumps are equal (seed $
   followed.start();
   const script: string[] = [];
   for (let round = 0; round < rounds(2, 30); round++) {
-    // Changes that pile up while the engine is stopped are the hardest to tell apart.
+    // Stop the engine in some rounds, because schema changes that it has to handle all at once are the hardest case.
     const isStopped = round > 0 && random(2) === 0;
     if (isStopped) await followed.stop();
     for (let part = 0; part < 2; part++) {

@@ -1,4 +1,7 @@
-/** Tests that rows arrive exactly. Issue numbers name failures that users of similar tools have reported. */
+/**
+ * Tests that a logically followed branch gets exactly the source's rows. Issue numbers name failures that users of
+ * similar tools have reported.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
@@ -197,7 +200,8 @@ test('a cutover compares while the application writes, and later reads only the 
   };
   await assert.rejects(cutover('DELETE FROM t WHERE id = 1', false), /public.t has \d+ of some recently changed rows/);
   await followed.settle();
-  // Only a complete comparison could find this row.
+  // This row is altered only in the branch, so a cutover that rereads only the source's changed rows does not notice
+  // it.
   await cutover('UPDATE t SET n = -1 WHERE id = 9', true);
   await assert.rejects(followed.cutover(), /public.t has another checksum/);
   await followed.cutover();

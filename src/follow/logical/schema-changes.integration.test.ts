@@ -1,4 +1,7 @@
-/** Tests that schema changes arrive by themselves, and that only the expected tables are copied again. */
+/**
+ * Tests that a followed branch gets the source's schema changes automatically, and that only the expected tables are
+ * copied again.
+ */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
@@ -40,7 +43,7 @@ for (const options of sources) {
     const copies = SCHEMA_CASES.flatMap(({ name, copies = [] }) =>
       copies.map((each) => `copying table ${name}.${each}`),
     );
-    // An attempt that finds more tables to copy is repeated.
+    // Ignore the log lines of attempts that were only repeated because more tables had to be copied.
     const lines = followed.log.filter((line) => !/^could not apply a change(?!.*strategy)/.test(line));
     const found = lines.map((line) => line.replace('"New ""Schema"', 'old_schema').replaceAll('"', ''));
     assert.deepEqual([...new Set(found)].sort(), copies.sort(), followed.log.join('\n'));

@@ -1,4 +1,7 @@
-/** Tests that a change reaches only its own table, although the stream has just the name that it had at that time. */
+/**
+ * Tests that a streamed change is applied to the right table when tables and schemas are renamed. Logical decoding
+ * identifies a table only by the name that it had at the time of the change.
+ */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
@@ -30,7 +33,7 @@ test('a short-lived schema that borrows the name of a followed one changes none 
   await using followed = await pair.database('borrowed', setup.join(';'));
   followed.start();
   await followed.settle();
-  // Each schema gets a synchronization of its own, in which no other table has the same name.
+  // Let the branch catch up after each case, so that the same-named tables of other cases cannot affect it.
   for (const [name, sql] of Object.entries(cases)) {
     await followed.inSource(`ALTER SCHEMA ${name} RENAME TO away; CREATE SCHEMA ${name}; SET search_path = ${name};
       ${sql}; DROP SCHEMA ${name} CASCADE; ALTER SCHEMA away RENAME TO ${name}`);

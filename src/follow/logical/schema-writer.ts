@@ -8,11 +8,11 @@ import { outlineOf } from './schema/table-changes.ts';
 import { type Table, tablesQuery } from './source/catalog.ts';
 import type { TargetSession } from './target/session.ts';
 
-/** Thrown if a plan does not work. The next strategy is then tried. */
+/** Thrown if a schema plan fails in the target. The engine then tries the next of the `STRATEGIES` (schema/plan.ts). */
 export class PlanFailed extends Error {}
 
 const INSUFFICIENT_PRIVILEGE = '42501';
-/** The failure of these objects does not suggest that the plan is wrong. */
+/** Comments and privileges. A failure to create or remove one of them does not mean that the schema plan is wrong. */
 const ANNOTATIONS = ['COMMENT', 'ACL', 'DEFAULT ACL'];
 const NAMES_ROLES = ['ACL', 'DEFAULT ACL', 'POLICY'];
 
@@ -75,7 +75,8 @@ export class SchemaWriter {
     }
     await this.#session.run(alteration.additions);
     const { copy } = this.#old.get(object.key)!;
-    // A table that has only got its first TOAST table still has the file from which it was copied.
+    // `STORAGE` identifies a table's contents by its TOAST table, or by its relfilenode if it has none. If ALTER TABLE
+    // added a TOAST table but kept the relfilenode, record the new identifier, so that the table is not copied again.
     const storage = object.table && copy?.storage === String(object.table.file) && { storage: object.table.storage };
     this.#state.set(copy === undefined ? object : { ...object, copy: { ...copy, ...storage } });
   }
@@ -120,7 +121,9 @@ export class SchemaWriter {
     }
   }
 
-  /** Returns the reason if the branch must do without the object. */
+  /**
+   * Creates an object in the target. If that fails and following can continue without the object, returns the reason.
+   */
   async #create(object: SchemaObject): Promise<string | undefined> {
     const { kind, key, name, needs, definition, undo } = object;
     const lacking = needs.map((each) => this.#state.get(each)).find((each) => each?.failure !== undefined);
@@ -139,7 +142,7 @@ export class SchemaWriter {
       error!.code === INSUFFICIENT_PRIVILEGE ||
       ANNOTATIONS.includes(kind) ||
       this.#old.get(key)?.failure !== undefined;
-    // Without an attachment, the parent would lack the partition's rows.
+    // A failed ATTACH PARTITION always fails the plan, because the parent table would lack the partition's rows.
     if (kind === 'TABLE ATTACH' || (!isExpected && this.#strategy === 'alter')) throw new PlanFailed(message);
     if (kind !== 'TABLE') return failure;
     const cause = lacking === undefined ? '' : ` (${lacking.failure})`;

@@ -1,6 +1,7 @@
 /**
- * Keeps the target's sequences at the source's values. The stream has no sequences, so they are read after its rows
- * have arrived. They are then beyond every value in those rows, whether or not a column owns them.
+ * Keeps the target's sequences at the source's values. Logical decoding omits sequences, so they are read from the
+ * source after each batch of rows has arrived. Each sequence is then past every value that it gave those rows, whether
+ * or not a column owns it.
  */
 import type { Lsn } from '../../postgres/lsn.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
@@ -20,15 +21,20 @@ type Query = <Row>(sql: string) => Promise<Row[]>;
 
 /** A transaction keeps a lock on each sequence that it uses, and Postgres has room for a few thousand locks. */
 export const SEQUENCES_AT_ONCE = 250;
-/** Sequences that were never called take longer to read, and change only by `setval(…, false)` or a restart. */
+/**
+ * How often to reread a sequence that has never been called. Such sequences take longer to read, and change only by
+ * `setval(…, false)` or a restart.
+ */
 const UNCALLED_INTERVAL_MS = 1_000;
 
 export class Sequences {
   readonly #probe: Probe;
   readonly #target: TargetSession;
-  /** The target's values, as far as they are known. */
+  /** The cached values of the target's sequences. */
   readonly #written = new Map<string, Value>();
-  /** A position after the moment at which a sequence was found to have gone back. */
+  /**
+   * Set when a source sequence is found to have moved backwards. The target gets its new value only from this LSN on.
+   */
   #restartLsn: Lsn | undefined;
   #uncalledReadAtMs = -Infinity;
 
@@ -37,7 +43,7 @@ export class Sequences {
     this.#target = target;
   }
 
-  /** Reads the target's values that are not known yet. No transaction may be open. */
+  /** Reads those of the target's sequence values that are not cached yet. No transaction may be open. */
   async recall(sequences: readonly Sequence[]): Promise<void> {
     const inTarget: Query = async <Row>(sql: string) => {
       await this.#target.begin();
@@ -76,7 +82,7 @@ export class Sequences {
     }
     if (restarted.length > 0 && position < (this.#restartLsn ??= await this.#probe.barrier())) {
       for (const name of restarted) values.delete(name);
-      this.#uncalledReadAtMs = -Infinity; // The next batch must find these again, or it would forget the position.
+      this.#uncalledReadAtMs = -Infinity; // Reread uncalled sequences in the next batch, or `#restartLsn` is lost.
     } else {
       this.#restartLsn = undefined;
     }
@@ -104,7 +110,10 @@ function hasGoneBack(was: Value, is: Value, isAscending: boolean): boolean {
   return isAscending ? BigInt(is.last) < BigInt(was.last) : BigInt(is.last) > BigInt(was.last);
 }
 
-/** pg_sequence_last_value() is null before the first call. Such a sequence is read directly, unless it is `known`. */
+/**
+ * Reads the sequences' values. pg_sequence_last_value() is null before a sequence's first call, so such a sequence is
+ * read with SELECT, unless `known` already has it as uncalled.
+ */
 async function readValues(
   query: Query,
   sequences: readonly Sequence[],

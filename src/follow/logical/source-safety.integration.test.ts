@@ -10,7 +10,10 @@ before(async () => {
 });
 after(() => pair?.[Symbol.asyncDispose]());
 
-/** A check that makes the copy of a row wait while the test holds the advisory lock with the row's ID. */
+/**
+ * A function for a CHECK constraint. It blocks the copy of a row while the test holds the advisory lock with the row's
+ * ID.
+ */
 const GATE = `CREATE FUNCTION gate(int) RETURNS bool LANGUAGE sql AS 'SELECT pg_advisory_xact_lock_shared($1) IS NOT NULL'`;
 const IS_AT_GATE = `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted`;
 

@@ -34,7 +34,7 @@ import { findDifference } from './table-difference.ts';
 import { isRejection, type TargetSession } from './target/session.ts';
 import type { WrittenTables } from './target/written-tables.ts';
 
-/** The parts of a run that outlast a synchronization. */
+/** The sessions and helpers of the engine that all its synchronizations share. */
 export interface Parts {
   readonly scope: Scope;
   readonly sessions: SourceSessions;
@@ -78,7 +78,8 @@ export class Synchronization implements Disposable {
   constructor(parts: Parts, request: Request) {
     this.#parts = parts;
     this.#isLoading = parts.state.summary.phase === 'loading';
-    // The first copy alters nothing, because the stream for a table's older definition has not been applied.
+    // During the first copy, recreate a changed table instead of altering it, because the changes that were written
+    // under its older definition have not been applied yet.
     this.#request =
       this.#isLoading && request.strategy === 'alter' ? { ...request, strategy: 'recreate changed' } : request;
     this.snapshot = new SourceSnapshot(parts.sessions, parts.probe, parts.scope);
@@ -97,7 +98,8 @@ export class Synchronization implements Disposable {
     for (const [i, object] of this.#wanted.entries()) {
       const old = state.get(object.key)?.table;
       if (!object.isPostData) await writer.add(object);
-      // The stream since the older copy will be read with this definition, so that copy must have had the same.
+      // If the table's name, columns or key have changed since it was copied, discard the record of that copy, so that
+      // it is copied again. The changes since the copy could not be decoded with the new definition.
       if (old && streamedForm(old) !== streamedForm(object.table!)) state.set(object);
       if (i % OBJECTS_PER_COMMIT === 0) await this.#checkpoint();
     }
@@ -134,7 +136,7 @@ export class Synchronization implements Disposable {
     await state.commit();
   }
 
-  /** Does all four steps. The stream must be at the branch's position. */
+  /** Runs the four steps that the header of this file lists. The stream must be at the branch's position. */
   async run(openStream: () => Promise<ChangeStream>): Promise<void> {
     const { state, probe, applier, sequences, target, written } = this.#parts;
     await this.#read();
@@ -153,7 +155,8 @@ export class Synchronization implements Disposable {
     await written.restore();
     const isSame = phase === 'following' && activity[LARGE_OBJECTS] === this.#activity[LARGE_OBJECTS];
     if (this.#request.copiesLargeObjects || !isSame) await copyLargeObjects(this.snapshot.client, target.client);
-    // Changes in a schema that may have been renamed are verified with the snapshot.
+    // Release the snapshot early, unless a schema may have been renamed. Changes to such a schema's tables must be
+    // compared with the snapshot.
     if (movedTables(before, this.#catalog.tables).length === 0) this.snapshot[Symbol.dispose]();
     const indexes = new Set(this.#indexesOf(stale.filter(({ copy }) => copy === undefined)));
     for (const index of indexes) await writer.add(index);
@@ -165,12 +168,14 @@ export class Synchronization implements Disposable {
       return true;
     });
     this.snapshot[Symbol.dispose]();
-    // These transactions may have changed the schema. Waiting also keeps a later copy's snapshot from missing them.
+    // Transactions that the last schema check did not see may have run DDL, so check again once they are visible. The
+    // wait also ensures that the snapshot of a later table copy sees them.
     if (unchecked.length > 0) await this.snapshot.assertSchemaUnchanged(unchecked);
     state.advance(stream.mark.lastCommit);
 
     await writer.restrict(this.#wanted);
-    // Nobody can branch the first copy yet, so it may commit in parts. An altered table must be verified first.
+    // Until the first copy is complete, the branch cannot have children, so the work may commit in parts. That is not
+    // allowed if a table was altered, because it must be verified before any commit.
     const canPause = phase === 'loaded' && !writer.altersAnything;
     for (const [i, object] of this.#wanted.entries()) {
       if (object.isPostData && !indexes.has(object)) await writer.add(object);
@@ -207,7 +212,8 @@ export class Synchronization implements Disposable {
     await this.snapshot.assertSchemaUnchanged();
     this.#parts.lastDump = { fingerprint, entries };
     this.#wanted = objectsOf(entries, catalog);
-    // From here on, a source whose WAL ends before the barrier counts as restored. A crash must not look like that.
+    // Wait until the snapshot's commits are flushed. Otherwise a crash of the source could lose WAL that the branch has
+    // seen, which would be mistaken for a restore from a backup.
     await probe.awaitFlush(this.snapshot.barrier);
   }
 
@@ -375,7 +381,10 @@ function movedTables(before: readonly Place[], after: readonly Place[]): number[
   ].map(({ oid }) => oid);
 }
 
-/** Returns what decides how the stream's changes of a table are read. */
+/**
+ * Returns a signature of the table properties that determine how its streamed changes are decoded: its name, schema,
+ * columns and key.
+ */
 export function streamedForm({ nameVersion, schemaVersion, columnsVersion, key }: Table): string {
   return [nameVersion, schemaVersion, columnsVersion, key?.oid].join();
 }

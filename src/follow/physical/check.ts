@@ -1,4 +1,7 @@
-/** Finds what prevents the physical method, and how a child will differ from the source. It only reads the source. */
+/**
+ * Finds what prevents physical following, and how a child of the followed branch will differ from the source. It only
+ * reads the source.
+ */
 import { type Client, DatabaseError } from 'pg';
 import type { FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';

@@ -63,7 +63,8 @@ const REQUEST_FLUSH = 'SELECT pg_current_xact_id() WHERE pg_current_wal_flush_ls
 
 const DATABASES = 'SELECT datname AS name FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1';
 
-// The copy's scheduled jobs differ by design (compute/admin/source-ties.ts).
+// Skip the tables of the job scheduler extension, which a copy of the branch changes on purpose
+// (compute/admin/source-ties.ts).
 const TABLES = `
   SELECT nspname AS schema, relname AS name, relpersistence = 'u' AS "isUnlogged",
          has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')

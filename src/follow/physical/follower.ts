@@ -76,7 +76,7 @@ export class PhysicalFollower implements Follower {
   }
 }
 
-/** One connection to the source. */
+/** One attempt to follow the source, which lasts as long as one replication connection. */
 class Run {
   readonly #options: PhysicalFollowerOptions;
   readonly #spec: FollowSpec;
@@ -144,7 +144,8 @@ class Run {
       const ids = `its system identifier is ${source.systemId}, not ${timeline.systemId}`;
       throw new Halt('diverged', `the source is now another Postgres cluster, as after an upgrade: ${ids}`);
     }
-    // The log must not outlive the timeline, because another copy would begin at another LSN.
+    // Create the WAL on the safekeepers only after the timeline is durable. If the timeline were lost, a new base
+    // backup would begin at another LSN than that WAL.
     if (!timeline.hasWal) await pageserver.waitStored(timelineId);
     const proposer = await electProposer({
       ...{ safekeepers: safekeepers.of(timelineId), token, timeline, mayCreate: !timeline.hasWal },
@@ -166,7 +167,7 @@ class Run {
       const pgVersion = toPgVersion(timeline.pgVersion);
       const relay = new WalRelay({ session, slot: spec.name, proposer, pgVersion, lastRecordLsn, signal });
       this.#streaming = { proposer, relay };
-      // After an interruption, the backup's end is unknown. It is not beyond the present end of the source's WAL.
+      // After an interruption, the base backup's end LSN is unknown. The end of the source's WAL is a safe upper bound.
       if (!this.#isCopied) this.#inBackground(this.#announceCopy(proposer, backupEndLsn ?? source.endLsn));
       return await relay.run();
     } catch (error) {
@@ -201,7 +202,7 @@ class Run {
     if (!this.#isCopied) return { phase: 'copying', ...(this.#copy && { copy: this.#copy }) };
     if (this.#streaming === undefined) return undefined;
     const { proposer, relay } = this.#streaming;
-    // The relay continues while the pageserver is away, so that the source need not retain the WAL.
+    // Keep relaying WAL while the pageserver is unreachable, so that the source need not retain it.
     this.#status ??= this.#options.pageserver
       .timelineStatus(this.#spec.timelineId)
       .catch(() => undefined)

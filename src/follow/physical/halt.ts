@@ -21,7 +21,9 @@ export class Halt extends Error implements FollowHalt {
   }
 }
 
-/** Returns the halt for a WAL record that must not enter the branch, or undefined for any other record. */
+/**
+ * Returns the reason to stop following if a WAL record must not enter the branch, or undefined for any other record.
+ */
 export function haltAt(record: WalRecord): Halt | undefined {
   const what = describeUnsupported(record);
   return what === undefined

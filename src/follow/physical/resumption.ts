@@ -36,7 +36,8 @@ export async function prepareResumption(
   onNewSlot: () => Promise<void>,
 ): Promise<void> {
   const isStandby = (await session.query('SHOW in_hot_standby'))[0]![0] === 'on';
-  // Read the source's position last. A promotion, or a previous leader of the log, could make an earlier one stale.
+  // Read the source's WAL position last. An earlier reading could be outdated by a promotion, or by WAL that a previous
+  // proposer appended to the branch meanwhile.
   const source = await identify(session);
   if (source.endLsn < branch.endLsn && isStandby) {
     const positions = `it has WAL up to ${formatLsn(source.endLsn)}, and the branch up to ${formatLsn(branch.endLsn)}`;
@@ -45,8 +46,8 @@ export async function prepareResumption(
   if (source.endLsn < branch.endLsn || (await differsAtEnd(session, branch))) throw diverged(source, branch.endLsn);
   const [type, restartLsn] = (await session.query(`READ_REPLICATION_SLOT ${spec.name}`))[0]!;
   if (restartLsn !== undefined) return;
-  // Physical slots are not replicated, so a promoted standby lacks the slot. Before the copy is consistent, its pages
-  // can have changes that the promoted standby never received.
+  // Physical slots are not replicated, so create the slot on a promoted standby. That is safe only after the first copy
+  // is consistent: before then, its pages can have changes that the standby never received.
   if (spec.isCopied && source.history.at(-1)!.startLsn >= branch.endLsn) {
     if (type !== undefined) return;
     await onNewSlot();
@@ -78,7 +79,9 @@ export function branchEnd(endLsn: Lsn): string {
   return `the branch ends at ${formatLsn(endLsn)}`;
 }
 
-/** Returns the halt for a source whose WAL does not continue the branch's, which ends at `endLsn`. */
+/**
+ * Returns the error that stops following if the source's WAL does not continue the branch's, which ends at `endLsn`.
+ */
 export function diverged(source: SourceState, endLsn: Lsn): Halt {
   const { tli, startLsn } = timelineAt(source, endLsn - 1);
   const where =
@@ -92,7 +95,10 @@ export function diverged(source: SourceState, endLsn: Lsn): Halt {
   );
 }
 
-/** Compares as much of the branch's last WAL as both sides still have. The link in the next record is checked later. */
+/**
+ * Returns true if the end of the branch's WAL differs from the source's, as far as both still have it. The next
+ * record's pointer to its predecessor is checked later, during streaming.
+ */
 async function differsAtEnd(session: ReplicationSession, { startLsn, endLsn, lastRecordLsn, read }: BranchWal) {
   const widest = Math.max(startLsn, pageStart(lastRecordLsn - COMPARED_BYTES));
   for (const fromLsn of new Set([widest, Math.max(widest, segmentStart(endLsn))])) {
@@ -103,7 +109,8 @@ async function differsAtEnd(session: ReplicationSession, { startLsn, endLsn, las
       for await (const bytes of readWalRange(session, fromLsn, endLsn)) theirs.update(bytes);
       return !ours.digest().equals(theirs.digest());
     } catch (error) {
-      // The safekeepers lack WAL from before a restore of the platform.
+      // Skip a range that one side no longer has. The safekeepers, for example, lack WAL from before a restore of the
+      // platform.
       if (!isWalGone(error) && !['history-gone', 'bad-request'].includes(toStrataError(error).code)) throw error;
     }
   }

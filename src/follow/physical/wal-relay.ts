@@ -44,9 +44,12 @@ const PING_MS = 1_000;
 const BATCH_MS = 5;
 const SMALL_BYTES = 32 * 1024;
 const CONFIRM_WAIT_MS = 1_000;
-/** A source that asks this often in a row for a confirmation that it cannot get is waiting to shut down. */
+/**
+ * After this many consecutive requests for a confirmation that Strata cannot give, the source is assumed to be waiting
+ * to shut down.
+ */
 const UNANSWERED_MAX = 3;
-/** The lag is measured with one commit per period. */
+/** The replication lag is measured by sampling one commit per interval of this length. */
 const SAMPLE_MS = 50;
 const SAMPLES_MAX = 10_000;
 

@@ -1,4 +1,7 @@
-/** Returns the statement with which a user can drop a follow's slots. The status needs it without a connection. */
+/**
+ * Returns the SQL with which a user can drop Strata's replication slots in a source. It needs no connection, so that
+ * the status of a followed branch can always show it.
+ */
 import { literal } from '../../postgres/sql-text.ts';
 
 export function removalSql(name: string): string {

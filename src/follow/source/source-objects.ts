@@ -15,7 +15,7 @@ export interface SlotState {
   readonly safeBytes?: number;
 }
 
-/** Tells servers apart. A standby has the `system` of its primary. */
+/** Identifies a server. `system` is the system identifier, which a standby shares with its primary. */
 export interface ServerIdentity {
   /** Undefined if the role may not read the control file. */
   readonly system: string | undefined;
@@ -55,8 +55,8 @@ export async function identifyServer(client: Client): Promise<ServerIdentity> {
 }
 
 /**
- * After a failover, any host of the connection string may have a slot, so this visits all of them. It rejects if one
- * failed, or if none can be the holder: a host name may lead to a standby by now, while the primary has the slot.
+ * Drops Strata's slots on every host of the connection string, because after a failover any of them may have one.
+ * Throws if a host fails, or if only standbys were reached while the primary may still have the slot.
  */
 export async function dropSlots(source: SourceConnection, name: string, holder: SlotHolder): Promise<void> {
   const drop = async (client: Client): Promise<boolean> => {

@@ -44,10 +44,13 @@ export interface Command {
   searchPath: readonly string[] | undefined;
   /** The schema as the session's role sees it. Set only if it was needed to decide which shards run the statement. */
   roleSchema: RoutingSchema | undefined;
-  /** The session's `localSettings` when its key was evaluated. */
+  /** The session's `localSettings` at the time when the statement's shard key was evaluated. */
   keySettings: object | undefined;
   types: readonly number[] | undefined;
-  /** If set, it replaces the route's restriction of the data that the shards let the statement use. Null is none. */
+  /**
+   * If not undefined, overrides the limit on the data that the shards let this statement access, which normally follows
+   * from its route. Null means no limit.
+   */
   access: Buffer | null | undefined;
   /** The client's connection to the shard that has this statement's portal. */
   link: Link | undefined;
@@ -95,7 +98,10 @@ export class Commands {
   readonly #shards: Shards;
   readonly #statements: ClientStatements;
   readonly #session: Session;
-  /** The settings that were read last, outside and within a transaction that has changed some. */
+  /**
+   * Caches the session's settings: one entry for use within a transaction that has changed settings, and one for use
+   * outside.
+   */
   readonly #known = new Map<
     boolean,
     { readonly state: unknown; readonly schemaId: number; readonly settings: Settings }
@@ -183,7 +189,8 @@ export class Commands {
   async staysUnder(command: Command, schema: RoutingSchema): Promise<boolean> {
     const { text, searchPath, roleSchema, verdict: before } = command;
     if (roleSchema !== undefined) {
-      // The role's policies and defaults cannot be read while the statement runs, and a key may depend on them.
+      // A shard key may depend on the role's policies and column defaults, which cannot be reread while the statement
+      // runs. So a statement routed by such a key never counts as valid under the new schema.
       const { role, searchPath: path } = roleSchema.schema.catalog;
       if (before.route === 'shard') return false;
       return isDeepStrictEqual(await schema.withRole(role!, path!).verdict(text, { attempt: 'scatter' }), before);
@@ -194,8 +201,8 @@ export class Commands {
   }
 
   /**
-   * Call before a portal or cursor continues. Postgres evaluates the session's key for each row, so it must still be
-   * the one for which the statement was routed.
+   * Call before a portal or cursor continues whose shard key comes from a session setting. Postgres evaluates the
+   * setting for each row, so it must still have the value for which the statement was routed.
    */
   async confirmKey(command: Command): Promise<void> {
     const { verdict, roleSchema, keySettings } = command;
@@ -330,7 +337,7 @@ export class Commands {
     await this.#accept(command, verdict);
   }
 
-  /** Gives the command its route and its key. Throws a Rejection if it has none. */
+  /** Sets the command's route and shard key from the planner's verdict. Throws a Rejection if it cannot be routed. */
   async #accept(command: Command, verdict: Verdict): Promise<void> {
     if (verdict.route === 'rejected') throw new Rejection(verdict.code, verdict.message, verdict.location);
     command.verdict = verdict as Route;
@@ -359,7 +366,10 @@ export class Commands {
     return constant === null ? [] : [{ constant }];
   }
 
-  /** Rows go from one shard to another as text. */
+  /**
+   * Rejects the statement if the session's settings make the text form of values inexact, because rows are sent between
+   * shards as text.
+   */
   async #checkText(): Promise<void> {
     if ((await this.settings()).hasExactText) return;
     throw new Rejection(
@@ -376,7 +386,8 @@ export class Commands {
     const { role, searchPath } = await this.settings();
     const known = schema.ofRole(role, searchPath);
     if (known !== undefined) return known;
-    // The transaction's snapshot can be older or newer than the schema. What it shows then serves only this statement.
+    // The transaction's snapshot can show an older or newer schema version than the router has. In that case, use the
+    // role's catalog for this statement only, and do not cache it.
     const sql = `SELECT pg_catalog.json_build_array((${roleCatalogQuery(schema.schema)}), EXISTS (
       SELECT FROM pg_catalog.pg_class WHERE relname = 'version_${schema.id}'))`;
     const [catalog, isCurrent] = await this.#session.ask((link) => selectJson<[RoleCatalog, boolean]>(link, sql));

@@ -296,7 +296,7 @@ export class Execution implements Session {
     } else if (verdict.route === 'scatter' && commitsOnAll(verdict.plan)) {
       await this.#lock(transaction, false);
     } else if (verdict.route === 'scatter' && transaction.schema === undefined) {
-      // Learn of a newer schema now, while the statement can still be planned again.
+      // Check for a newer schema version now, while the statement can still be planned again.
       this.command = undefined;
       await run(await transaction.join(home, schema.id), CHECK_SCHEMA);
       this.command = command;

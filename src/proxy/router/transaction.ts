@@ -73,7 +73,7 @@ export class Transaction {
     return this.failedAt ?? this.key?.link ?? (this.#members.has(home) ? home : undefined);
   }
 
-  /** True if the transaction has run a statement that cannot be repeated. */
+  /** True if the transaction has run a statement that the router cannot replay, so that it cannot be restarted. */
   get hasState(): boolean {
     return this.#needed.size > 0 || this.#repeated === undefined;
   }
@@ -146,8 +146,8 @@ export class Transaction {
   }
 
   /**
-   * Begins a transaction that has no state again on one shard, so that it takes a new snapshot. The shard keeps its
-   * buckets meanwhile. `first` runs before the transaction's settings and savepoints.
+   * Restarts the transaction on one shard, so that it takes a new snapshot. `hasState` must be false. The shard's
+   * buckets cannot move meanwhile. `first` runs before the transaction's settings and savepoints are replayed.
    */
   async restartAt(link: Link, first: OwnStatement | undefined): Promise<void> {
     await run(link, RESTART);

@@ -21,7 +21,7 @@ export class Slot {
    * for a constant or a parameter, which needs no reason. Undefined if it is not known to have a single value.
    */
   #reasons: readonly Slot[] | undefined;
-  /** The rules that have this expression among their reasons. */
+  /** The inference rules that have this expression among their premises. */
   readonly #rules: Rule[] = [];
 
   constructor(type: KeyType | undefined, source?: KeySource) {
@@ -63,8 +63,8 @@ export class Slot {
   }
 
   /**
-   * Returns the columns that would be bound to this one's value if it were bound. Constants and parameters do not
-   * count.
+   * Returns the columns that would be known to equal this one if it had a single value. Equalities that follow only
+   * from constants and parameters are ignored.
    */
   implied(): Set<Slot> {
     const found = new Set<Slot>([this]);

@@ -88,7 +88,8 @@ export function planStatement(statement: Node, schema: ShardedSchema, Analysis =
     return planStatement(query!, schema, Analysis);
   }
   if ('DeclareCursorStmt' in statement) {
-    // A cursor WITH HOLD is filled at the commit, when the session can have named another key.
+    // Do not take the shard key of a cursor WITH HOLD from a session setting. The cursor is filled at the commit, when
+    // the setting may have changed.
     const isHeld = ((statement.DeclareCursorStmt.options ?? 0) & CURSOR.hold) !== 0;
     const plan = planStatement(
       statement.DeclareCursorStmt.query!,

@@ -197,7 +197,10 @@ export function valuesOf({ selectStmt: source }: InsertStmt): Node[][] | undefin
   return rows?.some((row) => row.some(isStar)) === true ? undefined : rows;
 }
 
-/** Returns true if every row gets the default of the column with this index among the INSERT's columns, or -1. */
+/**
+ * Returns true if every inserted row gets a column's default. `index` is the column's position in the INSERT's column
+ * list, or -1 if it is not listed.
+ */
 function usesDefault(insert: InsertStmt, index: number): boolean {
   return index < 0 || valuesOf(insert)?.every((row) => index >= row.length || 'SetToDefault' in row[index]!) === true;
 }

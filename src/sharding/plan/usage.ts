@@ -33,7 +33,7 @@ const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_r
  * run on the home shard.
  */
 const ANY_SERVER = new RegExp(`^(?:${GENERATORS.source}|${UTILITIES.source})$`);
-/** Nodes that keep an expression from being evaluated apart from its statement. */
+/** The parse tree nodes that prevent the router from evaluating an expression on its own, outside its statement. */
 const NOT_OF_SESSION = /^(?:ColumnRef|ParamRef|RangeVar|CollateClause|NamedArgExpr)$/;
 const READS_TIME = /^(?:now|age|(?:statement|transaction)_timestamp)$/;
 /**

@@ -62,7 +62,7 @@ export class Analysis extends RoleUsage {
   readonly #isInsert: boolean;
   #usesOuter = false;
   readonly #correlated = new Set<Scope>();
-  /** Nodes that would count as varying, but do not in their place. */
+  /** Nodes that are exempt from the check for results that could differ between shards, because of where they occur. */
   readonly #harmless = new Set<object | undefined>();
 
   /** `outer` has the names that a subquery can see. */
@@ -92,7 +92,7 @@ export class Analysis extends RoleUsage {
     return (this.home ?? this.varies) === undefined;
   }
 
-  /** The anchors of a SELECT, an UPDATE or a DELETE of this statement. */
+  /** Returns the anchors (see the header of this file) of a SELECT, an UPDATE or a DELETE within this statement. */
   anchorsOf(query: object): Anchor[] {
     if (!this.isPortable) return [];
     const { from } = this.scopes.get(query)!;
@@ -133,7 +133,8 @@ export class Analysis extends RoleUsage {
 
   override leave(query: object, scope: Scope, hasKeys: boolean): void {
     this.scopes.set(query, scope);
-    // Each shard would evaluate a subquery without sharded tables once, where one Postgres evaluates it once in all.
+    // One Postgres evaluates an uncorrelated subquery once. If it has no sharded table, every shard evaluates it
+    // separately, so its result must be deterministic.
     if (hasKeys || this.#correlated.has(scope) || this.#harmless.has(query)) return;
     if (nodesOf(query).some((node) => this.#isArbitrary(node))) {
       this.varies ??= { what: 'a subquery that could have another result on each shard', location: undefined };

@@ -41,15 +41,18 @@ export interface Level {
   readonly targetList?: Node[] | undefined;
 }
 
-/** Stands for tables and columns that a subquery might see. */
+/** A placeholder for a FROM clause with unknown tables and columns, to which a subquery might refer. */
 const UNKNOWN_FROM = fromRows({ name: undefined, columns: [UNKNOWN_COLUMNS] });
-/** Functions that would describe an input, and not the table that it comes from. */
+/**
+ * Functions such as `pg_typeof`, which would describe a column of an intermediate result instead of the original
+ * table's.
+ */
 const DESCRIBES_COLUMN = /^pg_(?:typeof|collation_for|column_\w+)$/;
 
 export class Gathering {
   readonly schema: ShardedSchema;
   readonly steps: Step[] = [];
-  /** The step that has the values of a column, for the tables of which only some rows are fetched. */
+  /** For each column of a table that is fetched with a filter, the number of the step that returns its values. */
   readonly #fetched = new Map<Column, number>();
 
   constructor(schema: ShardedSchema) {
@@ -62,7 +65,10 @@ export class Gathering {
     return selectedInput(sql) ?? this.steps.push({ sql }) - 1;
   }
 
-  /** Returns the fields of a step that runs on the shards. Rejects policies that could fail on leftover rows. */
+  /**
+   * Returns the `bucket` and `keys` of a step that runs on the shards. Rejects row security policies that could raise
+   * an error on rows that a shard still stores but no longer owns.
+   */
   onShards({ bucket, keys }: Anchor, { tables }: Analysis): Pick<Step, 'bucket' | 'keys'> {
     for (const table of tables) {
       const { policies = [] } = this.schema.forRole(table);
@@ -101,7 +107,10 @@ export class Gathering {
     };
   }
 
-  /** Rewrites the clauses of an INSERT, UPDATE or DELETE. Its `target` stays. */
+  /**
+   * Rewrites the clauses of an INSERT, UPDATE or DELETE to read the results of earlier steps. The `target` table is not
+   * replaced.
+   */
   write<Clauses extends Level>(clauses: Clauses, target: RangeVar, site: Site): Clauses {
     const scope = this.#scope({ ...clauses, fromClause: [{ RangeVar: target }, ...(clauses.fromClause ?? [])] });
     const withClause = clauses.withClause && this.with(clauses.withClause, clauses, site);
@@ -154,7 +163,7 @@ export class Gathering {
       if (DESCRIBES_COLUMN.test(name)) throw notScatterable(`function ${name} in this query`);
     }
     const tables = this.#tables(clauses, site, scope);
-    // An item of FROM sees only some of the others.
+    // A subquery within FROM can see only some of the other FROM items, so treat their columns as unknown.
     const inFrom = { from: UNKNOWN_FROM, parent: scope.parent };
     const rewrite = (item: Node): Node => {
       if ('RangeVar' in item) return tables.get(item.RangeVar) ?? item;
@@ -269,7 +278,10 @@ function canRunAt(site: Site, { sharded, isPortable }: Analysis): boolean {
   return sharded === undefined && (site === 'home' || isPortable);
 }
 
-/** Each CTE is rewritten by itself, so a reference to it only needs to be told from a table. */
+/**
+ * Returns a scope that has only the names of the CTEs. Each CTE is rewritten separately, so the scope only serves to
+ * distinguish a reference to one from a table.
+ */
 function cteScope(ctes: readonly CommonTableExpr[], parent: Scope | undefined): Scope {
   const entries = ctes.map(
     (definition) => [definition.ctename!, { definition, expand: () => [UNKNOWN_COLUMNS] }] as const,

@@ -60,7 +60,8 @@ export function splitGroups(
   const { columns } = partials;
   if (partials.hasFailed || columns.length === 0) return undefined;
   const positions = columns.flatMap(({ isGroup }, index) => (isGroup ? positionOf(index) : []));
-  // Like Postgres, drop the groups that HAVING excludes by their values before their aggregates can fail.
+  // Apply the HAVING conditions without aggregates or function calls on the shards. As in Postgres, an aggregate then
+  // cannot raise an error for a group that they exclude.
   const early = conjuncts(groups.length > 0 ? havingClause : undefined).filter((condition) =>
     nodesOf(condition).every((node) => !('FuncCall' in node) && !isAggregate(node, schema)),
   );
@@ -141,7 +142,8 @@ class Partials {
     return replaced(root, (node) => {
       const group = node === root || contains(node, 'ColumnRef') ? this.#groups.get(this.#textOf(node)) : undefined;
       const isMerged = group !== undefined || isAggregate(node, this.#schema);
-      // In a column, an explicit collation becomes implicit, and no longer overrides those of other operands.
+      // An explicit COLLATE becomes implicit once its value is a column of the shards' result, and then no longer
+      // overrides the collations of other operands. Such a query cannot be split.
       this.hasFailed ||= isMerged
         ? node !== root && contains(node, 'CollateClause')
         : 'SubLink' in node || 'ColumnRef' in node;

@@ -21,7 +21,7 @@ export const IS_OWNED = columnRef(mark('owned'));
 const SAFE_OPERATORS = new Set('= <> < <= > >= -> ->> #> #>> @> <@ && ? ?| ?& @@'.split(' '));
 const SAFE_FUNCTIONS = new Set(['lower', 'upper']);
 const SAFE_NODES = new Set(['BoolExpr', 'NullTest', 'BooleanTest', 'RowExpr', 'List', 'A_ArrayExpr']);
-/** The nodes that a subquery can have besides those, if it is to count as safe. */
+/** The node types that a subquery may contain, besides `SAFE_NODES`, and still count as unable to raise an error. */
 const QUERY_NODES = /^(?:SubLink|SelectStmt|ResTarget|Range\w+|JoinExpr|ColumnRef|ParamRef|A_Const|A_Star|String)$/;
 /**
  * An OFFSET 0 clause, which is added to a lateral subquery as an optimization barrier. Without it, Postgres could
@@ -105,7 +105,8 @@ function isSafe(node: Node): boolean {
   if (!('SubLink' in node)) return SAFE_NODES.has(Object.keys(node)[0]!);
   return nodesOf(node).every((each) => {
     const kind = Object.keys(each)[0] ?? '';
-    // A subquery that must return one row fails if it has more. Only an input has the same rows for every outer row.
+    // A scalar subquery fails if it returns several rows. With a WHERE clause, that could happen only for outer rows
+    // that the shard does not own, so it is not safe.
     if ('SubLink' in each) return each.SubLink.subLinkType !== 'EXPR_SUBLINK' || !contains(each, 'whereClause');
     return !/^[A-Z]/.test(kind) || QUERY_NODES.test(kind) || !contains(each, 'ColumnRef') || isSafe(each);
   });

@@ -13,7 +13,10 @@ export interface Output {
   readonly value: Node | undefined;
 }
 
-/** A name that Postgres gives a column. An enclosing cast or CASE replaces a weak one. */
+/**
+ * The name that Postgres gives a result column without an alias. If the name is weak, an enclosing cast or CASE
+ * supplies its own name instead.
+ */
 interface Name {
   readonly text: string;
   readonly isWeak?: boolean;

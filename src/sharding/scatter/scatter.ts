@@ -75,7 +75,10 @@ function planCursor(cursor: DeclareCursorStmt, select: Node, steps: readonly Ste
   return { ...route, plan: { steps: [...steps, { sql }], writes: false, heldCursor: name! } };
 }
 
-/** A WITH query that writes runs after all others on the shards, so that they do not see its changes. */
+/**
+ * Plans a SELECT. The step for a data-modifying WITH query comes after all other steps on the shards, so that they do
+ * not see its changes.
+ */
 function planSelect(select: SelectStmt, gathering: Gathering): SelectStmt {
   const rewritten = gathering.select(select, 'home');
   const ctes = ctesOf(rewritten.withClause);
@@ -90,7 +93,7 @@ function planSelect(select: SelectStmt, gathering: Gathering): SelectStmt {
   return { ...rewritten, withClause: { ...rewritten.withClause, ctes: list } };
 }
 
-/** Rejects what no step can do. */
+/** Rejects a statement that uses a feature which cannot run on several shards. */
 function check(statement: Node, analysis: Analysis): void {
   const { schema, confirmed, setsConfig, physical, writtenReference, sharded, written } = analysis;
   if (writtenReference !== undefined) {

@@ -104,7 +104,8 @@ function splitRows(
     ...(distinctIndexes && { distinctClause: distinctIndexes.map(refer) }),
   });
   const isLimited = limitCount !== undefined && limitOption === 'LIMIT_OPTION_COUNT';
-  // Each shard locks up to LIMIT rows. Other sessions would skip those that the statement does not return.
+  // Reject SKIP LOCKED with LIMIT. Each shard would lock up to LIMIT rows, and other sessions would skip even those
+  // that the statement does not return.
   if (
     limitCount !== undefined &&
     lockingClause?.some((node) => 'LockingClause' in node && node.LockingClause.waitPolicy === 'LockWaitSkip') === true

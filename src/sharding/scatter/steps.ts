@@ -35,7 +35,7 @@ export interface Step {
   readonly keys?: readonly KeySource[];
   /** Set for an INSERT whose rows the router sends to the shards of their keys. */
   readonly values?: Values;
-  /** For a write that is an input, a query with the same result columns. */
+  /** For a write whose RETURNING rows a later step reads, a query with the same result columns. */
   readonly columns?: Template;
   /** True if the step aggregates, and so probably has few rows. */
   readonly isAggregated?: boolean;
@@ -51,7 +51,7 @@ export interface Values {
   readonly rows: readonly Template[];
 }
 
-/** SQL text, with places for what is known only when the step runs. */
+/** SQL text with placeholders for what is known only when the step runs. */
 export type Template = readonly (string | Place)[];
 
 type Place =
@@ -76,7 +76,7 @@ export interface Input {
   readonly rest?: { readonly firstParameter: number; readonly rowCount: number } | undefined;
 }
 
-/** What takes the places of a template. Without `buckets`, a step selects no rows. */
+/** The values for the placeholders of a template. Without `buckets`, a step selects no rows. */
 export interface Filling {
   readonly inputs: readonly Input[];
   readonly buckets?: BucketRange | undefined;
@@ -88,7 +88,10 @@ export interface Filling {
 /** The setting through which an INSERT passes the number of each row to its RETURNING clause. */
 export const ROW_SETTING = 'strata.row';
 
-/** Starts the names that stand for the places in a parse tree. It is random, so that no user's statement has it. */
+/**
+ * The prefix of the names that stand for placeholders in a parse tree. It is random, so that no user's statement has
+ * it.
+ */
 const MARK = `mark${randomBytes(12).toString('hex')}`;
 const MARKS = new RegExp(`${MARK}_([a-z]+)(?:_(\\d+))?(?:_(\\d+))?(?:\\(\\))?`, 'g');
 /**
@@ -102,7 +105,7 @@ export function notScatterable(what: string, location?: number): Rejection {
   return new Rejection('ST-S017', `a statement without one shard key does not support ${what}`, location);
 }
 
-/** The name that stands for a place in SQL text. */
+/** Returns the name that stands for a placeholder in SQL text. */
 export function mark(kind: Place['kind'], ...numbers: readonly number[]): string {
   return [MARK, kind, ...numbers].join('_');
 }

@@ -66,7 +66,8 @@ function planChange(original: Node, first: Analysis, gathering: Gathering): [Ste
   const [[kind, change]] = Object.entries(statement) as [[string, Change]];
   const [target] = analysis.scopes.get(change)!.from.tables;
   const anchor = analysis.anchorsOf(change).find(({ column }) => target!.columns.includes(column))!;
-  // Postgres applies the SELECT policies to a write only if it reads a column, as the condition on the key does.
+  // Postgres applies SELECT policies to a write only if the write reads a column. The router's added condition on the
+  // shard key reads one, so it could make further policies apply.
   const table = analysis.written[0]!;
   const readsTarget = target!.columns.some((column) => analysis.usedColumns.has(column));
   const policies = gathering.schema.forRole(table).policies ?? [];
@@ -180,7 +181,7 @@ function planQuery(original: InsertStmt, first: Analysis, key: string, gathering
     gathering.select({ ...whole, targetList, fromClause: from(aliases.slice(0, count)) }, 'home'),
   );
 
-  // A literal takes the type of its column. In the earlier step, it has become text.
+  // In an INSERT, an untyped literal takes the type of its target column, but the earlier step has returned it as text.
   const given = source.targetList?.map((target) => resTarget(target).val!) ?? [];
   const isLiteral = (index: number): boolean => index < given.length && !given.some(isStar) && isUntyped(given[index]!);
   const isNumbered = clauses.returningClause !== undefined;
@@ -229,7 +230,7 @@ function numbered(clause: ReturningClause | undefined): ReturningClause {
   return { ...clause, exprs: [...clause!.exprs!, number] };
 }
 
-/** Replaces what a write reads, apart from its target, with inputs. */
+/** Rewrites a write so that it reads the results of earlier steps instead of tables other than its target. */
 function withInputs(statement: Node, gathering: Gathering, site: Site): Node {
   const [[kind, { usingClause, selectStmt, ...clauses }]] = Object.entries(statement) as [
     [string, Change & InsertStmt],

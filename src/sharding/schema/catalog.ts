@@ -11,7 +11,7 @@ export interface Catalog {
    * domains.
    */
   readonly implicitRoutines: readonly number[];
-  /** Absent from a stored catalog. */
+  /** What applies to the session's role. Absent from the catalog that is stored in the database. */
   readonly role?: RoleCatalog;
 }
 
@@ -95,7 +95,7 @@ export interface Routine {
 export interface RoleCatalog {
   /** The names of all aggregate functions. */
   readonly aggregates: readonly string[];
-  /** By qualified name. */
+  /** What applies to the role for each relation, by the relation's qualified name. */
   readonly relations: Readonly<Record<string, RoleRelation>>;
 }
 

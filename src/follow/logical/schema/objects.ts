@@ -9,7 +9,10 @@ import { quoteName } from '../../../postgres/sql-text.ts';
 import type { Catalog, EnumType, Sequence, Table } from '../source/catalog.ts';
 
 export interface SchemaObject {
-  /** The OIDs of the catalog and of the object. An object without them, such as a comment, has a hash instead. */
+  /**
+   * Identifies the object by the OID of its catalog and its own OID. An object without OIDs, such as a COMMENT, is
+   * identified by a hash.
+   */
   readonly key: string;
   /** pg_dump's kind, such as `FK CONSTRAINT`. */
   readonly kind: string;
@@ -29,25 +32,32 @@ export interface SchemaObject {
   readonly parentIndex?: string;
   /** For an attached index or a TABLE ATTACH, the key of the partition. */
   readonly partition?: string;
-  /** In the target: the origin of the rows of a table or materialized view. Absent until it has them. */
+  /**
+   * Set only in the target: the source snapshot from which a table or materialized view was filled. Absent until it is
+   * filled.
+   */
   readonly copy?: Copy;
   /** In the target: why the object could not be created. */
   readonly failure?: string;
 }
 
 export interface Copy {
-  /** The snapshot from which the rows were read, and its barrier. */
+  /**
+   * The text of the source's `pg_snapshot` from which the rows were read, and an LSN after every commit that it sees.
+   */
   readonly visibility: string;
   readonly barrier: Lsn;
-  /** The relation's `storage` at that time. */
+  /** The value of the `STORAGE` expression (source/scope.ts) for the relation when it was copied. */
   readonly storage: string;
-  /** The commit time of the first change that could not be applied. The rows then wait for a new copy. */
+  /**
+   * The commit time of the first streamed change that could not be applied. If set, the relation must be copied again.
+   */
   readonly outdatedAtMs?: number;
 }
 
 /** A user mapping has the credentials for another server, which a branch must not use. */
 const OMITTED = ['ENCODING', 'STDSTRINGS', 'SEARCHPATH', 'DATABASE', 'DATABASE PROPERTIES', 'USER MAPPING'];
-/** Matches as little as possible, and never ends inside a quoted name. */
+/** A pattern for the names in a pg_dump statement. It matches as little as possible, and never ends inside quotes. */
 const NAMES = '((?:"[^"]*"|[^"])*?)';
 /** How to remove the objects for which pg_dump has no suitable statement. Each pattern matches the definition. */
 const UNDO: Readonly<Record<string, readonly [RegExp, string]>> = {
@@ -116,7 +126,10 @@ function textsOf(entry: ArchiveEntry): Pick<SchemaObject, 'schema' | 'name' | 'd
   return { schema, name, definition, undo };
 }
 
-/** Adds what the dump lacks: the details that changes in place need, and the links between partitions. */
+/**
+ * Adds catalog details that pg_dump's output lacks: those needed to alter objects in place, and the links between
+ * partitions and their parents.
+ */
 function withCatalog(objects: ReadonlyMap<string, SchemaObject>, catalog: Catalog): SchemaObject[] {
   const byOid = <T extends { oid: number }>(all: readonly T[]) => new Map(all.map((each) => [each.oid, each]));
   const [tables, sequences, enums] = [byOid(catalog.tables), byOid(catalog.sequences), byOid(catalog.enums)];
@@ -131,7 +144,7 @@ function withCatalog(objects: ReadonlyMap<string, SchemaObject>, catalog: Catalo
     if (kind === 'TABLE') return { ...object, table: tables.get(oid)! };
     if (kind === 'TYPE' && enums.has(oid)) return { ...object, enumType: enums.get(oid)! };
     if (kind === 'SEQUENCE' && object.definition.startsWith('CREATE')) {
-      // A sequence outlives its table, because OWNED BY is undone first.
+      // A sequence depends only on its schema. It survives a DROP of its table, because OWNED BY is removed first.
       const schemas = needed(object).filter((each) => each.kind === 'SCHEMA');
       return { ...object, sequence: sequences.get(oid)!, needs: schemas.map((each) => each.key) };
     }

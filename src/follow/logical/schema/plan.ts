@@ -8,7 +8,7 @@ import type { EnumType, Named } from '../source/catalog.ts';
 import { type SchemaObject, relationKey } from './objects.ts';
 import { type Alteration, alterTable, type TableContext } from './table-changes.ts';
 
-/** How much a plan creates again. Each level is the fallback of the one before it. */
+/** The ways to update the target's schema. If one fails, the next is tried, which drops and recreates more objects. */
 export const STRATEGIES = ['alter', 'recreate changed', 'recreate all'] as const;
 export type Strategy = (typeof STRATEGIES)[number];
 
@@ -18,7 +18,10 @@ export interface Approach {
   readonly diverged: ReadonlySet<number>;
 }
 
-/** Holds renamed objects between the two passes, so that names can be swapped, and their old schemas dropped. */
+/**
+ * A schema to which objects are moved while they are being renamed. This lets two objects swap names, and lets their
+ * old schemas be dropped.
+ */
 export const PARKING_SCHEMA = 'strata_follow_parking';
 
 export interface SchemaPlan {
@@ -52,7 +55,8 @@ export function planSchema(
     if (strategy === 'alter' || isSame) kept.set(object.key, alteration);
   }
   if (strategy !== 'alter') {
-    // Recreate both sides of an attachment that has changed, because Postgres may refuse to detach a partition.
+    // If a partition's attachment has changed, recreate both the partition and its parent, because Postgres may refuse
+    // to detach it.
     const changed = existing.filter(({ kind, key }) => kind === 'TABLE ATTACH' && !kept.has(key));
     for (const key of [...changed.flatMap(({ needs }) => needs), ...[...diverged].map(relationKey)]) {
       if (old!.get(key)?.table) kept.delete(key);
@@ -142,7 +146,10 @@ function moved(kind: string, from: Named, to: Named, { removals, additions, rest
   };
 }
 
-/** A partitioned table stores no value for its old rows, so it takes the value of a partition that has old rows. */
+/**
+ * Returns a function that finds the value that existing rows get for a new column (`attmissingval`). A partitioned
+ * table stores no such value, so it is taken from a partition that has not been rewritten.
+ */
 function missingValues(
   wanted: readonly SchemaObject[],
   old: ReadonlyMap<string, SchemaObject>,

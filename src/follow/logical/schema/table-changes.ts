@@ -31,9 +31,10 @@ export function alterTable(old: Table, next: Table, context: TableContext): Alte
   const inherits = [old, next].some(({ parents, root }) => parents.length > 0 && root === null);
   if (
     old.fixed !== next.fixed ||
-    // The stream lacks the values that a rewrite computed. TRUNCATE also replaces the file, but changes no column.
+    // ALTER TABLE has rewritten the table, and logical decoding omits the rewritten values. TRUNCATE also changes the
+    // relfilenode, but changes no column.
     (old.file !== next.file && old.columnsVersion !== next.columnsVersion) ||
-    // If columns were both added and dropped, a position in the stream's rows is ambiguous.
+    // If columns were both added and dropped, the values of a streamed row cannot be matched to columns by position.
     (next.columnCount > old.columnCount && dropped.length > 0) ||
     next.columnCount - old.columnCount !== added.length ||
     (inherits && (hasOtherColumns || hasOtherParents)) ||

@@ -9,7 +9,7 @@ export interface Column {
   /** The `attnum`, which survives a rename and is never used again. */
   readonly number: number;
   readonly name: string;
-  /** The type's name without its modifier, as the stream has it. */
+  /** The type's name without its modifier, as test_decoding prints it. */
   readonly typeName: string;
   /** The type's OID, its modifier and the collation's OID. */
   readonly typeId: string;
@@ -21,7 +21,7 @@ export interface Column {
   readonly isInherited: boolean;
   /** The default or generation expression. Setting one gives it a new OID. */
   readonly default: { readonly oid: number; readonly sql: string } | null;
-  /** The value in the rows that are older than the column. */
+  /** The column's value in rows that were stored before it was added (`attmissingval`). */
   readonly missing: string | null;
   /** Clauses of ALTER COLUMN that set the statistics target, storage and compression. */
   readonly settings: readonly string[];
@@ -38,7 +38,7 @@ export interface Constraint {
   readonly isInherited: boolean;
 }
 
-/** An object's place. `name` is qualified and quoted. */
+/** An object's identity. `name` is qualified and quoted. */
 export interface Named {
   readonly oid: number;
   readonly schema: string;
@@ -52,10 +52,12 @@ export interface Table extends Named {
   readonly file: number;
   /** See `STORAGE`. */
   readonly storage: string;
-  /** These change whenever the table or its schema is renamed, and with some other statements. */
+  /**
+   * Versions that change whenever the table, or respectively its schema, is renamed. Some other DDL changes them too.
+   */
   readonly nameVersion: string;
   readonly schemaVersion: string;
-  /** The unique index by which the stream's rows are found. `oid` is that of its constraint, if it has one. */
+  /** The unique index by which streamed changes find their rows. `oid` is that of its constraint, if it has one. */
   readonly key: { readonly oid: number; readonly columns: readonly number[]; readonly columnsVersion: string } | null;
   /** False if the stream cannot tell which rows an update or a deletion has changed. */
   readonly hasIdentity: boolean;
@@ -71,7 +73,7 @@ export interface Table extends Named {
   /** Clauses of ALTER TABLE that set the replica identity and FORCE ROW LEVEL SECURITY. */
   readonly settings: readonly string[];
   readonly options: readonly string[];
-  /** The properties that cannot be changed in place. */
+  /** The table's properties that cannot be altered in place. If they differ, the table is recreated. */
   readonly fixed: string;
 }
 
@@ -110,7 +112,7 @@ export interface Catalog {
   readonly filtered: readonly number[];
   /** The quoted names of the source's roles. */
   readonly roles: readonly string[];
-  /** What the branch lacks, for the user. */
+  /** Messages for the user about the parts of the source that the branch will not have. */
   readonly notes: readonly string[];
 }
 
@@ -143,7 +145,7 @@ export function tablesQuery(from: string, major: number): string {
       contype = 'c' AS "isCheck", NOT conislocal AS "isInherited"
     FROM pg_constraint k WHERE conrelid = c.oid AND contype IN ('c', 'n') AND convalidated ORDER BY k.oid`;
   const keyColumns = `pg_attribute WHERE attrelid = c.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])`;
-  // REINDEX CONCURRENTLY replaces the index, but keeps the constraint.
+  // Identify a key by its constraint's OID if it has one, because REINDEX CONCURRENTLY changes the index's OID.
   const key = `SELECT json_build_object('oid', coalesce(k.oid, indexrelid)::int8,
       'columns', ARRAY(SELECT attnum FROM ${keyColumns}),
       'columnsVersion', (SELECT sum(xmin::text::int8)::text FROM ${keyColumns}))

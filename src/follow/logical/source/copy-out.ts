@@ -42,7 +42,10 @@ export function copyOut(client: Client, sql: string): AsyncIterable<Buffer> {
   return output;
 }
 
-/** `onEnd` gets the bytes from the first message on that does not belong to the rows. */
+/**
+ * Returns a parser for the chunks of a COPY response. `onEnd` gets the remaining bytes, starting with the first message
+ * that is not row data.
+ */
 export function rowReader(onRows: (bytes: Buffer) => void, onEnd: (rest: Buffer) => void): (chunk: Buffer) => void {
   let [header, unreadBytes, isRow] = [Buffer.alloc(0) as Buffer, 0, false];
   return (chunk) => {

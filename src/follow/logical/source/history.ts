@@ -44,7 +44,10 @@ export async function identify(client: Client): Promise<Server> {
   return { system: row!.systemid, timeline: Number(row!.timeline), endLsn: parseLsn(row!.xlogpos) };
 }
 
-/** The branch has the stream up to `position`, and copies up to `barrier`. */
+/**
+ * Throws `HistoryDiverged` unless the server continues the branch's WAL history. The branch has streamed changes up to
+ * `position`, and table copies up to `barrier`.
+ */
 export async function assertContinues(
   client: Client,
   known: History,

@@ -17,7 +17,7 @@ import { visibleIn } from './visibility.ts';
 
 export type Scope = Pick<FollowSpec, 'name' | 'exclusions'>;
 
-/** For each relation's OID, a text that changes when its rows may have changed without the stream. */
+/** For each relation's OID, a text that changes when its rows may have changed in a way that logical decoding omits. */
 export type Activity = Readonly<Record<number, string>>;
 export const LARGE_OBJECTS = 2613;
 
@@ -107,7 +107,8 @@ export class Probe {
     const query = { name: 'fingerprint', text: this.#observation, query_timeout: ANSWER_TIMEOUT_MS };
     for (;;) {
       const [row] = await ask<Observation>(this.client, query);
-      // The source's commits would wait for the stream, while the stream waits here for those commits.
+      // As a synchronous standby, Strata would deadlock: the source's commits would wait for Strata's confirmation,
+      // while this loop waits for those commits to become visible.
       const problem = synchronousStandbyProblem(row!.standbys, row!.application);
       if (problem !== undefined) throw new StrataError('conflict', `${problem}: ${NAME_THE_STANDBYS}`);
       this.clockOffsetMs = row!.now - Date.now();
@@ -118,8 +119,8 @@ export class Probe {
   }
 
   /**
-   * Returns a position after every commit so far. The stream sends only flushed WAL, so if the position is not flushed
-   * yet, an empty transaction commits behind it.
+   * Returns an LSN after every commit so far. Postgres streams only flushed WAL, so if that LSN is not flushed yet,
+   * this commits an empty transaction to cause a flush.
    */
   async barrier(): Promise<Lsn> {
     const [row] = await ask<{ lsn: string }>(
@@ -130,7 +131,7 @@ export class Probe {
     return parseLsn(row!.lsn);
   }
 
-  /** Waits until the source has flushed its WAL up to a barrier. */
+  /** Waits until the source has flushed its WAL up to the given LSN. */
   async awaitFlush(barrier: Lsn): Promise<void> {
     const query = { text: 'SELECT WHERE pg_current_wal_flush_lsn() < $1', values: [formatLsn(barrier)] };
     while ((await ask(this.client, query)).length > 0) await sleep(POLL_MS);

@@ -12,9 +12,9 @@ export const IS_READABLE_OBJECT = `(current_setting('is_superuser')::bool
     WHERE privilege_type = 'SELECT' AND (grantee = 0 OR pg_has_role(grantee, 'USAGE'))) END)`;
 
 /**
- * An expression on pg_class that changes whenever rows may have changed without the stream: by REFRESH, or between
- * SET UNLOGGED and SET LOGGED. These replace the TOAST table, which TRUNCATE and VACUUM FULL keep. Without a TOAST
- * table, the catalogs cannot tell them apart.
+ * An expression on pg_class that changes whenever rows may have changed without logical decoding showing it: by
+ * REFRESH, or between SET UNLOGGED and SET LOGGED. These commands replace the TOAST table, which TRUNCATE and VACUUM
+ * FULL keep. For a table without a TOAST table it is the relfilenode, which all of these commands change.
  */
 export const STORAGE = `CASE WHEN relkind = 'r' AND reltoastrelid <> 0 THEN reltoastrelid ELSE relfilenode END::text`;
 

@@ -75,7 +75,8 @@ export class SourceSessions {
 
   async open(replication?: 'logical'): Promise<Client> {
     this.signal.throwIfAborted();
-    // Creating a slot waits for the locks of running transactions, which delays nobody.
+    // A replication connection gets no lock timeout. Creating a slot waits for running transactions, but blocks no
+    // other session meanwhile.
     const settings = `${COMMON_SETTINGS}; ${KEEPALIVES};
       SET lock_timeout = ${replication === undefined ? LOCK_TIMEOUT_MS : 0}`;
     const client = await connectToSource(this.source, { settings, ...(replication && { replication }) }).catch(

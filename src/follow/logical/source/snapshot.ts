@@ -19,7 +19,10 @@ import { fingerprintQuery, type Probe, type Scope } from './probe.ts';
 import { ask, SourceBusy, sourceError, type SourceSessions } from './sessions.ts';
 
 const WATCH_INTERVAL_MS = 100;
-/** How many consecutive checks may find a waiting session. Yielding at the first could starve short reads. */
+/**
+ * How many consecutive checks may find another session waiting for the snapshot's locks before the snapshot is
+ * abandoned. Abandoning it at the first could keep even short reads from finishing.
+ */
 const BLOCKED_CHECKS_MAX = 2;
 /** pg_dump applies this limit to statements that lock thousands of tables each. */
 const DUMP_LOCK_TIMEOUT_MS = 700;

@@ -26,7 +26,7 @@ export function writersOf(client: Client, tables: readonly number[]): Promise<Wr
 export async function awaitWriters(client: Client, tables: readonly number[]): Promise<void> {
   const first = tables.length === 0 ? [] : await writersOf(client, tables);
   if (first.length === 0) return;
-  // A transaction gets another virtual ID when it is prepared.
+  // Also wait for all prepared transactions, because a transaction's virtual ID changes when it is prepared.
   const awaited = new Set([...first.map(({ id }) => id), PREPARED]);
   do await sleep(POLL_MS);
   while ((await writersOf(client, tables)).some(({ id }) => awaited.has(id)));

@@ -45,12 +45,18 @@ export class Applier {
   readonly #writers = new Map<StreamedTable, TableWriter>();
   readonly #diverged = new Map<Table, Refusal>();
   #compare: Compare | undefined;
-  /** The rows that changes in doubt have written. */
+  /** The rows written by changes that are *in doubt*: a dropped or excluded table may have had the same name. */
   #inDoubt = new ChangedRows();
-  /** The tables that have those rows, and the tables that have changes from after the synchronization's snapshot. */
+  /**
+   * The tables whose in-doubt rows are not yet compared with the source, and the tables that have already received
+   * changes newer than the synchronization's snapshot.
+   */
   readonly #unverified = new Set<Table>();
   readonly #pastSnapshot = new Set<Table>();
-  /** These count only at the end of a batch, because a later commit in the stream can still belong to the snapshot. */
+  /**
+   * The differences that comparisons with the source's snapshot have found. They are reported only at the end of a
+   * batch, because a later commit in the stream can still be visible in that snapshot.
+   */
   readonly #differences = new Map<Table, string>();
   #unsent: (Execution & { table?: Table })[] = [];
   #unsentBytes = 0;
@@ -61,7 +67,7 @@ export class Applier {
     this.#pipeline = new Pipeline(session.client);
   }
 
-  /** Adopts the tables that the state has now. */
+  /** Reloads the list of tables from the branch's state, and discards cached descriptions and prepared statements. */
   reset(span?: Span, compare?: Compare): void {
     this.#compare = compare;
     this.#tables = new StreamedTables(this.#state.objects(), span);
@@ -78,7 +84,7 @@ export class Applier {
     for (const each of [this.#owners, this.#writers, this.#diverged, this.#unverified, this.#pastSnapshot])
       each.clear();
     this.#differences.clear();
-    // A plan that was made for an empty table would keep scanning it as it grows.
+    // Force index scans, because a cached plan made for an empty table would keep scanning it sequentially as it grows.
     await this.#session.run(['SET LOCAL enable_seqscan = off']);
     let [position, transaction] = [from, undefined as Begin | undefined];
     while (position < until) {
@@ -126,13 +132,17 @@ export class Applier {
       change ??= readChange(await this.#recode(bytes));
       const refusal = await this.#write(table, change, isInDoubt ? this.#inDoubt : this.changed);
       if (refusal === undefined) continue;
-      // A schema change may depend on the rows, as a new constraint does. Otherwise, the copy can wait.
+      // The change could not be applied. A table without a replica identity can wait for its next scheduled copy,
+      // unless the change precedes a schema change, which may depend on the rows as a new constraint does.
       if (after.hasIdentity || isEarly) this.#diverged.set(after, refusal);
       else this.#outdate(after.oid, transaction);
     }
   }
 
-  /** A commit can become visible before an earlier one. The target then never has exactly the snapshot's rows. */
+  /**
+   * Marks a table for comparison with the source's snapshot. Throws if the table already has changes that the snapshot
+   * does not see, which happens when commits become visible out of WAL order.
+   */
   #doubt(table: Table): void {
     if (this.#pastSnapshot.has(table)) throw new SourceBusy(`table ${table.name} could not be compared yet`);
     this.#unverified.add(table);
@@ -143,7 +153,10 @@ export class Applier {
     if (this.#unverified.delete(table)) await this.#verify(table);
   }
 
-  /** If a change in doubt was another table's, the rows that it has written differ from the snapshot's. */
+  /**
+   * Compares the rows written by in-doubt changes with the source's snapshot. They differ if a change really belonged
+   * to another table of the same name.
+   */
   async #verify(table: Table): Promise<void> {
     const keys = this.#inDoubt.of(table.oid);
     if (keys === undefined || this.#diverged.has(table)) return;
@@ -177,7 +190,9 @@ export class Applier {
     return writer;
   }
 
-  /** Leaves a table or materialized view as it is until the next synchronization. */
+  /**
+   * Marks a table or materialized view as outdated. It gets no streamed changes until a synchronization fills it again.
+   */
   #outdate(oid: number, { committedAtMs }: Begin): void {
     const object = this.#state.get(relationKey(oid))!;
     if (object.copy === undefined || object.copy.outdatedAtMs !== undefined) return;

@@ -23,9 +23,12 @@ import { readLine } from './decoding.ts';
 export interface Begin {
   readonly kind: 'begin';
   readonly xid: number;
-  /** The commit record starts here or later. */
+  /** A lower bound on the LSN of the transaction's commit record. */
   readonly minLsn: Lsn;
-  /** On the source's clock. Until the commit has arrived, this is the time at which the transaction was sent. */
+  /**
+   * The commit time, on the source's clock. Until the commit has arrived, it is the time at which the transaction was
+   * sent.
+   */
   committedAtMs: number;
 }
 
@@ -53,7 +56,7 @@ export class ChangeTooLarge extends Error {}
 export class ChangeStream {
   /** A position that covers every transaction of which anything has been received. */
   receivedLsn: Lsn;
-  /** The last position that has been taken. */
+  /** The last position message that the consumer has taken from the queue. */
   mark: Mark;
   /** The number of received transactions, including those without changes. */
   commitCount = 0;
@@ -65,24 +68,36 @@ export class ChangeStream {
   #queueBytes = 0;
   #head = 0;
   #confirmedLsn: Lsn;
-  /** What was taken since the last confirmation: changes, or else the latest position. */
+  /**
+   * What the consumer has taken from the queue since the last `confirm`: `'changes'` if any changes, or else the latest
+   * position message.
+   */
   #taken: 'changes' | Message | undefined;
   /** The oldest transaction that is received but not confirmed. */
   #oldest: Begin | undefined;
   /** The transaction that is arriving. It is queued with its first change, because many have none. */
   #open: { readonly xid: number; begin?: Begin } | undefined;
   #receivedCommit: Commit | undefined;
-  /** The branch's last commit, while the source is repeating the transactions up to it. */
+  /**
+   * The branch's last commit. Set while the source resends transactions that the branch already has, until this one
+   * arrives.
+   */
   #awaited: Commit | undefined;
-  /** The history that the copied tables have, until the source has passed it. */
+  /**
+   * The source's position and last commit at the end of the first copy. Cleared once the stream has reached and
+   * verified it.
+   */
   #copied: Mark | undefined;
-  /** True once the source has passed the branch's position. */
+  /** True once the stream has reached the branch's position with no sign that the source's history has diverged. */
   #isVerified = false;
   #isStarted = false;
   #failure: Error | undefined;
   #wake: (() => void) | undefined;
 
-  /** Ends any session that still uses the slot, such as one whose connection broke. */
+  /**
+   * Starts streaming from the slot. First terminates any session that still uses the slot, such as one whose connection
+   * broke.
+   */
   static async open(client: Client, name: string, start: Mark, copied?: Mark): Promise<ChangeStream> {
     const slot = `FROM pg_replication_slots WHERE slot_name = ${literal(name)}`;
     const release = `SELECT pg_terminate_backend(active_pid) ${slot} AND active`;
@@ -185,7 +200,10 @@ export class ChangeStream {
     this.#sendStatus(false);
   }
 
-  /** Returns to the last confirmation, after a rollback. Returns false if only a new stream can do that. */
+  /**
+   * Returns the stream to its last confirmed position, after a rollback in the target. Returns false if changes were
+   * consumed since, in which case the caller must open a new stream.
+   */
   rewind(): boolean {
     if (this.#taken === 'changes') return false;
     if (this.#taken !== undefined) this.#queue.splice(this.#head, 0, this.#taken);
@@ -270,7 +288,10 @@ export class ChangeStream {
     this.#wake?.();
   }
 
-  /** Every commit up to `lsn` has been received, and no later one. */
+  /**
+   * Once the stream reaches the end of the first copy, throws unless its last commit is the one seen during that copy.
+   * Every commit up to `lsn` must have been received, and no later one.
+   */
   #checkCopied(lsn: Lsn): void {
     const copied = this.#copied;
     if (copied === undefined || lsn < copied.lsn) return;
@@ -315,7 +336,8 @@ export class ChangeStream {
 
 function streamError(cause: Error): Error {
   const error = new SourceError(cause);
-  // The second error is for a single value. It has no code of its own, and is never translated.
+  // Postgres reports "invalid memory alloc request size" if a single value is too large. That error has no SQLSTATE of
+  // its own, and its text is never translated.
   if (error.sqlState !== PROGRAM_LIMIT_EXCEEDED && !cause.message.startsWith('invalid memory alloc request size'))
     return error;
   return new ChangeTooLarge(

@@ -9,7 +9,7 @@ export class ChangedRows {
   /** For each table's OID, the keys as JSON arrays, or null if any row may have changed. */
   readonly #tables = new Map<number, Set<string> | null>();
 
-  /** Without a key, the whole table counts as changed. */
+  /** Records a changed row. If `key` is undefined, the whole table counts as changed. */
   add(oid: number, key: readonly Cell[] | undefined): void {
     if (!this.#tables.has(oid)) this.#tables.set(oid, new Set());
     const keys = this.#tables.get(oid);

@@ -45,7 +45,10 @@ const TABLE_NAME = new RegExp(`(${NAME})\\.(${NAME})`, 'g');
 const LABEL = new RegExp(`^(${NAME})\\[([^]*)\\]$`);
 const [NO_TUPLE, OLD_KEY, NEW_TUPLE] = [' (no-tuple-data)', ' old-key:', ' new-tuple:'];
 
-/** A change gets a copy of the bytes, and is read later, because many belong to tables that are not followed. */
+/**
+ * Classifies a line of test_decoding output. A row change is only copied here and parsed later, because many changes
+ * belong to tables that are not followed.
+ */
 export function readLine(bytes: Buffer): Line {
   if (has(bytes, 0, 'table ')) return { kind: 'change', bytes: Buffer.from(bytes) };
   if (has(bytes, 0, 'message: ')) return { kind: 'message' };
@@ -107,7 +110,8 @@ function readTuple(bytes: Buffer, start: number): Tuple & { readonly end: number
       else cells.push(has(bytes, from, 'unchanged-toast-datum') ? undefined : bytes.subarray(from, at));
       continue;
     }
-    // Each piece ends with a quote, of which the last one closes the value.
+    // Remove doubled quotes in place: copy each run of text with the quote that ends it, and drop the final closing
+    // quote.
     let end = from + 1;
     for (at = from; bytes[at] === QUOTE;) {
       const next = bytes.indexOf(QUOTE!, at + 1) + 1;
@@ -139,7 +143,7 @@ function unquote(name: string): string {
   return name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name;
 }
 
-/** The message is left out, because it can have the rows of excluded tables. */
+/** The error does not quote the source's message, because that may contain rows of excluded tables. */
 function malformed(): ProtocolError {
   return new ProtocolError('the source sent a change that is not in the format of test_decoding');
 }

@@ -23,7 +23,7 @@ export class RowWriter {
   readonly #insert: string;
   /** The values of the columns that were added after these changes were written. */
   readonly #missing: Values;
-  /** The SQL for each combination of the properties of a change that affect it. */
+  /** Caches the SQL text of each statement variant, so that changes of the same form share it. */
   readonly #variants = new Map<string, string>();
   /** The unsent updates that a later update of the same row may replace. */
   readonly #pending = new Map<string, { readonly execution: Execution; readonly row: readonly Cell[] }>();

@@ -1,8 +1,8 @@
 /**
- * Finds the table of a change. The stream has only the name that the table had at that time. That is enough while the
- * schema is unchanged. For the changes that precede a schema change, a name counts only if the catalogs show that no
- * other table can have had it. They cannot show that for the name of a schema, because GRANT looks like renaming it and
- * renaming it back.
+ * Finds the table to which a streamed change belongs. test_decoding gives only the name that the table had at the time
+ * of the change, which is enough while the source's schema is unchanged. For changes that precede DDL, a name is
+ * trusted only if the catalogs show that no other table can have had it. The catalogs cannot show that for the name of
+ * a schema, because a GRANT on the schema looks the same as renaming it and renaming it back.
  */
 import { quoteName } from '../../../postgres/sql-text.ts';
 import type { SchemaObject } from '../schema/objects.ts';
@@ -20,7 +20,7 @@ export interface StreamedTable {
 
 /** Describes the changes that a synchronization applies. */
 export interface Span {
-  /** All tables as they were before. */
+  /** The definitions of all tables before the synchronization. */
   readonly before: readonly Table[];
   /** The text of the synchronization's snapshot. The transactions that it does not see have the new schema. */
   readonly visibility: string;
@@ -30,7 +30,7 @@ export interface Owner {
   readonly table?: StreamedTable | undefined;
   /** The OID of the materialized view with that name. */
   readonly view?: number | undefined;
-  /** True if a table that is gone or excluded may have had the name of `table`. */
+  /** True if the change may instead belong to a dropped or excluded table that had the same name as `table`. */
   readonly isInDoubt?: boolean;
   /** The other tables to which the change may belong. */
   readonly suspects: readonly StreamedTable[];

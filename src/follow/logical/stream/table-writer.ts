@@ -21,13 +21,13 @@ const OTHER_COLUMNS: Refusal = 'its columns have changed';
 const MISSING_VALUE: Refusal = 'the stream lacks a value of a new row';
 
 export class TableWriter {
-  /** The key columns, if no index of the target finds rows by them. */
+  /** The table's key columns. Set only if the target has no index on them. */
   readonly unindexedKey: readonly string[] | undefined;
   readonly #before: Table;
   readonly #after: Table;
   readonly #target: TargetTable;
   readonly #key: readonly Column[] | undefined;
-  /** The layout of the latest row. */
+  /** The `name[type]` labels of the columns of the most recently streamed row. */
   #labels: readonly string[] | undefined;
   #mapping!: readonly (Column | null)[];
   #keyAt: readonly number[] | undefined;
@@ -76,7 +76,10 @@ export class TableWriter {
     return this.#keyAt?.map((at) => cells[at]);
   }
 
-  /** A deleted row has only some columns. Unless it has just the key, their names must not have changed since. */
+  /**
+   * Matches the old values of a deleted row to columns by name, because such a row has only some columns. Returns
+   * undefined if columns may have been renamed since, unless the row has exactly the key columns.
+   */
   #byName({ labels, cells }: Tuple): Cell[] | undefined {
     const [was, is] = [this.#before, this.#after].map((table) =>
       this.#key === undefined ? table.columnsVersion : table.key!.columnsVersion,

@@ -38,7 +38,10 @@ export async function prepareDatabase(target: Target, source: DatabaseProperties
   });
 }
 
-/** Creates the database under another name first, so that a crash leaves one of the two. */
+/**
+ * Recreates the branch's database with the source's encoding and locale. The new database is created under a temporary
+ * name and then renamed, so that a crash never leaves the branch without a database.
+ */
 async function replaceDatabase(target: Target, source: DatabaseProperties): Promise<DatabaseProperties> {
   const name = quoteName(target.database);
   const connect = <T>(database: string, use: (client: Client) => Promise<T>) => visit(target, database, use);

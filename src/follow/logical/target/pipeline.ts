@@ -80,7 +80,7 @@ function encodeBind(name: Buffer, values: Execution['values']): Buffer {
   bytes.writeUInt32BE(size - 1, 1);
   bytes[5] = 0;
   bytes.set(name, 6);
-  // The first half of this integer is the number of format codes. With none, all values are text.
+  // This 32-bit write fills two 16-bit fields of Bind: zero format codes, which means text, and the parameter count.
   let at = bytes.writeUInt32BE(values.length, 6 + name.length);
   for (const value of values) {
     at = bytes.writeInt32BE(value?.length ?? -1, at);

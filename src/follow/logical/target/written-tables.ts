@@ -58,7 +58,7 @@ export class WrittenTables {
     this.#session = session;
   }
 
-  /** Forgets everything, after a schema change or a rollback. */
+  /** Clears the cached table descriptions and pending restorations, after a schema change or a rollback. */
   reset(): void {
     this.#described.clear();
     this.#opened.clear();
@@ -77,14 +77,20 @@ export class WrittenTables {
     return table;
   }
 
-  /** Indexes the stream's key until `restore`. A schema change may have dropped the index, or not created it yet. */
+  /**
+   * Creates an index on the columns by which streamed changes find their rows, until `restore` drops it. The table's
+   * own index may be missing in the middle of a schema change.
+   */
   async indexTemporarily(table: string, schema: string, columns: readonly string[]): Promise<void> {
     const name = `strata_follow_${this.#restorations.length}`;
     this.#restorations.push(`DROP INDEX ${quoteName(schema, name)}`);
     await this.#session.run([`CREATE INDEX ${name} ON ${table} (${columns.map((each) => quoteName(each)).join()})`]);
   }
 
-  /** TRUNCATE is not possible for a table that a foreign key references. */
+  /**
+   * Deletes all rows of a table. Uses DELETE if a foreign key references the table, because TRUNCATE is then not
+   * possible.
+   */
   async empty(name: string): Promise<void> {
     const { isReferenced } = await this.open(name);
     await this.#session.run([`${isReferenced ? 'DELETE FROM' : 'TRUNCATE'} ONLY ${name}`]);

@@ -5,7 +5,7 @@ import { BinaryRows } from './binary-rows.ts';
 import { ShardOids } from './oids.ts';
 
 const [ENUM, ENUM_ARRAY, RECORD] = [20_000, 20_001, 20_002];
-/** On the shard, each type has the OID that the next type has at home. */
+/** The OID of each test type on the shard is one higher than on the home shard, so the two ranges overlap. */
 const OIDS = new ShardOids({
   oids: [ENUM, ENUM_ARRAY, RECORD].map((home) => [home + 1, home]),
   containers: [

@@ -41,11 +41,11 @@ export class BinaryRows {
   #headerBytes: number;
   #column = 0;
   #dimensionCount = 0;
-  /** The position in the stream of the next number that matters, and its meaning. */
+  /** The stream offset of the next length, dimension count or OID to read, and which of these it is. */
   #next = 1;
   #expected: 'length' | 'dimensions' | 'oid' = 'length';
   #passedBytes = 0;
-  /** The start of a number whose rest has not arrived. */
+  /** The first bytes of a 32-bit number that is split between two chunks. */
   #held: Buffer | undefined;
 
   /** `columns` has the types of the binary columns that can contain OIDs. */

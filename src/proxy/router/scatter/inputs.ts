@@ -21,11 +21,11 @@ const revisions = new WeakMap<Link, number>();
 export class Gathered {
   readonly columns: readonly InputColumn[];
   readonly cursors: { readonly name: string; readonly rowCount: number }[] = [];
-  /** The start of the names of the cursors. */
+  /** The name prefix of the cursors that store the rows on the shards. */
   readonly prefix: string;
   /** The shards that read the rows. */
   readers: readonly Link[] = [];
-  /** The DataRow messages that are not in cursors. */
+  /** The DataRow messages that are still in the router's memory, and not yet stored in cursors on the shards. */
   #rows: Buffer[] = [];
   #bytes = 0;
 
@@ -34,7 +34,7 @@ export class Gathered {
     this.prefix = prefix;
   }
 
-  /** Takes whole DataRow messages in text format. The readers must be idle. */
+  /** Adds rows, as complete DataRow messages in text format. The connections in `readers` must be idle. */
   async add(rows: Buffer): Promise<void> {
     if (rows.length > 0) this.#rows.push(rows);
     this.#bytes += rows.length;
@@ -42,7 +42,7 @@ export class Gathered {
     if (this.#bytes > HELD_BYTES_MAX || (await haveRevision(this.readers, 3))) await this.store();
   }
 
-  /** Moves the router's rows to cursors. */
+  /** Moves the rows that are in the router's memory to cursors on the shards that will read them. */
   async store(): Promise<void> {
     const chunk = this.rest();
     if (chunk === undefined) return;

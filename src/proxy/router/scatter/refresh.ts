@@ -37,7 +37,7 @@ export async function refresh(
       isPrivileged: true,
     });
   const scatter = new ScatterRun(host, command, plan);
-  // This also waits for other refreshes, so that older rows cannot replace newer ones.
+  // Replacing the view's query also waits for concurrent refreshes, so that older rows cannot overwrite newer ones.
   await swap(scatter.storedPrefix);
   await scatter.store(sql);
   command.access = NO_KEY;

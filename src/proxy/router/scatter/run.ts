@@ -64,7 +64,10 @@ interface Part {
 }
 
 const FIRST_BATCH_ROWS = 256;
-/** An aggregating step first runs with this limit, and not in batches. Postgres then can use parallel workers. */
+/**
+ * The LIMIT with which an aggregating step is tried first. Unlike fetching in batches, a single query lets Postgres use
+ * parallel workers.
+ */
 const FEW_ROWS = 10_000;
 const PARAMETERS_MAX = 65_535;
 /** Matches the SQLSTATE of an invalid statement, but not of a missing privilege. */
@@ -109,7 +112,7 @@ export class ScatterRun {
     const result = new Result(out, held, copy?.hasHeader);
     if (bound === undefined && returnsRows) result.head = this.#description.encodeRow();
     await this.#gather();
-    // COPY takes no parameters.
+    // COPY cannot have parameters, so store all the intermediate results that it reads in cursors.
     if (copy !== undefined) for (const step of inputsOf(last.sql)) await this.#inputs[step]!.store();
     const parts = await this.#partsOf(last, bound === undefined ? ALL_TEXT : parametersOf(bound.bind).resultFormats);
 
@@ -128,7 +131,8 @@ export class ScatterRun {
     if (heldCursor !== undefined)
       for (const move of ['ALL', 'ABSOLUTE 0'])
         await run(this.#home, ownStatement(`MOVE ${move} IN ${quoteName(heldCursor)}`));
-    // Another cursor reads its inputs until the transaction ends.
+    // Release the intermediate results, unless the statement declares a cursor without HOLD, which can read them until
+    // the transaction ends.
     if (heldCursor !== undefined || !('declares' in this.#command.verdict)) await this.close();
     if (held === undefined) return (result.end(), new HeldPortal(result.tag));
     const rows = Buffer.concat(held.pieces);
@@ -138,7 +142,7 @@ export class ScatterRun {
     return portal;
   }
 
-  /** Starts the names of the cursors that `store` fills. */
+  /** The name prefix of the cursors that `store` fills. */
   get storedPrefix(): string {
     return this.#prefixOf(this.#plan.steps.length - 1);
   }
@@ -154,13 +158,17 @@ export class ScatterRun {
     for (const input of this.#inputs) await input.close();
   }
 
-  /** Has Postgres check the statement and its steps, before any of them runs. The first `inputCount` are inputs. */
+  /**
+   * Has Postgres describe the statement and each of its steps, so that errors appear before any step runs. The first
+   * `inputCount` steps produce intermediate results.
+   */
   async #prepare(original: OwnStatement, inputCount: number): Promise<void> {
     const { steps, copy } = this.#plan;
     this.#command.access = null;
     this.#description = await describe(this.#home, original);
     for (const [index, step] of steps.entries()) {
-      // A single step is the client's statement with one more condition.
+      // A plan with a single step needs no further check, because that step is the client's statement with one more
+      // condition.
       if (steps.length === 1 && inputCount === 0) return;
       const sql = render(
         step,
@@ -185,14 +193,15 @@ export class ScatterRun {
     }
   }
 
-  /** Joins the shards, and runs the steps whose rows are inputs. */
+  /** Starts the transaction on the required shards, and runs the steps whose results later steps read. */
   async #gather(): Promise<void> {
     const { steps, isOneRow, writes } = this.#plan;
     if (isOneRow === true) return;
     const buckets = steps.filter(isOnShards).map((step) => this.#bucketsOf(step));
     this.#places = await this.#host.join(buckets.includes(undefined) ? undefined : (buckets as number[][]).flat());
     const links = this.#places.map(({ link }) => link);
-    // Only the guards of revision 2 keep a write from changing a key.
+    // A write on several shards needs revision 2 of the `strata_shards` schema, whose triggers reject a change of a
+    // row's shard key.
     if (writes) await requireRevision(links, 2);
     const readOnShards = inputsOf(
       ...steps.filter(isOnShards).flatMap(({ sql, values }) => [sql, ...(values?.rows ?? [])]),
@@ -213,7 +222,10 @@ export class ScatterRun {
     }
   }
 
-  /** Adds the results that have few rows to `input`, and returns the other parts. */
+  /**
+   * Runs each shard's query with LIMIT `FEW_ROWS`, and adds the complete results to `input`. Returns the queries whose
+   * results were too large.
+   */
   async #takeFew(parts: readonly Part[], input: Gathered): Promise<Part[]> {
     const budget = { bytes: 0 };
     const results = await onEach(parts, async ({ link, statement: { definition, parameters } }) => {
@@ -233,8 +245,8 @@ export class ScatterRun {
   }
 
   /**
-   * Fetches the rows of all parts in rounds of about one chunk. Between two rounds all shards are idle, so that each
-   * can take a chunk of the input.
+   * Fetches the rows of all shards into `input`, in rounds of about one chunk. Between two rounds all shard connections
+   * are idle, so that the chunk can be stored on them.
    */
   async #drain(parts: readonly Part[], input: Gathered): Promise<void> {
     let sources = parts.map((part) => ({ ...part, limit: FIRST_BATCH_ROWS, isOpen: false }));
@@ -264,7 +276,10 @@ export class ScatterRun {
     }
   }
 
-  /** Returns the statement for each shard that runs a step, and sets the data that these may access. */
+  /**
+   * Returns the statement that each shard runs for a step, and sets the limit on the data that these statements may
+   * access.
+   */
   async #partsOf(step: Step, resultFormats: Buffer): Promise<Part[]> {
     const formats = step.isNumbered === true ? withOneMore(resultFormats) : resultFormats;
     const partAt = (link: Link, filling: Partial<Filling>, template = step.sql): Part => {
@@ -287,7 +302,7 @@ export class ScatterRun {
     }
     const keys = await selectRows(this.#home, partAt(this.#home, {}, step.values.keys).statement);
     const rows = keys.map(([key = null], index) => ({ index, key }));
-    // The home shard reports a NULL key.
+    // A row with a NULL shard key goes to the home shard, which raises the error for it.
     const canonical = rows.map(({ key }) => (key === null ? undefined : canonicalKey(this.#keyType, key)));
     if (this.#plan.isOneRow === true) {
       const [key] = canonical;
@@ -303,7 +318,10 @@ export class ScatterRun {
     });
   }
 
-  /** Numbers the parameters for the inputs that the templates read. */
+  /**
+   * Assigns parameter numbers to the intermediate results that the SQL templates read, and returns the parameter
+   * values.
+   */
   #bind(...templates: readonly Template[]): { readonly inputs: Input[]; readonly arrays: Buffer[] } {
     const used = inputsOf(...templates);
     const arrays: Buffer[] = [];

@@ -1,9 +1,10 @@
 /**
- * Gives a transaction one snapshot of all shards, in which each two-phase commit is either whole or absent.
+ * Gives a transaction a consistent snapshot of all shards, which sees each two-phase commit on all of its shards or on
+ * none.
  *
- * The decision lock keeps new commits from preparing. Those that have been decided finish on the other shards, and then
- * every shard takes its snapshot. The lock belongs to the session, because a transaction would take its snapshot before
- * it could take the lock.
+ * The router first takes the decision lock, which keeps new two-phase commits from preparing. It waits until the
+ * commits that are already decided have finished on the other shards, and then every shard takes its snapshot. The lock
+ * is a session-level lock, because a transaction would take its snapshot before it could take the lock.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { COMMIT_PREFIX } from '../../../api/shards/layout.ts';
@@ -21,7 +22,10 @@ const PREPARED = `SELECT FROM pg_catalog.pg_prepared_xacts
 const REPEATABLE_READ = ownStatement('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
 const TAKE_SNAPSHOT = ownStatement('SELECT');
 const POLL_MS = 2;
-/** Commits on several shards wait meanwhile. The control plane ends an abandoned commit within a few seconds. */
+/**
+ * How long to wait for unfinished two-phase commits. New commits on several shards are blocked meanwhile. The control
+ * plane ends an abandoned commit within a few seconds.
+ */
 const WAIT_MS_MAX = 8_000;
 
 export async function takeSnapshot(shards: Shards, transaction: Transaction, schemaId: number): Promise<void> {
