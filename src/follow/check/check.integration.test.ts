@@ -29,7 +29,7 @@ async function check(asked: Partial<CheckRequest> = {}, url = source.url()) {
 
 const asSuperuser = (sql: string) => source.sql(sql, 'postgres');
 
-test('the check warns of an unlimited slot, and writes nothing', async () => {
+test("the source check warns if the slot's WAL retention is unlimited, and writes nothing", async () => {
   const nextXid = 'SELECT pg_snapshot_xmax(pg_current_snapshot())';
   const before = await source.sql(nextXid);
   const { report, text } = await check({ method: undefined });
@@ -39,7 +39,7 @@ test('the check warns of an unlimited slot, and writes nothing', async () => {
   assert.deepEqual(await source.replicationObjects(), []);
 });
 
-test('each finding about a table or an extension has a fix that removes it', async () => {
+test('the source check suggests a working fix for each problem with a table or an extension', async () => {
   await source.sql(`CREATE TABLE log (line text); CREATE EXTENSION hstore; CREATE EXTENSION ltree;
     CREATE TABLE "Secret Notes" (id int PRIMARY KEY);
     ALTER TABLE "Secret Notes" ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
@@ -65,7 +65,7 @@ test('each finding about a table or an extension has a fix that removes it', asy
   assert.match((await check({ pgVersion: 15 })).text, /needs Postgres 17 or later/);
 });
 
-test('the check names everything that an exclusion leaves out indirectly', async () => {
+test('the source check lists the objects that are left out because they depend on excluded ones', async () => {
   await source.sql(`CREATE SCHEMA login; CREATE TABLE login.users (id int PRIMARY KEY, bio text);
     CREATE FUNCTION login.uid() RETURNS int LANGUAGE sql AS 'SELECT 1';
     CREATE TABLE todos (id serial PRIMARY KEY, who int DEFAULT login.uid());
@@ -105,7 +105,7 @@ test("missing settings and privileges are explained in each provider's terms", a
   }
 });
 
-test('errors name the problem, and never the password', async () => {
+test('errors of the source check name the problem, and never contain the password', async () => {
   await assert.rejects(check({}, source.url('shop', 'app', 'wrong-secret')), (error: Error) => {
     assert.match(error.message, /could not read the source app@127.*password authentication failed/);
     return !error.message.includes('wrong-secret');

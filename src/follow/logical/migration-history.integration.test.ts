@@ -32,7 +32,7 @@ END $$`;
 
 const skip = directory === undefined && 'STRATA_TEST_MIGRATIONS is not set';
 
-test("an application's migrations arrive", { skip }, async (context) => {
+test("an application's migrations are replicated to a followed branch", { skip }, async (context) => {
   await using pair = await EnginePair.create();
   await using followed = await pair.database('application', '');
   followed.start();

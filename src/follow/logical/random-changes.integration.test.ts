@@ -33,7 +33,7 @@ async function killSomething(followed: FollowedDatabase, random: Random): Promis
   await kills[random(kills.length)]!();
 }
 
-test(`no row is lost or applied twice across kills (seed ${SEED})`, async () => {
+test(`following loses no row and applies none twice when processes are killed (seed ${SEED})`, async () => {
   const random = seededRandom(SEED);
   // A repeated row in `ledger` would violate no constraint, so only the comparison can find it.
   await using followed = await pair.database(
@@ -65,7 +65,7 @@ test(`no row is lost or applied twice across kills (seed ${SEED})`, async () => 
   await followed.assertSame();
 });
 
-test(`after random schema changes, writes and kills, the dumps are equal (seed ${SEED})`, async (context) => {
+test(`a followed branch equals its source after random DDL, writes and kills (seed ${SEED})`, async (context) => {
   const random = seededRandom(SEED);
   const setups = Array.from({ length: PAIRS }, (_, i) => inPair(i, RANDOM_SETUP));
   await using followed = await pair.database('random', ['CREATE ROLE reader', ...setups.flat()].join(';'));

@@ -94,7 +94,7 @@ const CASES: Readonly<Record<string, readonly [string, string]>> = {
   ],
 };
 
-test('every kind of change is applied without a new copy, whatever the output settings of the source are', async () => {
+test('following applies all kinds of row change without recopying, under any source output settings', async () => {
   const cases = Object.values(CASES);
   await using followed = await pair.database('kinds', cases.map(([setup]) => setup).join(';'));
   await followed.inSource(`ALTER DATABASE kinds SET DateStyle = 'SQL, DMY'; ALTER DATABASE kinds SET TimeZone = 'Japan';
@@ -130,7 +130,7 @@ for (const [encoding, bytes] of [
   });
 }
 
-test('a cutover waits for writers, copies what is not streamed, and names a table that differs', async () => {
+test('a cutover waits for writers, copies what logical decoding omits, and names a differing table', async () => {
   await using followed = await pair.database(
     'cutover',
     `CREATE TABLE keyed (id serial PRIMARY KEY, v text); CREATE TABLE keyless (v text); INSERT INTO keyed VALUES (0, 'a');
@@ -149,7 +149,7 @@ test('a cutover waits for writers, copies what is not streamed, and names a tabl
   await followed.assertSame();
 });
 
-test('a write that the stream does not carry cannot escape a cutover', async () => {
+test('a cutover does not miss writes that logical decoding omits', async () => {
   await using followed = await pair.database(
     'late',
     `SELECT lo_from_bytea(70001, 'old'); CREATE TABLE keyless AS SELECT 1 AS n; CREATE SEQUENCE s; CREATE UNLOGGED TABLE cache ();
@@ -208,7 +208,7 @@ test('a cutover compares while the application writes, and later reads only the 
   await followed.assertSame();
 });
 
-test('a sequence that is set but never called arrives', async () => {
+test('a followed branch gets a sequence value that was set with setval(…, false)', async () => {
   await using followed = await pair.database('seeded', 'CREATE TABLE t (id serial PRIMARY KEY)');
   followed.start();
   await followed.settle();
@@ -219,7 +219,7 @@ test('a sequence that is set but never called arrives', async () => {
   }
 });
 
-test('a table whose row is missing is copied again', async () => {
+test('a followed table is copied again if a streamed change finds its row missing in the branch', async () => {
   await using followed = await pair.database('repair', 'CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)');
   followed.start();
   await followed.settle();

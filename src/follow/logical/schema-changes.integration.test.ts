@@ -24,7 +24,7 @@ const SETUP = SCHEMA_CASES.map(
 ).join(';');
 
 for (const options of sources) {
-  test(`schema changes and the writes between them arrive from Postgres ${options.version}`, async () => {
+  test(`schema changes and the writes between them are replicated from Postgres ${options.version}`, async () => {
     await using pair = await EnginePair.create(options);
     await using followed = await pair.database('cases', SETUP);
     // Postgres 15 has other default privileges on the schema public than its predecessors.
@@ -52,7 +52,7 @@ for (const options of sources) {
   });
 }
 
-test('a plan that fails is followed by one that recreates the changed objects, and then all of them', async () => {
+test("if altering the branch's schema fails, following recreates the changed objects, then all objects", async () => {
   await using pair = await EnginePair.create();
   await using followed = await pair.database('fallbacks', SETUP);
   followed.start();

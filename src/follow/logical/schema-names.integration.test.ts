@@ -15,7 +15,7 @@ after(() => pair?.[Symbol.asyncDispose]());
 
 const keyed = (name: string): string => `CREATE TABLE ${name} (id int PRIMARY KEY, v text)`;
 
-test('a short-lived schema that borrows the name of a followed one changes none of its rows', async () => {
+test("writes to a schema that briefly takes a followed schema's name do not reach the followed tables", async () => {
   const cases = {
     inserted: `${keyed('t')}; INSERT INTO t VALUES (2, 'wrong')`,
     updated: `${keyed('t')}; INSERT INTO t VALUES (5); DELETE FROM t; ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (1);
@@ -43,7 +43,7 @@ test('a short-lived schema that borrows the name of a followed one changes none 
   await followed.assertSame();
 });
 
-test("a followed table that borrows another's qualified name gets its own rows", async () => {
+test("a followed table that temporarily takes another table's qualified name gets only its own rows", async () => {
   await using followed = await pair.database('moved', `CREATE SCHEMA app; ${keyed('app.t')}; ${keyed('public.u')}`);
   followed.start();
   await followed.settle();
@@ -54,7 +54,7 @@ test("a followed table that borrows another's qualified name gets its own rows",
   await followed.assertSame();
 });
 
-test('a row that an open transaction wrote to an excluded schema under a borrowed name stays out', async () => {
+test("a row written to an excluded schema while it had a followed schema's name is not replicated", async () => {
   await using followed = await pair.database(
     'open_writer',
     `CREATE SCHEMA app; ${keyed('app.t')}; CREATE SCHEMA archive; ${keyed('archive.t')}`,
@@ -80,7 +80,7 @@ test('a row that an open transaction wrote to an excluded schema under a borrowe
   assert.equal(await followed.inTarget('TABLE app.t'), '');
 });
 
-test('GRANT on a schema whose tables are being written copies nothing', async () => {
+test('GRANT on a followed schema whose tables are being written causes no table to be copied again', async () => {
   await using followed = await pair.database(
     'granted',
     `CREATE SCHEMA app; ${keyed('app.t')}; INSERT INTO app.t SELECT generate_series(1, 8), '';

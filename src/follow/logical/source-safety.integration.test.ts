@@ -17,7 +17,7 @@ after(() => pair?.[Symbol.asyncDispose]());
 const GATE = `CREATE FUNCTION gate(int) RETURNS bool LANGUAGE sql AS 'SELECT pg_advisory_xact_lock_shared($1) IS NOT NULL'`;
 const IS_AT_GATE = `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted`;
 
-test('tables without a replica identity get inserts by the stream, and other changes by a copy', async () => {
+test('a table without a replica identity gets streamed inserts, and is copied again for other changes', async () => {
   await using followed = await pair.database(
     'keyless',
     `CREATE TABLE keyed (id int PRIMARY KEY); CREATE TABLE plain (id int);
@@ -46,7 +46,7 @@ test('tables without a replica identity get inserts by the stream, and other cha
   assert.deepEqual([followed.log, followed.errors], [[], []]);
 });
 
-test('no statement fails because of following, whether or not Strata runs', async () => {
+test('following makes no statement in the source fail, whether or not Strata is running', async () => {
   const swap = (table: string): string => `UPDATE ${table} SET id = 3 - id`;
   const migrations = {
     dropped: `ALTER TABLE t DROP CONSTRAINT t_pkey; UPDATE t SET v = 'new'; DELETE FROM t WHERE id = 1`,
@@ -88,7 +88,7 @@ test('the slot advances while only other databases are written (Debezium DBZ-892
   });
 });
 
-test('the first copy yields to a schema change, and resumes without the finished tables (pgstream 1056)', async () => {
+test('the first copy releases its locks for DDL, and resumes without recopying tables (pgstream 1056)', async () => {
   await using followed = await pair.database(
     'yields',
     `${GATE}; CREATE TABLE early (id int PRIMARY KEY); INSERT INTO early VALUES (1);
@@ -175,7 +175,7 @@ test('a row that is too large for the stream stops following', async () => {
   assert.match(followed.halt!.message, /exceeds 1 GB/);
 });
 
-test('large objects that the role cannot read are named, and arrive after a grant', async () => {
+test('following reports unreadable large objects, and copies them once the role is granted access', async () => {
   await using followed = await pair.database('objects', `SELECT lo_from_bytea(70001, 'own')`);
   await followed.inSource(
     `SELECT lo_from_bytea(70002, 'public'), lo_from_bytea(70003, 'private'); GRANT SELECT ON LARGE OBJECT 70002 TO PUBLIC`,
@@ -193,7 +193,7 @@ test('large objects that the role cannot read are named, and arrive after a gran
   assert.deepEqual(followed.errors, []);
 });
 
-test("a migration's rows never appear without its schema", async () => {
+test("a followed branch never shows a migration's rows without the migration's schema changes", async () => {
   await using followed = await pair.database('atomic', `${GATE}; CREATE TABLE versions (id int PRIMARY KEY)`);
   followed.start();
   await followed.settle();
@@ -224,7 +224,7 @@ test('row-level security stops the copy instead of hiding rows', async () => {
   await followed.assertSame();
 });
 
-test('excluded objects need no privileges, and everything that the branch lacks is named (pgstream 437)', async () => {
+test('following needs no privileges on excluded objects, and lists all that it leaves out (pgstream 437)', async () => {
   await using followed = await pair.database(
     'excluded',
     `CREATE EXTENSION hstore; CREATE TABLE uses_hstore (id int PRIMARY KEY, h hstore); CREATE SCHEMA "In.ventory";
@@ -277,7 +277,7 @@ test('a source without free connections is reported, and a pending schema change
   await followed.assertSame();
 });
 
-test('the stream ends if it would become a synchronous standby', async () => {
+test('following closes its replication stream if the source would make it a synchronous standby', async () => {
   await using followed = await pair.database('synchronous', 'CREATE TABLE t (id int PRIMARY KEY)');
   followed.start();
   await followed.settle();
@@ -292,7 +292,7 @@ test('the stream ends if it would become a synchronous standby', async () => {
   await followed.settle();
 });
 
-test('a standby without the slot is not taken for a loss until it is promoted', async () => {
+test('a slot that is missing on a standby is reported as lost only after the standby is promoted', async () => {
   await using followed = await pair.database('standby', 'CREATE TABLE t (id int PRIMARY KEY)');
   followed.start();
   await followed.settle();

@@ -30,7 +30,7 @@ test('a source of another architecture is rejected', async (context) => {
   assert.match(await check(), /obstacle: the source is built for \S+linux\S*, but this platform for s390x-linux/);
 });
 
-test('extensions and unlogged tables are checked in every database that admits the role', async () => {
+test('physical following checks extensions and unlogged tables in every accessible database', async () => {
   await asSuperuser('CREATE DATABASE private');
   await asSuperuser('REVOKE CONNECT ON DATABASE private FROM PUBLIC');
   await asSuperuser('CREATE EXTENSION citext; CREATE EXTENSION ltree; CREATE UNLOGGED TABLE one ()');
@@ -42,7 +42,7 @@ test('extensions and unlogged tables are checked in every database that admits t
   assert.match(findings, /warning: branches do not preload the source's libraries: pg_stat_statements/);
 });
 
-test('a missing locale and the reserved role are obstacles, and another collation version is a warning', async () => {
+test('a missing locale or a reserved role prevents physical following; a collation version only warns', async () => {
   await asSuperuser('CREATE DATABASE sorted');
   await asSuperuser(`CREATE ROLE strata_admin; UPDATE pg_database
     SET datcollate = 'xx_XX.UTF-8', datlocprovider = 'c', datcollversion = '1.1' WHERE datname = 'sorted'`);

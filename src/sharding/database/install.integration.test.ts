@@ -10,7 +10,7 @@ const TO_REVISION_2 = `
   DROP FUNCTION strata_shards.spool, strata_shards.spooled, strata_shards.swap_query;
   REVOKE SET ON PARAMETER strata.scatter FROM PUBLIC`;
 
-test('an upgrade from revision 2 adds functions and privileges, and keeps the guards and settings', async () => {
+test('upgrading shard schema revision 2 adds functions and grants, but keeps guards and settings', async () => {
   await using postgres = new VanillaPostgres(15);
   await postgres.initdb();
   await postgres.start({ fsync: 'off' });

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { encodeMessage } from '../../../postgres/wire.ts';
 import { rowReader } from './copy-out.ts';
 
-test('rows are joined, and the following messages are handed back, wherever the chunks end', () => {
+test('the COPY reader joins rows and returns the messages that follow them, however the input is split', () => {
   const rows = ['first\n', '', 'd\0\0\0\x05H\n', 'last\n'];
   const after = Buffer.concat([encodeMessage('c'), encodeMessage('Z', Buffer.from('T'))]);
   const all = Buffer.concat([

@@ -5,7 +5,7 @@ import type { TargetTable } from '../target/written-tables.ts';
 import { readChange } from './decoding.ts';
 import { TableWriter } from './table-writer.ts';
 
-test('an insert without one of its values is refused', () => {
+test('a streamed INSERT that lacks the value of a column is not applied', () => {
   const columns = [{ number: 1, name: 'v', typeName: 'text' }];
   const table = { key: null, columns, columnCount: 1 } as unknown as Table;
   const writer = new TableWriter(table, table, { name: 't', columns, uniqueKeys: [] } as unknown as TargetTable);

@@ -36,14 +36,14 @@ function translated(stream: Buffer, pieceBytes: number): Buffer {
   return Buffer.concat(parts);
 }
 
-test('OIDs are translated wherever the stream is cut, and other bytes stay', () => {
+test('OIDs in binary rows are translated however the stream is split, and no other byte changes', () => {
   const stream = (shift: number): Buffer =>
     Buffer.concat([sample(shift), row(words(-1), words(-1), words(-1)), sample(shift)]);
   for (let pieceBytes = 1; pieceBytes <= stream(1).length; pieceBytes++)
     assert.deepEqual(translated(stream(1), pieceBytes), stream(0));
 });
 
-test('a value that does not have its format does not disturb the next row', () => {
+test('a malformed binary value does not disturb the translation of OIDs in the next row', () => {
   for (const value of [item(), item(Buffer.of(1)), item(words(-5, 7, 2 ** 30)), item(words(1, 7), Buffer.of(1, 2))]) {
     const odd = row(value, value, value);
     assert.deepEqual(translated(Buffer.concat([odd, sample(1)]), 3), Buffer.concat([odd, sample(0)]));
