@@ -37,7 +37,8 @@ export async function explainRejection(
       .filter(({ rule }) => isMask(rule))
       .map((each) => ({ ...each, table, isWritten, isNamed: [...names, ...inputs].includes(each.column.name) }));
   });
-  // A NOT VALID constraint may reject the source's own old rows. A new copy creates it after the rows.
+  // Do not blame the masking rules for a NOT VALID constraint, which the source's own old rows may violate. A full copy
+  // creates it after the rows.
   if (used.some(({ is_valid }) => !is_valid)) return undefined;
   const blamed = candidates.some(({ isNamed }) => isNamed)
     ? candidates.filter(({ isNamed }) => isNamed)

@@ -21,7 +21,10 @@ import { reviewedTables } from './plan/reviewed-columns.ts';
 import { cellsOf, maskedRows } from './rows/masked-rows.ts';
 
 const SAMPLE_CHARACTERS_MAX = 1000;
-/** The last rows are searched in this many blocks. A bulk load leaves up to 64 empty ones at the end. */
+/**
+ * The number of blocks at the end of a table that are searched for its last rows. A bulk load leaves up to 64 empty
+ * blocks there.
+ */
 const LAST_BLOCK_COUNT = 128;
 /** One rule of each kind. */
 const EXAMPLES: readonly MaskRule[] = [
@@ -84,7 +87,10 @@ function asOriginal(column: Column): ColumnPlan {
   return { column, rule: { kind: 'keep' }, line: undefined, shape: column, select: quoteName(column.name) };
 }
 
-/** Half of a sample is from the end of the table. The first rows have only the default of a column that is newer. */
+/**
+ * Samples a table's rows, half of them from its end, because the first rows have only the default in a column that was
+ * added later.
+ */
 async function sampleOf(source: Client, table: Table, columns: readonly ColumnPlan[], limit: number, secret: string) {
   const read = async (parts: readonly Relation[], count: number, isFromEnd: boolean): Promise<Cells[]> => {
     const rows: Cells[] = [];

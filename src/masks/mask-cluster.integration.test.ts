@@ -1,4 +1,4 @@
-/** Tests the first copy and single refreshes between stock servers. */
+/** Tests the first copy and single refreshes of a masked database, between unmodified Postgres servers. */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,7 +12,10 @@ after(() => servers.stop());
 const PLACES = ['live', 'dead', 'toast', 'packed', 'json', 'array', 'object', 'comment', 'default', 'empty', 'later'];
 const marker = (place: string): string => `Zq7Xv${place}`;
 
-/** Returns the places whose marker is in any file of a server, including its WAL and its log. */
+/**
+ * Searches all files of a server, including its WAL and its log, for the marker texts that stand for personal data.
+ * Returns the names of the markers found.
+ */
 async function markersIn(server: Server, others: readonly string[] = []): Promise<string[]> {
   await server.run('postgres', 'CHECKPOINT');
   const directory = server.postgres.socketDir;

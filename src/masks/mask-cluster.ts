@@ -32,7 +32,7 @@ export interface FillParts {
 
 export interface RefreshParts extends Pick<FillParts, 'source' | 'target' | 'rights'> {
   readonly base: Cluster;
-  /** Describes a change outside the databases, such as a new role. */
+  /** Set if something outside the databases has changed in the source, such as a new role. It describes that change. */
   readonly clusterChange?: string | undefined;
 }
 
@@ -86,7 +86,10 @@ export async function refreshCluster(
   return { ...run.tally.result, reviewedTables: [...source.oids.values()].flatMap(tablesOf) };
 }
 
-/** Plans the databases whose pages or rules have changed. A problem with the rules takes precedence over a new copy. */
+/**
+ * Plans the refresh of the databases whose pages or rules have changed. If the rules have a problem, that is reported
+ * even if a full copy is needed too.
+ */
 async function changedDatabases(
   run: MaskRun,
   { base, source, clusterChange }: RefreshParts,
@@ -125,7 +128,10 @@ async function planOf({ sessions, source }: MaskRun, { rules }: MaskJob, databas
   return readPlan(client, rulesFor(rules, database)).finally(() => sessions.close(client));
 }
 
-/** Runs `maskDatabase`, and turns a rejected statement into an error about the rules, or into a new copy. */
+/**
+ * Runs `maskDatabase`. If Postgres rejects a statement, throws an error that names the masking rules at fault, or else
+ * `NeedsCopy` during a refresh.
+ */
 async function explained(run: MaskRun, plan: DatabasePlan, base?: Base): Promise<Target> {
   try {
     return await maskDatabase(run, plan, base);

@@ -1,6 +1,6 @@
 /**
  * Brings one database of a masked branch to the state of its source. The first copy is the case in which the target is
- * empty. Nothing is committed here, except while the branch is still hidden.
+ * empty. Nothing is committed here, except during a full copy, which clients cannot see yet.
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client } from 'pg';
@@ -32,7 +32,7 @@ export interface MaskRun {
   readonly tally: Tally;
 }
 
-/** The state of the source that the target shows. */
+/** The state of the source from which the masked branch was last copied or refreshed. */
 export interface Base extends SourceChange {
   readonly open: Open;
 }

@@ -1,4 +1,4 @@
-/** Tests that after random changes of rows and schema, a refreshed copy has the same dump as a new copy (M5). */
+/** Tests that after random changes of rows and schema, a refreshed masked copy has the same dump as a new one. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { rounds } from '../../test/extent.ts';

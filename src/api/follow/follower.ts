@@ -41,7 +41,10 @@ export interface FollowSpec {
   /** For the physical method, the timeline does not exist before the first copy, and the engine creates it. */
   readonly timelineId: string;
   readonly pgVersion: number;
-  /** True if `copied` has been recorded for this timeline. A missing slot is then lost, and must not be created. */
+  /**
+   * True if the first copy of this timeline has been recorded as complete. A missing slot then counts as lost, and must
+   * not be created again.
+   */
   readonly isCopied: boolean;
   /**
    * Logical method only: the branch's running primary, which no client can reach. It has an empty database with the
@@ -61,7 +64,7 @@ export interface FollowProgress {
   readonly lagMs?: number;
   /** The tables that have no replica identity, whose updates and deletions therefore arrive by scheduled copies. */
   readonly scheduledTables?: readonly { readonly schema: string; readonly name: string; readonly copiedAtMs: number }[];
-  /** How the branch differs from the source, such as objects that could not be created. */
+  /** Messages for the user about how the branch differs from the source, such as objects that could not be created. */
   readonly notes?: readonly string[];
 }
 
@@ -117,7 +120,7 @@ export interface CutoverResult {
 export interface Follower {
   /**
    * Makes or resumes the first copy, and then applies the source's changes until `signal` aborts. Resolves only if
-   * following cannot continue. Rejects on any other failure: the control plane shows the message, and runs it again
+   * following cannot continue. Rejects on any other failure: the control plane shows the message, and calls `run` again
    * after a delay. When the promise settles, the engine has closed its connections and writes nothing more.
    */
   run(spec: FollowSpec, observer: FollowObserver, signal: AbortSignal): Promise<FollowHalt>;

@@ -24,19 +24,20 @@ export interface ComputeMasker {
 
 export interface MaskJob {
   readonly rules: MaskRules;
-  /** At least 32 random characters. It never reaches Postgres. */
+  /** The key from which all masks are derived: at least 32 random characters. It is never sent to Postgres. */
   readonly secret: string;
   /** The rules of the last fill or refresh, and the tables to which they applied. */
   readonly previousRules: MaskRules;
   readonly reviewedTables: readonly ReviewedTable[];
   /**
-   * A column that is new, renamed or re-created does not take a rule that `previousRules` already had for its name, and
-   * a hidden column is not kept under another name. If this is true, the user has confirmed that such rules apply.
+   * By default, a job fails if a new, renamed or re-created column would get a rule that `previousRules` had for its
+   * name, or if a masked column would be copied unmasked under another name. True if the user has confirmed that the
+   * rules apply in these cases.
    */
   readonly acceptsReplaced?: boolean;
 }
 
-/** The identity of a table and its columns, which a rename does not change. Control stores it as JSON. */
+/** The identity of a table and its columns, which a rename does not change. The control plane stores it as JSON. */
 export interface ReviewedTable {
   readonly databaseOid: number;
   readonly database: string;
@@ -44,7 +45,7 @@ export interface ReviewedTable {
   readonly schema: string;
   readonly name: string;
   readonly partitionOids: readonly number[];
-  /** `number` is the `attnum`. A column is hidden unless the masked branch has its original values. */
+  /** `number` is the `attnum`. `isHidden` is false only if the masked branch has the column's original values. */
   readonly columns: readonly { readonly name: string; readonly number: number; readonly isHidden: boolean }[];
 }
 
@@ -58,9 +59,9 @@ export interface MaskRefresh extends MaskJob {
   readonly willCommit: () => void | Promise<void>;
 }
 
-/** The result of a refresh that changed nothing, because only a new copy can bring the branch up to date. */
+/** The result of a refresh that changed nothing, because only a full copy can bring the masked branch up to date. */
 export interface CopyNeeded {
-  /** The reason, for the user. */
+  /** Why a full copy is needed, as a message for the user. */
   readonly needsCopy: string;
 }
 
@@ -91,7 +92,7 @@ export interface MaskOutcome {
   readonly hasSchemaChanged: boolean;
   /** Messages for the user about what was left out. */
   readonly notes: readonly string[];
-  /** The tables of all databases, for the next job. */
+  /** The tables of all databases. The next copy or refresh compares with them to detect renamed or replaced columns. */
   readonly reviewedTables: readonly ReviewedTable[];
 }
 
@@ -134,7 +135,10 @@ export interface InspectedColumn {
   readonly references: readonly { readonly schema: string; readonly table: string; readonly column: string }[];
   /** The kinds of rules that fit the column's type and constraints. */
   readonly usableKinds: readonly MaskRule['kind'][];
-  /** The rule in effect, which a foreign key may have taken from its target. Absent if there is no usable rule. */
+  /**
+   * The rule in effect. A foreign key column may have inherited it from the column that it references. Absent if there
+   * is no usable rule.
+   */
   readonly rule?: MaskRule | undefined;
   /** Values in text format, cut to 1,000 characters. Without `withOriginals`, only a column with a rule has any. */
   readonly sample: readonly (string | null)[];

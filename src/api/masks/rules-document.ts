@@ -149,7 +149,7 @@ function parseShift(fields: RulesDocument, path: DocumentPath): ValueRule {
 }
 
 function parsePathRule(key: string, value: unknown, path: DocumentPath): JsonPathRule {
-  // A path in the syntax of SQL/JSON would match nothing, and so leave the value unmasked under `others: keep`.
+  // Reject a path in SQL/JSON syntax. It would match nothing, and so leave the value unmasked under `others: keep`.
   const parts = /^\$[.[]|\[(\d+|\*)?\]|->/.test(key) && !key.includes('"') ? undefined : splitName(key);
   if (parts === undefined) {
     const hint = 'separate keys and indexes by dots, as in contacts.*.email, and put an unusual key in double quotes';

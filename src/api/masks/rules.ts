@@ -79,7 +79,7 @@ export interface TableRules {
 export interface DatabaseRules {
   readonly name: string;
   readonly tables: readonly TableRules[];
-  /** The default is `omit`. */
+  /** Whether large objects are copied. The default is `omit`. */
   readonly largeObjects?: 'omit' | 'keep';
   /** What happens to `COMMENT ON`. The default is `omit`. */
   readonly comments?: 'omit' | 'keep';

@@ -4,7 +4,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration } from '../../base/format.ts';
 import type { PlatformClient } from './platform.ts';
 
-/** Returns none if the platform is of an earlier release. */
+/** Lists the followed branches. Returns an empty list if the platform is of a release without following. */
 export async function listFollows(api: PlatformClient): Promise<readonly Follow[]> {
   try {
     return (await api.request('GET /follows')).follows;

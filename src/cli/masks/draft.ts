@@ -41,7 +41,10 @@ export function draftRules(tables: readonly SuggestedTable[], isJson: boolean, f
   return { text: file?.text.includes('\r\n') === true ? text.replaceAll('\n', '\r\n') : text, added };
 }
 
-/** Returns the mapping under `key`, and adds it if it is missing or blank. An alias becomes a merge key. */
+/**
+ * Returns the YAML mapping under `key`, and adds it if it is missing or blank. If the value is an alias, it is replaced
+ * by a mapping that includes the alias with `<<`.
+ */
 function mappingAt(parent: YAMLMap, key: string): YAMLMap {
   const pair = parent.items.find((each) => isScalar(each.key) && each.key.value === key);
   if (isMap(pair?.value)) return pair.value;
@@ -56,7 +59,7 @@ function pairOf(yaml: Document, { name, type, rule, doubt, note }: SuggestedColu
   const value: Node = yaml.createNode(withText(rule), { flow: true });
   visit(value, {
     Scalar(_, scalar) {
-      // Other YAML tools read an empty plain scalar as null.
+      // Quote an empty string, because other YAML tools would read it as null.
       if (scalar.value === '') scalar.type = Scalar.QUOTE_DOUBLE;
     },
   });

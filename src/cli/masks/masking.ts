@@ -85,7 +85,9 @@ export function runFields(run: MaskRun): (readonly [string, string])[] {
   ];
 }
 
-/** Returns the commands that continue a refresh which a column without a rule has stopped, or nothing. */
+/**
+ * Returns advice on how to continue if a refresh failed because a column has no masking rule, or else an empty string.
+ */
 export function adviceOn({ branch_name: name, source_branch_name: source }: Masking, error: string): string {
   if (source === undefined || !/\bno (masking )?rules?\b/.test(error)) return '';
   return (

@@ -17,7 +17,10 @@ interface EndingProps {
   readonly onClose: () => void;
 }
 
-/** The view outlives the following, because it shows what is left in the source. */
+/**
+ * The buttons and dialogs that end following. The view stays after following has ended, to show what Strata could not
+ * drop in the source.
+ */
 export function useFollowEnding(branch: Branch) {
   const [kind, setKind] = useState<'cutover' | 'unfollow'>();
   const [left, setLeft] = useState<readonly Leftover[]>([]);

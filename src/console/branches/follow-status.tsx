@@ -7,7 +7,10 @@ import { formatAgo, formatDuration } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Failure } from '../parts/notice.tsx';
 
-/** The lag is not metadata, so no server event announces its changes. */
+/**
+ * Poll the replication lag, because it is not stored in the metadata database, and so no server event announces its
+ * changes.
+ */
 const POLL_MS = 1000;
 
 export function useFollow(projectId: string, enabled = true): Follow | undefined {

@@ -40,7 +40,8 @@ function BranchMasks({ branch, masking }: { readonly branch: Branch; readonly ma
   const [failure, setFailure] = useState<unknown>();
   const isBusy = masking.state === 'copying' || masking.state === 'refreshing';
   const hasSample = branch.current_state === 'ready' && canOnBranch('rows.read', branch);
-  // Reading the sample starts a compute, which is itself a change. So read it again only after a refresh.
+  // Reload the sample only after a refresh of the masked branch. Reading it starts a compute, so reloading it on every
+  // change event would loop.
   const { data, error } = useQuery({
     queryKey: ['masks', branch.id, branch.timeline_id, masking.source_lsn],
     queryFn: ({ signal }) => api.request('GET /projects/:project/branches/:branch/masks', { ...params, signal }),

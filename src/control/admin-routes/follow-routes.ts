@@ -58,7 +58,8 @@ export function registerFollows(api: FastifyInstance, control: Control): void {
       timeout_seconds: seconds = CUTOVER_TIMEOUT_SECONDS,
       accepted_notes: accepted = [],
     } = body ?? {};
-    // A cutover that its user has interrupted must not happen later, when the source is quiet for another reason.
+    // Cancel the cutover if the client disconnects. Otherwise it could complete later, when the source happens to have
+    // no writes.
     const abandoned = new AbortController();
     reply.raw.once('close', () => abandoned.abort(new StrataError('conflict', 'the cutover was cancelled')));
     const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000 };

@@ -1,6 +1,6 @@
 /**
- * Makes reality match the table `follows`. Each row that has not stopped has a run. For each row that has, the slot is
- * dropped, or *released*, because a slot without a reader fills the source's disk.
+ * Reconciles the running engines with the table `follows`. Each row that is not stopped gets a running engine. For each
+ * stopped row, the replication slot is dropped, or *released*, because a slot without a reader fills the source's disk.
  *
  * Requests only change rows, so a crash or failover at any point loses nothing: the next control plane reconciles.
  */
@@ -15,23 +15,29 @@ import type { FollowRecords } from './follow-records.ts';
 import { FollowRun, type RunParts } from './follow-run.ts';
 import { loadSourceCode } from './source-code.ts';
 
-/** An engine whose host hangs does not confirm that it has stopped. Releasing the slot then ends its connection. */
+/**
+ * How long to wait for an engine to stop. One whose host hangs never confirms, and dropping the slot then ends its
+ * connection.
+ */
 const STOP_TIMEOUT_MS = 10_000;
 const RELEASE_TIMEOUT_MS = 20_000;
 const RELEASE_RETRY_MS_MIN = 2_000;
 const RELEASE_RETRY_MS_MAX = 300_000;
-/** After a cutover, the source is often shut down permanently, so Strata does not try forever. */
+/** How long to keep trying to drop the slot. After a cutover, the source is often shut down permanently. */
 const RELEASE_ABANDONED_MS = 7 * 86_400_000;
 
 export class FollowReconciler {
   readonly #parts: RunParts;
   readonly #records: FollowRecords;
   readonly #runs = new Map<string, FollowRun>();
-  /** The follows whose run a request has stopped, and that must not start again yet. */
+  /** The IDs of the follows whose engine a request has stopped, and that must not start again yet. */
   readonly #paused = new Set<string>();
   readonly #releases = new Map<string, Promise<void>>();
   readonly #failedReleases = new Map<string, { readonly leftover: Leftover; readonly retryAtMs: number }>();
-  /** Keeps the ID and the audit entry of the request that starts a run out of that run. */
+  /**
+   * Starts an engine outside the async context of the current request, so that it does not inherit the request's ID and
+   * audit entry.
+   */
   readonly #outsideRequests = AsyncLocalStorage.snapshot();
   #isClosed = false;
 
@@ -44,7 +50,7 @@ export class FollowReconciler {
     return this.#runs.get(id);
   }
 
-  /** Returns what the last attempt to release the follow had to leave in its source. */
+  /** Returns what the last failed attempt to drop the follow's slot has left in the source. */
   leftoverOf(id: string): Leftover | undefined {
     return this.#failedReleases.get(id)?.leftover;
   }
@@ -70,7 +76,7 @@ export class FollowReconciler {
     }
   }
 
-  /** Releases the project's stopped follows now. Resolves to what had to be left in their sources. */
+  /** Drops the slots of the project's stopped follows now. Resolves to what could not be dropped in their sources. */
   async settle(projectId: string): Promise<Leftover[]> {
     const rows = this.#records
       .all()
@@ -82,7 +88,7 @@ export class FollowReconciler {
     return rows.flatMap(({ id }) => this.leftoverOf(id) ?? []);
   }
 
-  /** Runs `change` while neither the engine nor a release of the follow is running. */
+  /** Runs `change` while the follow's engine is stopped, and no attempt to drop its slot is in progress. */
   async whilePaused<T>(id: string, change: () => Promise<T>): Promise<T> {
     this.#paused.add(id);
     try {
@@ -120,7 +126,10 @@ export class FollowReconciler {
     afterRun.catch((error: unknown) => this.#parts.context.log.error({ err: error }, 'could not release a source'));
   }
 
-  /** A deleted branch can be recovered for days, which is too long for the source to keep WAL. */
+  /**
+   * Stops following if the branch is deleted. A deleted branch stays recoverable for days, which is too long for the
+   * source to retain WAL.
+   */
   #stopIfDeleted(row: FollowRow): FollowRow {
     if (row.stopped_at !== null || this.#records.branchOf(row) !== undefined) return row;
     this.#records.stop(row.id, 'deleted', 'the slot was dropped when the branch or its project was deleted');

@@ -24,7 +24,10 @@ export class FollowRecords {
     this.#context = context;
   }
 
-  /** Returns all copies, oldest first, including those of deleted projects. */
+  /**
+   * Returns all rows of `follows`, oldest first, including those of deleted projects. There is one for each copy of a
+   * source.
+   */
   all(): FollowRow[] {
     return this.#context.metadata.all(db.selectFrom('follows').selectAll().orderBy('created_at'));
   }
@@ -75,8 +78,8 @@ export class FollowRecords {
   }
 
   /**
-   * Stores another address or password. A physical follow that its engine has stopped tries again, because another
-   * server may still have the WAL.
+   * Stores a new address or password of the source. If physical following had stopped because of a lost slot or
+   * diverged WAL, it resumes, because another server may still have the WAL.
    */
   setSource({ id, method, stop_reason: reason }: FollowRow, source: FollowedSource): void {
     const mayResume = method === 'physical' && (reason === 'slot-lost' || reason === 'diverged');

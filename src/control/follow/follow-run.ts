@@ -41,7 +41,7 @@ export class FollowRun {
   progress: FollowProgress | undefined;
   /** Present from a failure until the engine makes progress again. */
   failure: { readonly message: string; readonly sinceMs: number } | undefined;
-  /** The last state that could be read. */
+  /** The state of the replication slot when it was last read successfully. */
   slot: SlotState | undefined;
   /** The notes of the last verification, for the physical engine, whose progress lacks them. */
   cutoverNotes: readonly string[] = [];
@@ -172,7 +172,8 @@ export class FollowRun {
   #noteProgress(progress: FollowProgress): void {
     const before = this.progress;
     this.progress = progress;
-    // An engine that fails at the same change again and again still reports at each start, which is not a recovery.
+    // Reset the retry delay only if the engine has caught up or advanced. An engine that keeps failing at the same
+    // change also reports progress at each start.
     const isCurrent = progress.lagMs === 0 || (progress.appliedLsn ?? 0) > (before?.appliedLsn ?? Infinity);
     if (isCurrent) this.#retries.recovered();
     if (isCurrent || (progress.copy?.doneBytes ?? 0) > (before?.copy?.doneBytes ?? 0)) this.failure = undefined;
@@ -218,7 +219,7 @@ export class FollowRun {
         this.#isSlotCurrent = true;
       } catch {
         this.#isSlotCurrent = false;
-        // The engine reports why the source is unreachable.
+        // Do not report this error, because the engine itself reports why the source is unreachable.
         close();
         client = undefined;
         delayMs = Math.max(delayMs, this.#retries.delayMs);

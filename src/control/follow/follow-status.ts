@@ -28,7 +28,7 @@ export function describeFollow({ context: { metadata, now }, follows }: StatusPa
   } = (row.stopped_at === null && follows.reconciler.runOf(row.id)) || {};
   const state = stateOf(row);
   const copy = state === 'copying' ? progress?.copy : undefined;
-  // While the engine cannot read the source, any commit since then may be missing.
+  // While the engine is failing or stopped, add that time to the lag, because any commit since then may be missing.
   const silentSinceMs = failure?.sinceMs ?? (state === 'stopped' ? row.stopped_at! : undefined);
   const lagMs = silentSinceMs === undefined ? progress?.lagMs : (progress?.lagMs ?? 0) + now() - silentSinceMs;
   return {

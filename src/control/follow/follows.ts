@@ -131,7 +131,8 @@ export class Follows {
         })).catch((error: unknown) => Promise.reject(refuse(toStrataError(error).message))),
         isMoved ? within(OLD_SOURCE_TIMEOUT_MS, withSource(old, identifyServer)).catch(() => undefined) : undefined,
       ]);
-      // A wrong address must not cost a follow that still works its slot.
+      // While following still works, check that the new address can continue it, so that a wrong address does not cause
+      // the slot to be dropped.
       if (before !== undefined && before.instance !== server.instance && row.stopped_at === null) {
         const advice = 'follow it as a new project';
         if (before.system !== server.system) throw refuse(`it is neither the source nor its standby; ${advice}`);
@@ -204,7 +205,10 @@ export class Follows {
     return pastBranches.use(branch.project_id, point, read, () => false);
   }
 
-  /** Ends following without verification. A copy that is incomplete is of no use, so it is cancelled instead. */
+  /**
+   * Ends following without verification, and makes the branch writable. If the first copy is incomplete, it is
+   * cancelled instead.
+   */
   unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
     const { branches, deletedProjects } = this.#parts;
     return this.#exclusively(projectId, 'unfollow', async (row, branch) => {
@@ -249,7 +253,10 @@ export class Follows {
     return endpoints.catalogSync.restoreStopped([branch], endWrites, () => metadata.transaction(change));
   }
 
-  /** Keeps the logical engine's endpoint meanwhile, so that `change` can shut its compute down cleanly. */
+  /**
+   * Runs `change` while the engine is stopped. The logical engine's endpoint is kept meanwhile, so that `change` can
+   * shut its compute down cleanly.
+   */
   #withEngineStopped<T>(row: FollowRow, branch: BranchRow, change: () => Promise<T>): Promise<T> {
     const paused = () => this.reconciler.whilePaused(row.id, change);
     return row.method === 'logical' ? this.#parts.endpoints.lifecycle.temporary.withWriter(branch, paused) : paused();
@@ -307,7 +314,7 @@ function databaseOf({ method, source: { connection } }: NewCopy): string {
   return method === 'logical' ? targetDatabase(connection) : connection['dbname']!;
 }
 
-/** A server that is no longer the source would keep WAL for its slot forever. */
+/** Drops the slot on a server that is no longer the source, because it would otherwise retain WAL forever. */
 async function dropOldSlot(row: FollowRow, old: SourceConnection): Promise<Leftover[]> {
   const { dropSlots } = await loadSourceCode();
   try {

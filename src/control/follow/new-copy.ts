@@ -1,6 +1,6 @@
 /**
  * Gives a followed branch an empty timeline for a new copy of its source. The previous copy becomes a backup branch, as
- * after a restore, so its children and its history stay.
+ * after a restore, so its child branches and its history remain usable.
  */
 import { StrataError } from '../../base/errors.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
@@ -29,7 +29,7 @@ export interface EmptyTimeline {
   readonly onSwapped: (branch: BranchRow) => void;
 }
 
-/** The engine must have stopped. */
+/** Replaces the timeline of a followed branch with an empty one. The engine must have stopped. */
 export async function replaceTimeline(parts: NewCopyParts, follow: FollowRow, empty: EmptyTimeline): Promise<void> {
   const { metadata, storage } = parts.context;
   const branch = metadata.byId('branches', follow.branch_id)!;
@@ -48,8 +48,8 @@ export async function replaceTimeline(parts: NewCopyParts, follow: FollowRow, em
 }
 
 /**
- * Inserts the row that holds the new timeline until the swap. It is marked as deleted, so a restart removes it. The
- * physical engine creates its timeline itself.
+ * Inserts a temporary branch row that owns the new timeline until the followed branch takes it over. The row is marked
+ * as deleted, so a restart removes it. For the physical method, the engine creates the timeline itself.
  */
 async function stage({ context }: NewCopyParts, branch: BranchRow, follow: FollowRow, pgVersion: number) {
   const { metadata, storage, now } = context;

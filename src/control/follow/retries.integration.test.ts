@@ -1,4 +1,4 @@
-/** Runs an engine that always fails, beside a real slot. */
+/** Tests the retries of following, with an engine that always fails and a real replication slot. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { FollowedSource } from '../../../test/harness/follow/followed-source.ts';

@@ -3,12 +3,12 @@ import type { SlotState } from '../../follow/source/source-objects.ts';
 
 const DELAY_MS_MIN = 250;
 const DELAY_MS_MAX = 15_000;
-/** Each attempt at a first copy can read the whole source. */
+/** The longest delay between attempts at a first copy. It is long, because each attempt can read the whole source. */
 const COPY_DELAY_MS_MAX = 300_000;
 /** After an attempt that lasted this long, the next one starts without the delay of earlier failures. */
 const STABLE_MS = 60_000;
 
-/** Following is given up when it has reached all of these without a recovery. */
+/** Following is abandoned when all of these limits are reached without a successful recovery in between. */
 export interface FailureLimits {
   readonly failureCount: number;
   readonly failingMs: number;
@@ -27,7 +27,10 @@ export class Retries {
     this.#limits = limits;
   }
 
-  /** The progress of a first copy is no recovery, because the next attempt may repeat it. */
+  /**
+   * Resets the failure count and the retry delay. Do not call this when a first copy makes progress, because the next
+   * attempt may have to copy the same data again.
+   */
   recovered(): void {
     [this.delayMs, this.#failureCount, this.#sinceMs] = [0, 0, undefined];
   }
@@ -39,7 +42,10 @@ export class Retries {
     this.delayMs = Math.min(Math.max(this.delayMs * 2, DELAY_MS_MIN), isCopying ? COPY_DELAY_MS_MAX : DELAY_MS_MAX);
   }
 
-  /** A source that has a limit of its own gives up the slot by itself. */
+  /**
+   * Returns true if the slot must be dropped to protect the source's disk. That is never needed if the source limits
+   * the slot's WAL, because it then invalidates the slot itself.
+   */
   mustRelease(slot: SlotState, nowMs: number): boolean {
     const { failureCount, failingMs, retainedBytes } = this.#limits;
     const isLasting = this.#failureCount >= failureCount && nowMs - (this.#sinceMs ?? nowMs) >= failingMs;

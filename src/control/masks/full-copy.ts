@@ -1,7 +1,8 @@
 /**
- * Fills a masked branch with a new copy of its source. The copy is built in an internal branch, on a timeline that
- * starts from the template and so shares no page or WAL with the source. The two branches swap timelines only when it
- * is complete. The platform's next start removes internal branches, so an interrupted copy leaves nothing behind.
+ * Fills a masked branch with a new copy of its source. The copy is built in a temporary branch that users cannot see,
+ * on a timeline that starts from the template and so shares no page or WAL with the source. The two branches swap
+ * timelines only when the copy is complete. The platform's next start removes such temporary branches, so an
+ * interrupted copy leaves nothing behind.
  */
 import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
@@ -54,8 +55,8 @@ export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<Mask
 }
 
 /**
- * Gives a masked branch the timeline of the internal branch `hiddenId`. Its previous timeline remains only for its
- * children. Call it in a transaction, while the branch's computes are stopped.
+ * Gives a masked branch the timeline of the temporary branch `hiddenId`. Its previous timeline is kept only for its
+ * child branches. Call this in a transaction, while the masked branch's computes are stopped.
  */
 export function swapTimelines(parts: MaskParts, branch: BranchRow, hiddenId: string, sharedUntilUs: number): void {
   parts.restores.exchangeHidden(branch, hiddenId, undefined, sharedUntilUs);
@@ -91,7 +92,7 @@ async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, co
     const work = () => masker.fill(from, to, copy.job, copy.watcher);
     const outcome = await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, work)));
     await storage.endWrites(timelineId);
-    // The branch's history begins at the end of the copy, so no earlier point can be read.
+    // Start the masked branch's history at the end of the copy, so that no incomplete state can be read.
     metadata.update('branches', staged.id, { ancestor_lsn: await storage.headLsn(timelineId) });
     return outcome;
   } finally {

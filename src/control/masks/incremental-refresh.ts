@@ -18,7 +18,7 @@ import type { MaskParts, SourceState } from './mask-records.ts';
 
 export interface IncrementalRefresh {
   readonly branch: BranchRow;
-  /** The state of the source that the branch has. */
+  /** The point in the source's history from which the masked branch was last copied or refreshed. */
   readonly base: BranchPoint;
   readonly state: SourceState;
   readonly job: MaskJob;

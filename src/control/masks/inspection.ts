@@ -1,4 +1,6 @@
-/** Reads the tables of a source or of a masked branch, through an internal branch, so that no client is disturbed. */
+/**
+ * Reads the tables of a source or of a masked branch. It uses a temporary branch of it, so that no client is disturbed.
+ */
 import { randomUUID } from 'node:crypto';
 import type { InspectedSource, InspectedTable, MaskInspection } from '../../api/masker/masker.ts';
 import { joinName } from '../../api/masks/rules-document.ts';
@@ -14,7 +16,10 @@ const PROBLEMS_LISTED = 20;
 const SHOWN_ROW_COUNT = 3;
 const SHOWN_LENGTH_MAX = 200;
 
-/** No masked value is computed, so the branch's secret is not needed. */
+/**
+ * Describes a branch's tables and checks rules against them. No masked value is computed, so the masking secret is not
+ * needed.
+ */
 export function inspect(
   { context, pastBranches, endpoints }: MaskParts,
   { source, timelineId, lsn }: SourceState,

@@ -69,7 +69,10 @@ export function storedRules(metadata: Metadata, id: string): MaskRules | undefin
   return rules === null ? undefined : (JSON.parse(rules) as MaskRules);
 }
 
-/** The tables to which the stored rules apply. Their OIDs have a meaning only in the source's `lineage`. */
+/**
+ * The tables for which the stored masking rules were accepted. Their OIDs are comparable only while the source has the
+ * same `lineage`, which a major upgrade changes, for example.
+ */
 export interface Review {
   readonly lineage: string;
   readonly tables: readonly ReviewedTable[];

@@ -45,7 +45,7 @@ import {
 } from './mask-records.ts';
 
 const CLUSTER_VERSION = 8;
-/** Each refresh needs up to three computes. */
+/** The most scheduled refreshes that run at once. Each needs up to three computes. */
 const SCHEDULED_AT_ONCE_MAX = 2;
 const INTERRUPTED = 'the platform stopped during the refresh, so nothing of it was applied';
 const UNKNOWN_COLUMNS =
@@ -146,7 +146,10 @@ export class MaskedBranches {
     });
   }
 
-  /** Ends the operations that a crash interrupted. `look` then rolls back what they committed, and repeats them. */
+  /**
+   * Ends the refresh operations that a crash interrupted. The periodic `look()` then rolls back what they committed,
+   * and repeats them.
+   */
   endInterrupted(): void {
     const { metadata, operations, now } = this.#parts.context;
     const interrupted = db.selectFrom('masked_branches').selectAll().where('operation_id', 'is not', null);
@@ -172,7 +175,8 @@ export class MaskedBranches {
         operations.inBackground(`rollback of a refresh of branch ${branch.id}`, settled);
         continue;
       }
-      // Only `anonymize` applies the rules of Neon's API, so an interrupted one is not repeated.
+      // Do not repeat an interrupted refresh of a branch that has rules of Neon's API, because only the `anonymize`
+      // request applies those.
       const isRepeated = mask.error === INTERRUPTED && metadata.byId('masking_rules', branch.id)!.neon_rules === null;
       const dueMs = isRepeated ? 0 : (mask.ended_at ?? Infinity) + (mask.refresh_seconds ?? Infinity) * 1000;
       if (dueMs > now() || this.#scheduledCount >= SCHEDULED_AT_ONCE_MAX) continue;
@@ -217,7 +221,7 @@ export class MaskedBranches {
       });
       return { run, operationId };
     } catch (error) {
-      // If the rollback fails too, `look` repeats it.
+      // If the rollback fails too, the periodic `look()` retries it.
       if (!this.#isClosed) await rollBack(this.#parts, masked.branch).catch(() => {});
       throw toStrataError(error);
     } finally {

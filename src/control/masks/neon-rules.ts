@@ -93,7 +93,8 @@ export function completeRules(rules: readonly NeonRule[], tables: readonly Inspe
   const tableRules = ({ database, schema, name, columns: own }: InspectedTable): TableRules => ({
     schema,
     name,
-    // A foreign key to a masked column gets no rule, so that it is never kept after its constraint is dropped.
+    // A foreign key column that references a masked column gets no rule. With `keep`, it would be copied unmasked once
+    // its constraint is dropped.
     columns: own.flatMap((column) => {
       const key = joinName([database, schema, name, column.name]);
       const rule = given.get(key) ?? (column.isGenerated || isMasked(database, key) ? undefined : KEEP);

@@ -9,7 +9,10 @@ import type { MergedPair } from '../branches/merge-records.ts';
 import { hasMaskedTimeline, rejectManaged } from '../metadata/managed-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
-/** `label` stands for the target in the message, for callers that may not see its name. */
+/**
+ * Throws if a merge's target is a followed branch. `label` replaces the target's name in the message, for callers that
+ * may not see that name.
+ */
 export function rejectFollowedTarget(target: BranchRow, source: BranchRow, label = `branch ${target.name}`): void {
   if (target.follow_method === null) return;
   throw new StrataError(

@@ -14,17 +14,17 @@ const ofProject = prepared((id: Parameter<string>) =>
   follows.where('project_id', '=', id).orderBy('created_at', 'desc').limit(lit(1)),
 );
 
-/** Returns the branch's current copy of its source, or undefined if the branch follows none. */
+/** Returns the branch's current row of `follows`, or undefined if the branch follows no source. */
 export function followOf(metadata: Metadata, branchId: string): FollowRow | undefined {
   return metadata.get(ofBranch(branchId));
 }
 
-/** Returns the copy with which the timeline began, even if following has ended. */
+/** Returns the row of `follows` whose first copy filled the timeline, even if following has ended. */
 export function followOfTimeline(metadata: Metadata, timelineId: string): FollowRow | undefined {
   return metadata.get(ofTimeline(timelineId));
 }
 
-/** Returns the project's latest copy of a source, even if following has ended. */
+/** Returns the project's latest row of `follows`, even if following has ended. */
 export function lastFollowOf(metadata: Metadata, projectId: string): FollowRow | undefined {
   return metadata.get(ofProject(projectId));
 }

@@ -1,8 +1,9 @@
 /**
- * The sessions of a masked copy. Both are superuser sessions that act as a user's role whenever user code can run.
+ * The sessions that a masked copy opens on its source and its target. Both are superuser sessions that switch to a
+ * user's role whenever user code can run.
  *
- * Invariant: a message of the source's Postgres leaves its session only if no row has been read for it. Such messages
- * quote values. The target sees only masked values, so its messages are safe.
+ * Invariant: an error message of the source's Postgres is passed on only if it does not come from reading rows, because
+ * such messages quote values. The target sees only masked values, so its messages are safe.
  */
 import { type Client, DatabaseError } from 'pg';
 import { StrataError } from '../../base/errors.ts';
@@ -23,7 +24,7 @@ export const USERS_PATH = 'SET search_path = pg_catalog, public, pg_temp';
 /** The SQLSTATE classes that say nothing about the rules or the data: connections, resources, locks and the like. */
 const IS_OPERATIONAL = /^(?:08|40|53|55P03|57|58|XX)/;
 
-/** Signals that a refresh cannot apply a change, and that a new copy can. */
+/** Thrown if an incremental refresh cannot apply a change, so that a full copy is needed. */
 export class NeedsCopy extends Error {}
 
 /** The sessions of one fill, refresh or inspection. */
@@ -40,7 +41,10 @@ export class Sessions implements AsyncDisposable {
     signal?.addEventListener('abort', this.#onAbort);
   }
 
-  /** Opens a read-only transaction with a user's privileges. Its errors are not logged. */
+  /**
+   * Opens a session on the source, in a read-only transaction with a user's privileges. Postgres does not log its
+   * errors.
+   */
   async source(open: Open, database: string): Promise<Client> {
     const client = await this.#open(open, database);
     await client.query('SET log_min_messages = panic; SET log_min_error_statement = panic');
@@ -49,7 +53,7 @@ export class Sessions implements AsyncDisposable {
     return client;
   }
 
-  /** Opens a transaction in which ordinary triggers do not fire. */
+  /** Opens a session on the masked branch, in a transaction in which ordinary triggers do not fire. */
   async target(open: Open, database: string, isHidden: boolean): Promise<Target> {
     const client = await this.#open(open, database);
     await client.query('SET session_replication_role = replica; SET check_function_bodies = off');
@@ -58,7 +62,7 @@ export class Sessions implements AsyncDisposable {
     return new Target(client, await this.rights.makeRole(client), isHidden);
   }
 
-  /** Makes the signal have no further effect. */
+  /** Throws if the work was cancelled. From then on, the abort signal no longer closes the sessions. */
   ignoreAbort(): void {
     this.signal?.throwIfAborted();
     this.signal?.removeEventListener('abort', this.#onAbort);
@@ -106,7 +110,10 @@ export class Target {
     this.#isHidden = isHidden;
   }
 
-  /** Switches privileges, and returns the session. A rollback to an earlier savepoint must not undo the switch. */
+  /**
+   * Switches the session's privileges, and returns it. The caller must not undo the switch by rolling back to an
+   * earlier savepoint.
+   */
   async as(mode: Mode): Promise<Client> {
     const { client } = this;
     if (this.#mode === mode) return client;
@@ -118,7 +125,10 @@ export class Target {
     return client;
   }
 
-  /** Commits if the branch is still hidden. One transaction cannot hold the locks of a large schema. */
+  /**
+   * During a full copy, which no client can see yet, commits and begins a new transaction. One transaction cannot hold
+   * the locks of a large schema.
+   */
   async releaseLocks(): Promise<void> {
     if (!this.#isHidden) return;
     await this.as('schema');

@@ -151,7 +151,8 @@ function columnOf(row: ColumnRow, types: ReadonlyMap<number, TypeRow>, facts: re
   const baseType = base?.name ?? 'record';
   const hasLength = (baseType === 'varchar' || baseType === 'bpchar') && modifier >= 0;
   const own = (kind: Fact['kind']): Fact[] => facts.filter((fact) => fact.kind === kind && fact.column === name);
-  // A column shares the roles of the generated columns that are computed from it.
+  // Find the generated columns that are computed from this column. If one of them is unique, this column counts as
+  // unique too.
   const users = facts.filter(({ kind, detail }) => kind === 'input' && detail === name).map(({ column }) => column);
   return {
     ...{ name, quotedName, number, type, baseType, isArray, isNotNull, isGenerated },

@@ -37,7 +37,10 @@ export async function readPlan(source: Client, rules: DatabaseRules): Promise<Da
   return { rules, tables, problems };
 }
 
-/** Throws if there is a problem. A rule for a missing column does no harm, so it is listed only as a clue. */
+/**
+ * Throws if the masking rules have problems. A rule for a missing column is harmless, so it is only listed as a hint
+ * beside other problems.
+ */
 export function rejectProblems(all: readonly MaskProblem[]): void {
   const problems = all.filter(({ kind }) => kind !== 'unknown');
   if (problems.length === 0) return;
@@ -47,7 +50,10 @@ export function rejectProblems(all: readonly MaskProblem[]): void {
   throw new StrataError('conflict', lines.join('\n'));
 }
 
-/** Describes a change of rules after which the branch's history would hold values that the new rules hide. */
+/**
+ * Describes a rule change that needs a full copy, because the masked branch's history would otherwise keep values that
+ * the new rules hide.
+ */
 export function changedRule(before: DatabasePlan, after: DatabasePlan): string | undefined {
   const options = ({ rules }: DatabasePlan): string[] => [
     rules.largeObjects ?? 'omit',
@@ -61,7 +67,8 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
   const earlier = new Map(before.tables.map((plan) => [plan.table.oid, plan]));
   const byName = new Map(before.tables.map((plan) => [keyOf(plan.table), plan]));
   for (const { table, columns, isEmpty } of after.tables) {
-    // The history also has the values of a dropped table or column whose name is in use again.
+    // Match by name as well as by OID, because the branch's history also has the values of a dropped table or column
+    // whose name is in use again.
     const [same, namesake] = [earlier.get(table.oid), byName.get(keyOf(table))];
     if ([same, namesake].some((was) => was !== undefined && was.isEmpty !== isEmpty)) {
       return `table ${nameOf(table)} is ${isEmpty ? 'now' : 'no longer'} left empty`;
@@ -84,7 +91,8 @@ async function sqlProblem(source: Client, table: Table, { rule, column, select }
     return error && `has a constant that is not a valid ${column.type} (SQLSTATE ${error.code}): choose another one`;
   }
   if (rule.kind !== 'sql') return undefined;
-  // Postgres inlines a WITH query unless it is volatile. It plans a subquery on a table, or a set, as a further node.
+  // Use the query plan to check that the expression depends only on its row. A volatile expression keeps Postgres from
+  // inlining the WITH query, and a subquery on a table or a set-returning function adds a plan node.
   const row = `(SELECT (NULL::${quoteName(table.schema, table.name)}).* OFFSET 0) AS ${quoteName(table.name)}`;
   const text = `EXPLAIN (FORMAT JSON) WITH masked AS (SELECT ${select} FROM ${row}) TABLE masked`;
   let plan = '';
@@ -92,7 +100,8 @@ async function sqlProblem(source: Client, table: Table, { rule, column, select }
     plan = JSON.stringify((await source.query({ text, queryMode: 'extended' } as QueryConfig)).rows);
   });
   if (error !== undefined) {
-    // Other errors may come from a function that the planner has called.
+    // Show only the parser's messages. Other errors may come from a function that the planner has called, and could
+    // quote data.
     const isOfParser = error.where === undefined && /^(?:42|0A|22)/.test(error.code ?? '');
     return `has an invalid SQL expression: ${isOfParser ? error.message : `SQLSTATE ${error.code}`}`;
   }

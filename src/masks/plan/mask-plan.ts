@@ -1,4 +1,7 @@
-/** Matches rules to the columns of a database. A column gets a plan only through a rule, so none passes by default. */
+/**
+ * Matches masking rules to the columns of a database. A column is copied only if a rule covers it, so no column is
+ * copied unmasked by default.
+ */
 import { isDeepStrictEqual } from 'node:util';
 import type { DatabaseRules, MaskProblem, MaskRule, TableRules } from '../../api/masks/rules.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
@@ -7,7 +10,7 @@ import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
 
 export interface ColumnPlan {
   readonly column: Column;
-  /** The rule in effect. A foreign key may have taken it from the column that it references. */
+  /** The rule in effect. A foreign key column may have inherited it from the column that it references. */
   readonly rule: MaskRule;
   readonly line: number | undefined;
   readonly shape: ValueShape;
@@ -50,7 +53,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules): Da
     [...placed.values()].flatMap((columns) => [...columns.values()]).filter(({ isEmpty }) => !isEmpty),
     targetsOf,
   );
-  // All columns that share a mask must agree on its length.
+  // Columns that share a mask through foreign keys must use the same maximum length, so that their masked values match.
   const lengths = new Map<Placed, number>();
   for (const [{ column }, origin] of origins) {
     lengths.set(origin, Math.min(lengths.get(origin) ?? Infinity, column.lengthMax ?? Infinity));
@@ -86,7 +89,8 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules): Da
   const plans = tables.map((table): TablePlan => {
     const isEmpty = tableRules.get(keyOf(table))?.isEmpty === true;
     const columns = isEmpty ? [] : [...placed.get(table.oid)!.values()].flatMap(planColumn);
-    // The hash of an enum value depends on its OID, which differs in the copy.
+    // Hash partitioning on an enum column also moves rows, because an enum value's hash depends on its OID, which
+    // differs in the copy.
     const isRerouted = columns.some(
       ({ column, rule }) => column.isPartitionKey && (isMask(rule) || (table.isHashed && column.isEnum)),
     );

@@ -23,7 +23,10 @@ export function reviewedTables({ rules, tables }: DatabasePlan, databaseOid: num
   });
 }
 
-/** Finds the columns that would take a rule which was written for another, or that were hidden and would be kept. */
+/**
+ * Finds the columns that would get a rule written for another column of the same name, and those that were masked and
+ * would now be copied unmasked.
+ */
 export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: number): MaskProblem[] {
   if (job.acceptsReplaced === true) return [];
   const database = plan.rules.name;
@@ -33,7 +36,8 @@ export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: n
   return plan.tables.flatMap(({ table, columns }) => {
     const was = owners.get(table.oid)?.oid === table.oid ? owners.get(table.oid) : undefined;
     const hasSameName = was?.database === database && keyOf(was) === keyOf(table);
-    // A table that was attached or detached brings its rows under the rules of another table.
+    // Attaching or detaching a partition puts its rows under another table's masking rules, so find the table that they
+    // belonged to before.
     const formerOwner = table.tree
       .map(({ oid }) => owners.get(oid))
       .find((owner) => owner !== was && owner?.columns.some(({ isHidden }) => isHidden));

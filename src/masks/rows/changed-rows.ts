@@ -22,13 +22,13 @@ export interface ChangedPart {
 const BLOCKS_AT_ONCE = 500;
 
 /**
- * Yields the rows that `here` may have and `there` lacks, for two states of the source. Any unchanged row that it
- * yields is also yielded with the sessions exchanged.
+ * Given sessions on two states of the source, yields the rows that may exist in `here` but not in `there`. If it yields
+ * an unchanged row, a call with the two sessions swapped yields that row too.
  */
 export async function* changedRows(here: Client, there: Client, part: ChangedPart): AsyncGenerator<RowSet> {
   const { relation, file } = part;
   const { whole, listed, listedBlocks } = placesToScan(part.rows);
-  // A refresh reads the same blocks in both states.
+  // Prefetch in both sessions, because a refresh reads the same blocks in the old and the new state of the source.
   await Promise.all([here, there].map((client) => prefetch(client, [{ file, ranges: listedBlocks }])));
   if (listed !== undefined) yield { relation, conditions: [listed] };
   for (const ranges of splitRanges(whole, BLOCKS_AT_ONCE)) {

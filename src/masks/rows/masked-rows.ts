@@ -16,7 +16,7 @@ import { isComputed, type ValueMask, valueMask } from '../values/value-mask.ts';
 /** Some rows of a table or partition. */
 export interface RowSet {
   readonly relation: Relation;
-  /** SQL conditions of which no row meets two. If absent, the set has all rows. */
+  /** Disjoint SQL conditions that select the rows. If absent, the set has all rows. */
   readonly conditions?: readonly string[];
   readonly limit?: number;
 }
@@ -49,7 +49,8 @@ export async function* maskedRows(
   const select = `SELECT ${cells} FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
   const query = conditions?.map((condition) => `${select} WHERE ${condition}`).join(' UNION ALL ') ?? select;
   try {
-    // The planner would scan the whole table for some ten thousand listed rows.
+    // Disable sequential scans for a list of rows. Given tens of thousands of them, the planner would scan the whole
+    // table.
     await source.query(`${USERS_PATH}; SET enable_seqscan = ${conditions === undefined}`);
     for await (const batch of copyOut(source, limit === undefined ? query : `${query} LIMIT ${limit}`)) {
       yield masks.length === 0 ? batch : maskBatch(batch, masks, masks.length === columns.length);
@@ -94,7 +95,10 @@ function maskBatch(batch: Buffer, masks: readonly (ValueMask | undefined)[], isL
   return Buffer.from(masked + text.slice(copiedTo), 'latin1');
 }
 
-/** Only the masks of arrays and documents can put a special character into a value that had none. */
+/**
+ * Wraps a mask so that it reads and writes fields in COPY's text format. A field without escapes needs none after
+ * masking, unless it is an array or a JSON document (`isNested`).
+ */
 function fieldMask(mask: ValueMask, column: string, isNested: boolean): ValueMask {
   return (field) => {
     if (field === NULL) return field;
@@ -103,7 +107,7 @@ function fieldMask(mask: ValueMask, column: string, isNested: boolean): ValueMas
     try {
       masked = mask(isEncoded ? unescaped(Buffer.from(field, 'latin1').toString()) : field);
     } catch {
-      // The error itself may quote the value.
+      // Discard the original error, because it may quote the unmasked value.
       throw new StrataError('conflict', `could not mask a value of column ${column}: choose another rule`);
     }
     if (!(isEncoded || isNested) || !NEEDS_ENCODING.test(masked)) return masked;

@@ -50,8 +50,8 @@ export async function rowWork(
     const isSame = (part: Part): boolean => {
       const was = earlier.get(keyOf(part));
       if (was === undefined || newTables.has(keyOf(part))) return false;
-      // A column that was dropped and added again under its name leaves the dump unchanged. An expression gives each
-      // old row its own value.
+      // A new column needs the table to be copied again if it reuses a dropped column's name, because the schema dump
+      // then shows no change, or if its rule is an SQL expression, which gives each existing row its own value.
       const isAdded = ({ column, rule }: ColumnPlan): boolean =>
         rule.kind !== 'sql' && !was.plan.table.columns.some(({ name }) => name === column.name);
       if (was.part.oid !== part.oid || was.part.file !== part.file || !newColumns.every(isAdded)) return false;
@@ -80,7 +80,8 @@ export async function rowWork(
 function masksAlike(was: TablePlan, is: TablePlan, hasNewCode: boolean): boolean {
   const signature = ({ table, isEmpty, isRerouted, columns }: TablePlan): unknown => [
     ...[table.oid, isEmpty, isRerouted && table.parts.map(({ oid }) => oid)],
-    // Most kept columns could change their shape, by a new index for example, without any effect.
+    // Ignore the `shape` of an unmasked column. It can change, for example through a new index, without affecting the
+    // values.
     columns.map(({ column, rule, shape, select }) => [
       column.number,
       column.name,

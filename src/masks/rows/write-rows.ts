@@ -11,7 +11,7 @@ import { changedRows } from './changed-rows.ts';
 import { cellsOf, lineCountOf, maskedRows, type RowSet } from './masked-rows.ts';
 import type { RowWork } from './row-work.ts';
 
-/** The sessions in the source. The first copy has no base. */
+/** The sessions on the source. `base` shows the state that was last copied, and is undefined during a full copy. */
 export interface Sources {
   readonly base: Client | undefined;
   readonly source: Client;
@@ -124,8 +124,8 @@ export function insertRows(
 }
 
 /**
- * Returns true if the rows that a refresh leaves in place have the right values in the new columns. Postgres stores
- * that value once per column and table.
+ * Returns true if the rows that a refresh does not rewrite have the correctly masked values in the added columns.
+ * Postgres stores that value once per column and table, in `attmissingval`.
  */
 export async function hasNewValues(target: Target, source: Client, work: RowWork, secret: string): Promise<boolean> {
   const text = `SELECT array_to_string(attmissingval, '') AS value FROM pg_attribute

@@ -13,7 +13,10 @@ const CATALOGS = `SELECT oid::regclass::text AS name, substr(pg_relation_filepat
   FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared
     AND relname NOT IN ('pg_statistic', 'pg_statistic_ext_data', 'pg_largeobject', 'pg_largeobject_metadata')`;
 
-/** Compares the row versions in the catalogs that were written. VACUUM and temporary tables leave them equal. */
+/**
+ * Returns true if the schema may differ between two states of the source. It compares the row versions in the system
+ * catalogs that were written, so VACUUM and temporary tables do not count.
+ */
 export async function mayHaveChangedSchema(base: Client, source: Client, changed: ChangedPages): Promise<boolean> {
   const { rows } = await source.query<{ name: string; file: string }>(CATALOGS);
   const versions = rows
@@ -27,7 +30,8 @@ export async function mayHaveChangedSchema(base: Client, source: Client, changed
 
 export async function removeEntries(target: Target, { removals }: SchemaChange): Promise<void> {
   for (const { entry, sql } of removals) {
-    // Dropping runs no user code, and users may not own the object.
+    // Drop as the superuser. That is safe because DROP runs no user code, and needed because the user may not own the
+    // object.
     await (await target.as('platform')).query(sql).catch((error: unknown) => rejected(error, 'drop', entry));
   }
 }

@@ -43,7 +43,8 @@ const CREDENTIALS = [
   String.raw`${CONNECTION}[^\s,]{1,200} +${PASSWORD}`,
   String.raw`${PASSWORD}(?:'')? +${CONNECTION}`,
   String.raw`${NAMED}(?::=|=>|:|\bDEFAULT|\bTO)${QUOTE}(?=[^\s'"]{6})${STRING}`,
-  // A comparison or a list usually has ordinary words, which have no digit.
+  // After `=` or a comma, require a digit in the string, because comparisons and lists usually have ordinary words
+  // there.
   String.raw`${NAMED}[=,]${QUOTE}(?=[^\s'"]{12})(?=[^\s'"]{0,200}\d)${STRING}`,
   String.raw`\b(?:pgp_sym_(?:en|de)crypt(?:_bytea)?|(?:en|de)crypt(?:_iv)?|hmac|sign|verify)` +
     String.raw`\(${ARGUMENT},\s*'([^'\\]+)'`,
@@ -65,7 +66,7 @@ export function withoutCredentials(entries: readonly Entry[], { rules, tables }:
       entry.kind === 'TRIGGER'
         ? withoutArguments(entry.definition, known)
         : withoutSecrets(entry.definition, (value) => PLAIN_WORD.test(value));
-    // Rows must still fit the labels of an enum and the bounds of a partition.
+    // Do not overwrite enum labels and partition bounds, because the copied rows must still match them.
     const definition = /^(?:TYPE|TABLE ATTACH)$/.test(entry.kind) ? data : overwritten(data);
     return definition === entry.definition ? entry : { ...entry, definition, isRedacted: true };
   });

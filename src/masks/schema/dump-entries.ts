@@ -31,7 +31,10 @@ export interface Entry {
 /** The kind of an entry that adds columns or checks to an existing table. */
 export const ALTERATION = 'TABLE ALTERATION';
 
-/** Subscriptions and user mappings lead to other servers. Security labels need their provider. */
+/**
+ * The options for pg_dump. Subscriptions and user mappings are omitted because they lead to other servers, and security
+ * labels because they need their provider.
+ */
 const OPTIONS = [
   ...['--format=custom', '--compress=0', '--schema-only', '--encoding=UTF8'],
   ...['--no-subscriptions', '--no-security-labels'],

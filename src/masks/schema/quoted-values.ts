@@ -10,7 +10,10 @@ import { keyOf, nameOf } from '../plan/catalog.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan/mask-plan.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
 
-/** Shorter texts and numbers equal some value by chance, and identify no person. */
+/**
+ * The minimum length of a text and of a number to search for. Shorter ones match some value by chance, and identify no
+ * person.
+ */
 const [TEXT_LENGTH_MIN, DIGITS_MIN] = [6, 9];
 const TEXT_LENGTH_MAX = 1000;
 const CONSTANT = /^(?:'([^']*(?:''[^']*)*)'::[^'()|]+(?:\([\d,]+\)[^'()|]*)?|(\d+))$/;
@@ -61,7 +64,8 @@ export async function rejectQuotedValues(
   if (texts.length === 0) return;
   const found = new Map<string, string>();
   for (const { table, columns } of plan.tables) {
-    // A shifted date is not recognizable, and the bounds of partitions would always match.
+    // Skip columns with the `shift` rule. A date identifies no person, and partition bounds would always match some
+    // value.
     const searched = columns.filter(
       ({ rule, column }) => isMask(rule) && rule.kind !== 'shift' && !UNSEARCHED_TYPES.includes(column.baseType),
     );

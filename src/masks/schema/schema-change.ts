@@ -45,7 +45,8 @@ export async function schemaChange(
   };
   const edits = tableEdits(before, after, oldValue);
   for (const entry of before) if (!wanted.has(identityOf(entry)) && !edits.has(entry)) await remove(entry);
-  // An entry that no statement undoes disappears with an object that it belongs to. The loop visits added entries too.
+  // If a dump entry has no statement that removes it, remove the object that it belongs to instead. The loop also
+  // visits the entries that this adds.
   for (const [entry, statements] of undo) {
     const needed = entry.dependencies.map((id) => byId.get(id)!);
     if (statements !== undefined || needed.some((each) => undo.has(each))) continue;
@@ -120,7 +121,7 @@ async function undoOf({ kind, definition, dropStatement }: Entry): Promise<strin
     const statements = await statementsOf(dropStatement);
     return statements.length === 0 ? undefined : statements;
   }
-  // A dump has the difference from the default privileges, so the opposite statements restore those.
+  // pg_dump writes privileges as the difference from the defaults, so the opposite statements restore the defaults.
   const statements: string[] = [];
   for (const statement of await statementsOf(definition)) {
     const [, start = '', verb, what, role] = GRANT.exec(statement) ?? [];

@@ -10,7 +10,10 @@ import type { Entry } from './dump-entries.ts';
 
 export interface TableEdit {
   readonly after: Entry;
-  /** Both are empty for a partition, which its root's statements change. */
+  /**
+   * The ALTER TABLE statements. Both lists are empty for a partition, because the statements for its root table change
+   * it too.
+   */
   readonly removals: readonly string[];
   readonly additions: readonly string[];
 }
@@ -65,7 +68,8 @@ export function tableEdits(
       ? undefined
       : clausesBetween(table.definition, next.definition, (name) => oldValue(table, name));
   };
-  // ALTER TABLE would also change a partition that should stay as it is.
+  // Do not alter a partitioned table in place if one of its partitions is unchanged, because ALTER TABLE would change
+  // that partition too.
   for (const table of before.filter(isTable)) {
     const parent = parents.get(keyOf(table));
     if (parent !== undefined && clausesOf(table) === NO_CLAUSES) excluded.add(parent);

@@ -38,7 +38,7 @@ export const PERSONAL_DATE = having('birth birthday birthdate dob born death die
 export const SENSITIVE = ending(`gender sex race ethnicity religion nationality citizenship disability diagnosis
   orientation pronoun age birth_year year_of_birth marital_status blood_type`);
 
-/** A value from a short list that the application defines. */
+/** Matches the names of columns that usually hold a value from a short list that the application defines. */
 export const CODE = ending(`status state type kind role level category priority visibility locale language lang
   currency currency_code country country_code timezone time_zone tz format mode method action scope provider color
   colour unit version class klass model app_label codename extension mimetype encoding strategy policy plan tier`);

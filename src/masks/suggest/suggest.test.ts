@@ -4,7 +4,7 @@ import type { InspectedColumn } from '../../api/masker/masker.ts';
 import { PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
 import { suggestTable } from './suggest.ts';
 
-/** Returns the suggested rule's kind, followed by `?` if it has a doubt. */
+/** Returns the suggested rule's kind, followed by `?` if the suggestion is flagged as uncertain. */
 function suggested(place: string, baseType: string, more: Partial<InspectedColumn> = {}): string {
   const [table, name] = place.split('.') as [string, string];
   const column: InspectedColumn = {

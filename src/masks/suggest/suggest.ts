@@ -67,7 +67,7 @@ export function withKeyMasks(
 function suggestColumn(table: InspectedTable, column: InspectedColumn): SuggestedColumn {
   const { rules, doubt, note } = guess(table, column);
   const rule = rules.find(({ kind }) => kind === 'keep' || column.usableKinds.includes(kind));
-  // If no mask fits, the draft has `null`. Where that does not fit either, the copy stops until someone has decided.
+  // If no mask fits, suggest the rule `null`. If that does not fit either, copying fails until the user chooses a rule.
   const shown = rule === undefined ? 'no mask fits its type and constraints; choose a constant, SQL or keep' : doubt;
   return {
     ...{ name: column.name, type: column.type, rule: writeRule(rule ?? NULL) },

@@ -10,7 +10,10 @@ const DATE = /^(\d{4,7})-(\d\d)-(\d\d)(.*?)( BC)?$/s;
 /** Matches a date that no shift moves before the year 1. */
 const COMMON_DATE = /^[1-9]\d{3}-\d\d-\d\d/;
 const DATE_LENGTH = 'YYYY-MM-DD'.length;
-/** The largest magnitudes of smallint, integer and bigint. A mask never crosses one, whatever the column's type. */
+/**
+ * The largest values of smallint, integer and bigint. A masked number stays on the same side of each limit as the
+ * original, whatever the column's type.
+ */
 const LIMITS = ['32767', '2147483647', '9223372036854775807'];
 const NEGATIVE_LIMITS = ['32768', '2147483648', '9223372036854775808'];
 /** The number of random letters among which a collision is improbable. */
@@ -75,7 +78,7 @@ export function maskNumber(key: Key, text: string): string {
     do masked = maskDigits(key, masked, 0);
     while (masked <= limit !== whole <= limit);
   }
-  // Trailing zeros stay, because 1.5 and 1.50 are equal.
+  // Do not mask trailing zeros, so that equal numbers such as 1.5 and 1.50 get equal masks.
   let end = fraction.length;
   while (fraction[end - 1] === '0') end--;
   const decimals = end === 0 ? fraction : maskDigits(key, fraction.slice(0, end), end - 1) + fraction.slice(end);
@@ -91,7 +94,7 @@ export function maskFloat(key: Key, text: string, round: (value: number) => numb
   return masked;
 }
 
-/** The digit at `nonZeroAt` is not zero, before and after. */
+/** Masks a string of digits. The digit at index `nonZeroAt` must not be zero, and is not zero in the result. */
 function maskDigits(key: Key, digits: string, nonZeroAt: number): string {
   const { length } = digits;
   const { symbols, radixes } = roomFor(length);
@@ -170,7 +173,7 @@ export function dateShift(key: Key, days: number, keepsOrder: boolean): (text: s
     const monthAndDay = `${padded(date.getUTCMonth() + 1, 2)}-${padded(date.getUTCDate(), 2)}`;
     return `${padded(newYear > 0 ? newYear : 1 - newYear, 4)}-${monthAndDay}${match[4]}${newYear > 0 ? '' : ' BC'}`;
   };
-  // Most columns have few distinct days.
+  // Cache the shifted dates, because most columns have few distinct days.
   const shifted = new Map<string, string>();
   return (text) => {
     if (!COMMON_DATE.test(text) || text.endsWith('C')) return shiftText(text);

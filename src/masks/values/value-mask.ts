@@ -17,7 +17,7 @@ import { lengthNeeded, plausibleMask } from './plausible.ts';
 
 export type ValueMask = (value: string) => string;
 
-/** The rules that a function computes. The others become part of the query that reads the source. */
+/** The masking rules that Strata computes in JavaScript. The others become part of the query that reads the source. */
 export type ComputedRule = Exclude<MaskRule, { readonly kind: 'keep' | 'null' | 'constant' | 'sql' }>;
 
 /** Everything apart from the rule and the secret that determines a column's mask. */
@@ -130,7 +130,7 @@ function jsonMask(paths: readonly JsonPathRule[], others: 'remove' | 'keep', sec
     const own = matching.find(({ path }) => path.length === 0)?.mask;
     const deeper = matching.filter(({ path }) => path.length > 0);
     if (deeper.length === 0) return (own ?? inherited)?.(node);
-    // A string may stand where a path expects an object, for example as encoded JSON. It must not pass.
+    // A string can occur where a path expects an object, for example as encoded JSON. It must not be copied unmasked.
     if (!isContainer(node)) return own ? own(node) : deeper.some(({ isNamed }) => isNamed) ? null : inherited?.(node);
     return mapChildren(node, (child, name) => {
       const next = deeper.flatMap((each) => {

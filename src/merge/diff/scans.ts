@@ -46,10 +46,12 @@ async function scan(cells: string, { part, changed, filter }: ReadPart): Promise
   };
 }
 
-/** The changed rows of a table, so that no row is covered twice. */
+/** The places to scan for a table's changed rows: ranges of whole blocks, and single rows outside those ranges. */
 interface Places {
   readonly whole: readonly Range[];
-  /** A SQL condition for the other rows, if there are any, and their blocks. */
+  /**
+   * A SQL condition for the changed rows outside the `whole` ranges, if there are any, and the blocks of those rows.
+   */
   readonly listed: string | undefined;
   readonly listedBlocks: readonly Range[];
   /** SQL conditions for all the rows. */

@@ -52,13 +52,16 @@ interface FileSink {
   abort(): Promise<void>;
 }
 
-/** Calls of this class must not overlap. */
+/** Imports one base backup. Calls of its methods must not overlap. */
 export class OnlineBackup {
   readonly #directory: string;
   readonly #timelineId: string;
   readonly #lsn: Lsn;
   readonly #parser = new Parser({ strict: true, onReadEntry: (entry) => this.#parsed(entry) });
-  /** The work for the bytes that the parser has consumed. It parses synchronously. */
+  /**
+   * The queued file operations for the bytes that the tar parser has consumed. They are queued because the parser is
+   * synchronous.
+   */
   readonly #steps: (() => Promise<void>)[] = [];
   /** The layers of each large file, by path. */
   readonly #layers = new Map<string, readonly LayerDescription[]>();
@@ -133,7 +136,10 @@ export class OnlineBackup {
     entry.on('data', (bytes: Buffer) => this.#steps.push(() => this.#file!.write(bytes)));
   }
 
-  /** A database that is being created or dropped can lack its filenode map. An empty map stands for that. */
+  /**
+   * Creates a database's directory with an empty pg_filenode.map, because the backup can lack that file for a database
+   * that was being created or dropped.
+   */
   async #createDatabase(path: string): Promise<void> {
     await mkdir(join(this.#directory, path), { recursive: true, mode: 0o700 });
     await writeFile(join(this.#directory, path, 'pg_filenode.map'), '', { mode: 0o600 });
@@ -143,7 +149,7 @@ export class OnlineBackup {
     const fullPath = join(this.#directory, path);
     const relation = parseRelationPath(path);
     if (relation === undefined) return plainFile(await open(fullPath, 'w', 0o600), sizeBytes);
-    // A relation that grows meanwhile can end inside a page, and can have a partial segment before a later one.
+    // A relation that grows during the backup can end inside a page, and can have a partial segment before a later one.
     const wholeBytes = sizeBytes - (sizeBytes % BLOCK_SIZE);
     for (let segment = 0; wholeBytes > 0 && segment < relation.segment; segment++) {
       this.#fullSegments.add(path.replace(/\.\d+$/, segment === 0 ? '' : `.${segment}`));

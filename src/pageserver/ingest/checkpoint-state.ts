@@ -140,7 +140,10 @@ export class CheckpointTracker {
   #checkpointLsn: Lsn;
   #shutdownLsn: Lsn;
   #unseenXid: number;
-  /** The first is above the xids in the WAL before this tracker began, and the second just above those since. */
+  /**
+   * `#earlierNextXid` is above all xids in the WAL before this tracker began. `#seenNextXid` is just above those it has
+   * seen since.
+   */
   #earlierNextXid: number;
   #seenNextXid = 0;
   #storedSeenNextXid = -1;
@@ -186,7 +189,7 @@ export class CheckpointTracker {
     this.#set('nextXid', rounded % TWO_32 < FIRST_NORMAL_XID ? rounded + FIRST_NORMAL_XID : rounded);
   }
 
-  /** Call this after each record. */
+  /** Call this after each WAL record. Updates `unseenXid` once in every `XID_STEP_BYTES` of WAL. */
   reach(endLsn: Lsn): void {
     if (endLsn < this.#stepEndLsn) return;
     this.#stepEndLsn = endLsn - (endLsn % XID_STEP_BYTES) + XID_STEP_BYTES;

@@ -37,7 +37,7 @@ export interface WalReceiverOptions {
   readonly log: Logger;
   /** Repairs a corrupt layer that ingest has tried to read. */
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
-  /** See `Ingest`. */
+  /** See the parameter of this name in the constructor of `Ingest`. */
   readonly storesUnseenXid?: (() => boolean) | undefined;
   readonly idleMs?: number;
 }

@@ -14,7 +14,10 @@ const ENTRY_BYTES_MAX = 1024 * 1024;
 type Encoded = ReturnType<typeof encodeBasebackup>;
 
 interface Entry {
-  /** The object, not its ID: a timeline that is unloaded and loaded again may have lost WAL in between. */
+  /**
+   * Identifies the ancestor by its object instead of its ID, because a timeline that is unloaded and loaded again may
+   * have lost WAL in between.
+   */
   readonly ancestor: WeakRef<Timeline>;
   readonly lsn: Lsn;
   readonly encoded: Encoded;

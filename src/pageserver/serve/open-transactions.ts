@@ -65,7 +65,10 @@ export function openTransactions(timeline: Timeline, lsn: Lsn): (xid: number) =>
   };
 }
 
-/** Returns an xid below which no transaction is open at `lsn`, except perhaps a prepared one. It may be unused. */
+/**
+ * Returns an xid below which no transaction is open at `lsn`, except perhaps a prepared one. The xid itself may not
+ * have been assigned yet.
+ */
 function oldestOpenXid(owner: Timeline, { checkPoint, shutdownLsn }: CheckpointState, lsn: Lsn): number | undefined {
   const { oldestActiveXid, nextXid } = checkPoint;
   if (oldestActiveXid === 0 && shutdownLsn < Math.max(owner.index.startLsn, owner.horizon?.lsn ?? 0)) return undefined;

@@ -245,7 +245,8 @@ export class Repairs {
       if (!(await fetchOnce(damage))) throw damage;
     };
     const reader = new WalReader(shadow.lastRecordLsn, timeline.pgVersion);
-    // An earlier release may have written the layers that follow.
+    // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may come from an earlier
+    // release, which would leave it stale.
     const ingest = new Ingest(shadow, () => false);
     for await (const { lsn, bytes } of this.#options.walOf(timeline, shadow.lastRecordLsn, signal)) {
       reader.push(lsn, bytes);

@@ -272,7 +272,7 @@ function tlsWays(parameters: ConnectionParameters, { host, address }: Server): (
   return mode === 'prefer' ? [tls, undefined] : [tls];
 }
 
-/** Like `isWanted`, on a session of its own. */
+/** Connects to a server, and returns true if it satisfies `target_session_attrs`. */
 async function isWantedServer(
   parameters: ConnectionParameters,
   server: Server,

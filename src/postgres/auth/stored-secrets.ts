@@ -17,7 +17,7 @@ export function embedsPassword(text: string): boolean {
   return new RegExp(EMBEDDED_PASSWORD, 'i').test(text);
 }
 
-/** Removes the passwords from a libpq connection string or URI. Returns a string without any unchanged. */
+/** Removes the passwords from a libpq connection string or URI. A string without passwords is returned unchanged. */
 export function withoutPasswords(connection: string): string {
   if (!/^postgres(?:ql)?:\/\//.test(connection)) {
     const all = [...connection.matchAll(PARAMETER)];

@@ -1,4 +1,4 @@
-/** The life of a branch that follows by the logical method. */
+/** Runs the lifecycle tests of a followed branch (lifecycle.ts) with the logical method. */
 import { testLifecycle } from './lifecycle.ts';
 
 testLifecycle('logical');

@@ -1,4 +1,4 @@
-/** The life of a branch that follows by the physical method. */
+/** Runs the lifecycle tests of a followed branch (lifecycle.ts) with the physical method. */
 import { testLifecycle } from './lifecycle.ts';
 
 testLifecycle('physical');

@@ -54,7 +54,7 @@ test('no kill during or after the first copy loses a row, or leaves files behind
   for (const interrupt of interruptions) {
     const resume = await held;
     await follow.until('a part is stored', ({ copy }) => (copy?.done_bytes ?? 0) >= 2 * MB);
-    // This holds up the next attempt, which each interruption must cause.
+    // Pause the next attempt at the base backup, which each interruption must cause.
     held = link.hold(8 * MB);
     await interrupt();
     resume();

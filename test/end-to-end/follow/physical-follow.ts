@@ -113,7 +113,7 @@ export class PhysicalFollow implements AsyncDisposable {
     return (await this.#platform.api<{ uri: string }>('GET', `${this.path}/connection_uri?${query}`)).uri;
   }
 
-  /** Asserts that a child of now has the rows and sequences of the source's databases. */
+  /** Asserts that a new child of the followed branch has the rows and sequences of the source's databases. */
   async assertEqual(source: FollowedSource, databases: readonly string[] = ['shop']): Promise<void> {
     await this.catchUp(source);
     await using child = await this.child();
@@ -177,7 +177,7 @@ export class SourceLink implements Disposable {
     return `postgresql://app:${encodeURIComponent(SOURCE_PASSWORD)}@127.0.0.1:${port}/shop`;
   }
 
-  /** Stops reading from the next new connection that gets this much. Resolves to a function that continues. */
+  /** Pauses the next new connection once it has received `afterBytes` bytes. Resolves to a function that resumes it. */
   hold(afterBytes: number): Promise<() => void> {
     return new Promise((onHeld) => (this.#hold = { afterBytes, onHeld }));
   }

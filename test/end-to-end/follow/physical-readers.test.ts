@@ -46,7 +46,8 @@ test('a masked branch is copied and refreshed from the followed branch', async (
   const rules = join(platform.dataDir, 'masks.yaml');
   writeFileSync(rules, RULES);
   await cli('branches', 'create', 'safe', '--parent', 'prod', '--masked', rules);
-  // The restart changes the next OID, from which adoption would otherwise number its roles.
+  // Restart the source to change its next OID. The OIDs of the roles that adoption creates must not depend on it, or
+  // the refresh would need a full copy.
   await source.postgres.stop();
   await source.start();
   await source.sql(`INSERT INTO users VALUES (3, 'c')`);

@@ -110,7 +110,7 @@ test('an adoption that was interrupted at any point is completed before a client
     (SELECT umoptions FROM pg_user_mapping), (SELECT (subenabled, subslotname, subconninfo ~ 'hunter2') FROM pg_subscription),
     (SELECT count(*) FROM pg_proc WHERE proname = 'as_owner' AND proowner = 10),
     (SELECT proowner FROM pg_proc WHERE proname = 'ask_platform'), has_function_privilege('pg_stat_reset()', 'EXECUTE')`;
-  // A crash leaves a prefix of the WAL, and so does a branch of the child's past.
+  // Simulate a crash by branching the child at an earlier LSN, because both leave a prefix of its WAL.
   const count = rounds(4, 40);
   for (let round = 0; round < count; round++) {
     const lsn = formatLsn(first + Math.floor(((last - first) * (round + 0.1)) / count));

@@ -73,7 +73,7 @@ test('an interrupted cutover does not happen when the source becomes quiet', asy
   await exited;
   await writer.query('COMMIT');
   await writer.end();
-  // This request gets as far as the notes only if the interrupted one has ended without a cutover.
+  // This request fails with the notes on excluded objects only once the cancelled one has ended without a cutover.
   const again = () =>
     request(platform, 'POST /projects/:project/follow/cutover', { project: prod.id }).then(() => 'done', String);
   let answer = '';

@@ -12,7 +12,10 @@ import { MaskedShop } from './masked-shop.ts';
 
 const PLACES = ['live', 'dead', 'toast', 'packed', 'object', 'comment', 'default', 'later', 'failed'];
 const ZSTD_MAGIC = Buffer.from([0x28, 0xb5, 0x2f, 0xfd]);
-/** SQL for a marker. It has two parts, so that no logged statement contains the marker. */
+/**
+ * Returns SQL for a marker, a text that stands for personal data. It is concatenated, so that no logged statement
+ * contains it.
+ */
 const marker = (place: string): string => `('Zq7' || 'Xv${place}')`;
 
 const SCHEMA = `

@@ -85,7 +85,8 @@ before(async () => {
     if (route!.includes('s1')) homeKey = key;
     else otherKey = key;
   }
-  // A large object uses an OID at home only. Later OIDs then differ by less than their number, and so overlap.
+  // Creating a large object uses an OID only on the home shard. The OIDs of the types then differ slightly between the
+  // shards, so that their ranges overlap.
   await rows(query('SELECT lo_create(0)'), query(TYPES), query(SAMPLES));
 });
 after(async () => {

@@ -67,7 +67,7 @@ async function succeed(twin: TwinSession, ...statements: string[]): Promise<void
   }
 }
 
-/** Defines a test in a session with both settings. Its changes are rolled back. */
+/** Defines a test in a session with strata.scatter and strata.multi_shard on. Its changes are rolled back. */
 function scenario(name: string, work: (twin: TwinSession) => Promise<unknown>): void {
   test(name, () =>
     twins.withTwin(async (twin) => {

@@ -44,7 +44,8 @@ function describeFullDisk(title: string, args: readonly string[]): void {
     const { bavail, bsize } = statfsSync(disk);
     mkdirSync(ballast, { recursive: true });
     const file = join(ballast, String(readdirSync(ballast).length));
-    // An allocation fails if the platform has used more disk space since it was measured. A smaller one follows.
+    // Retry with a smaller size, because the allocation fails if the platform has used more disk space since it was
+    // measured.
     for (let length = bavail * bsize - leftBytes; length > 0; length -= 65_536)
       if (spawnSync('fallocate', ['-l', String(length), file]).status === 0) break;
     if (leftBytes === 0) untilFull(() => appendFileSync(join(ballast, '0'), Buffer.alloc(4096)));

@@ -35,7 +35,7 @@ export function backupMethods({ dataDir, timelines, receiver, log }: MethodConte
     throw new StrataError('conflict', 'the pageserver restarted or was replaced during the first copy');
   }
 
-  /** Never rejects. */
+  /** Discards an unfinished base backup. Never rejects. */
   async function discard(timelineId: string, backupId: string | undefined): Promise<void> {
     const backup = arriving.get(timelineId);
     if (backup === undefined || backup.backupId !== backupId) return;
@@ -68,7 +68,8 @@ export function backupMethods({ dataDir, timelines, receiver, log }: MethodConte
           }
           await backup.files.write(context.attachment);
           backup.receivedBytes += context.attachment.length;
-          // The archive's parser keeps a view of an incomplete block.
+          // Free the buffer only if it ends at a tar block boundary, because the parser keeps a reference to an
+          // incomplete block.
           if (context.attachment.length % TAR_BLOCK_BYTES === 0) context.freeAttachment();
         });
       } catch (error) {
