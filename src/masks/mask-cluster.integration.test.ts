@@ -32,7 +32,7 @@ async function markersIn(server: Server, others: readonly string[] = []): Promis
   return texts.filter((text) => found.has(text));
 }
 
-test('no byte of the copy has an original value or the secret, also after refreshes and failures (M1)', async () => {
+test('no file of a masked copy has an original value or the secret, even after refreshes and failures', async () => {
   // The statements build each marker from two parts, so that the source's log has none unless the engine leaks it.
   const m = (place: string): string => `('Zq7' || 'Xv${place}')`;
   const copy = await servers.create(`
@@ -77,7 +77,7 @@ test('no byte of the copy has an original value or the secret, also after refres
   assert.deepEqual(await markersIn(servers.target, [SECRET]), []);
 });
 
-test('a definition that quotes a masked value stops the copy until it is reviewed', async () => {
+test('masking stops at a definition that quotes a masked value, until it is marked reviewed', async () => {
   const value = 'ceo@corp.com';
   const copy = await servers.create(`
     CREATE TYPE illness AS ENUM ('rare disease');
@@ -104,7 +104,7 @@ test('a definition that quotes a masked value stops the copy until it is reviewe
   await assert.rejects(copy.refresh(), /"VIEW public\.later" in database app quotes a value of public\.t\.email/);
 });
 
-test('keys stay unique, foreign keys follow them, and joins count the same (M3)', async () => {
+test('masked keys stay unique, foreign keys get the same masks, and joins return as many rows', async () => {
   const copy = await servers.create(`
     CREATE EXTENSION citext; CREATE DOMAIN code AS char(6) CHECK (VALUE ~ '^[A-Z]-\\d{3} *$');
     CREATE TABLE users (id smallint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, email citext NOT NULL UNIQUE,
@@ -147,7 +147,7 @@ test('keys stay unique, foreign keys follow them, and joins count the same (M3)'
   assert.deepEqual([deletedRowCount, copiedTables], [111 + 99, []]);
 });
 
-test('a violated constraint names the rule, at the first copy and at a refresh (M3)', async () => {
+test('if masked rows violate a constraint, the error names the rule, in a first copy and in a refresh', async () => {
   const copy = await servers.create(`CREATE DOMAIN work AS text CHECK (VALUE LIKE '%@corp.com');
     CREATE TABLE t (a text CHECK (a LIKE '%@corp.com'), b work, c text UNIQUE, other text);
     INSERT INTO t VALUES ('ann@corp.com', 'ann@corp.com', 'first', 'x'), (NULL, NULL, 'second', 'y')`);
@@ -166,7 +166,7 @@ test('a violated constraint names the rule, at the first copy and at a refresh (
   await assert.rejects(copy.refresh(), /change the rule of public\.t\.a \(email\)$/);
 });
 
-test('rules that cannot work are all reported, and samples are masked', async () => {
+test('inspecting a source reports all unusable masking rules, and returns masked samples', async () => {
   const copy = await servers.create(`CREATE TABLE gone (id int PRIMARY KEY); CREATE TABLE k (id int PRIMARY KEY);
     CREATE TABLE t (missing int, required text NOT NULL, number int, short varchar(5), constant int, random text,
       subquery text, syntax text, escape text, orphan int REFERENCES gone, differs int REFERENCES k, fine text, who text,
@@ -192,7 +192,7 @@ test('rules that cannot work are all reported, and samples are masked', async ()
   assert.match(sampled.map(({ sample }) => sample[0]).join(), /^[a-z.]+\.\w{12}@example\.com,owner off$/);
 });
 
-test('a new, renamed or re-created column stops a refresh (M6)', async () => {
+test('a new, renamed or re-created column stops the refresh of a masked branch', async () => {
   const copy = await servers.create(`CREATE TABLE t (id int PRIMARY KEY, secret text, note text);
     INSERT INTO t VALUES (1, 'hidden', 'plain')`);
   const t = { id: 'keep', secret: 'null', note: 'keep' } as const;
@@ -243,7 +243,7 @@ for (const [change, rules, pattern] of [
   });
 }
 
-test('credentials in triggers, servers and code are replaced until their objects are reviewed', async () => {
+test('masking redacts credentials in triggers, foreign servers and code, unless they are marked reviewed', async () => {
   const secret = marker('hook');
   const hook = (name: string): string => `CREATE TRIGGER ${name} AFTER INSERT ON t FOR EACH ROW
     EXECUTE FUNCTION request('https://shop.test/${secret}', 'POST', '{"Authorization":"${secret}"}', '{}', '1000')`;
@@ -272,7 +272,7 @@ test('credentials in triggers, servers and code are replaced until their objects
   assert.deepEqual(await copy.inCopy(verbatim), [['hook']]);
 });
 
-test('a refresh commits synchronously, and an index can use the search path', async () => {
+test('a masked refresh commits synchronously, and functions in indexes can use the search path', async () => {
   const copy = await servers.create(`CREATE FUNCTION inner_call(n int) RETURNS int IMMUTABLE RETURN n;
     CREATE FUNCTION is_durable() RETURNS bool RETURN current_setting('synchronous_commit') = 'on';
     CREATE FUNCTION outer_call(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN inner_call(n); END';
@@ -286,7 +286,7 @@ test('a refresh commits synchronously, and an index can use the search path', as
   assert.equal((await copy.refresh()).writtenRowCount, 1);
 });
 
-test('a column that loses the foreign key which masked it stops a refresh', async () => {
+test('a masked refresh fails if a column was masked only through a foreign key that is now dropped', async () => {
   const copy = await servers.create(
     `CREATE TABLE a (email text PRIMARY KEY); CREATE TABLE b (email text REFERENCES a)`,
   );
@@ -296,7 +296,7 @@ test('a column that loses the foreign key which masked it stops a refresh', asyn
   await copy.refresh({ rules: rulesOf({ a: { email: 'email' }, b: { email: 'email' } }) });
 });
 
-test('added and dropped columns, checks, indexes and partitions need no copy of their table', async () => {
+test('a masked refresh adds and drops columns, checks, indexes and partitions without recopying', async () => {
   const copy = await servers.create(`CREATE TABLE t (id int PRIMARY KEY, old text) PARTITION BY RANGE (id);
     CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (0) TO (10); CREATE TABLE t2 PARTITION OF t FOR VALUES FROM (10) TO (20);
     CREATE TABLE keyless (n int, old text); CREATE TABLE stamped (n int);
@@ -317,7 +317,7 @@ test('added and dropped columns, checks, indexes and partitions need no copy of 
   await copy.assertFresh();
 });
 
-test('readers see nothing of a refresh until it commits, and nothing if it is cut off (M10)', async () => {
+test('readers see nothing of a masked refresh until it commits, and nothing if it is interrupted', async () => {
   const copy = await servers.create(`CREATE TABLE t (id serial PRIMARY KEY, name text); CREATE TABLE keyless (n int);
     INSERT INTO t (name) VALUES ('a'), ('b'); INSERT INTO keyless VALUES (1), (1);
     CREATE MATERIALIZED VIEW v AS SELECT id FROM t; CREATE UNIQUE INDEX ON v (id)`);
@@ -343,7 +343,7 @@ test('readers see nothing of a refresh until it commits, and nothing if it is cu
   assert.deepEqual(await copy.inCopy(`SELECT FROM pg_roles WHERE rolname LIKE 'strata_merge%'`), []);
 });
 
-test('a refresh streams many rows, fires no trigger, and runs checks without superuser privileges', async () => {
+test('a masked refresh streams many rows, fires no trigger, and runs checks as a non-superuser', async () => {
   const copy = await servers.create(`
     CREATE FUNCTION is_user() RETURNS bool LANGUAGE sql AS $$ SELECT current_setting('is_superuser') = 'off' $$;
     CREATE TABLE t (id int PRIMARY KEY CHECK (is_user()), n int); CREATE TABLE keyless (n int, doc json);
@@ -362,13 +362,13 @@ test('a refresh streams many rows, fires no trigger, and runs checks without sup
   assert.match(JSON.stringify(await copy.tryRefresh()), /needsCopy.*old_n_check/);
 });
 
-test('a sample has the first and the last rows of a table', async () => {
+test('the sample for masking rules has the first and the last rows of a table', async () => {
   const copy = await servers.create('CREATE TABLE t AS SELECT generate_series(1, 50000) AS n');
   const { tables } = await copy.inspect(rulesOf({}), { sampleRowCount: 4, withOriginals: true });
   assert.deepEqual(tables[0]!.columns[0]!.sample, ['1', '2', '49999', '50000']);
 });
 
-test('a corrected rule needs a new copy, also for a re-created column or a table that was empty', async () => {
+test('a changed masking rule needs a full copy, even for a re-created column or an emptied table', async () => {
   const copy = await servers.create('CREATE TABLE t (id int, a text); CREATE TABLE log (line text)');
   const t = { id: 'keep', a: 'keep' } as const;
   await copy.fill(rulesOf({ t, log: 'empty' }));

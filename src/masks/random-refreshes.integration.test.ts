@@ -108,7 +108,7 @@ const servers = new Servers();
 before(() => servers.start());
 after(() => servers.stop());
 
-test(`a refresh equals a new copy (seed ${SEED})`, async (t) => {
+test(`after random changes, a refreshed masked copy equals a new one (seed ${SEED})`, async (t) => {
   let state = SEED;
   const below = (count: number): number =>
     (((state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0) / 2 ** 32) * count) | 0;

@@ -13,7 +13,7 @@ const columnsOf = (text: string) =>
   );
 const lines = (...rules: string[]) => `${HEAD}${rules.map((rule) => `        ${rule}\n`).join('')}`;
 
-test('names and constants stay as they were written, whatever YAML would make of them', () => {
+test('names and constants in a rules file are not converted to YAML booleans or numbers', () => {
   const text = lines(
     ...['no: Keep', 'null: NULL', '1e3: {constant: 007}', 'gone: ~', 'flag: {constant: "null"}', 'born: shift'],
     ...['died: {shift: 30 days, keep_order: true}', `doc: {json: {'*.a': hash, '"x.y"': null}, others: keep}`],
@@ -43,7 +43,7 @@ test('names and constants stay as they were written, whatever YAML would make of
   assert.deepEqual(columnsOf(JSON.stringify(read(text).document, undefined, '\t')), expected);
 });
 
-test('a mistake gets an error with its line and the next step', () => {
+test('an error in a rules file is reported with its line number and a hint', () => {
   for (const [text, pattern] of [
     [lines('id: keep', 'email: emial'), /:6: unknown rule "emial": use keep, null/],
     [lines('id: keep', 'email:'), /:6: email has no rule/],
@@ -73,7 +73,7 @@ test('a mistake gets an error with its line and the next step', () => {
   assert.equal(read(lines('id: keep')).describe({ ...problem, column: 'note' }), 'masks.yaml:4: no rule');
 });
 
-test('a draft adds only the missing rules, and leaves the other lines unchanged', () => {
+test("drafting masking rules adds only the missing ones, and leaves the file's other lines unchanged", () => {
   const table = (name: string, ...columns: SuggestedTable['columns']) => ({
     database: 'shop',
     schema: 'public',

@@ -11,7 +11,7 @@ import { Retries } from './retries.ts';
 
 const HOUR_MS = 3_600_000;
 
-test('a failing first copy backs off to minutes, even if each attempt takes long', () => {
+test('the retry delay of a failing first copy grows to minutes, even if each attempt takes long', () => {
   const [copy, stream] = [new Retries(), new Retries()];
   for (let i = 0; i < 12; i++) {
     copy.failed(i * HOUR_MS, (i + 1) * HOUR_MS, true);
@@ -20,7 +20,7 @@ test('a failing first copy backs off to minutes, even if each attempt takes long
   assert.deepEqual([copy.delayMs, stream.delayMs], [300_000, 15_000]);
 });
 
-test('only a lasting failure with a large, unlimited slot gives the slot up', () => {
+test('the slot is dropped only if following keeps failing and the slot retains much WAL without a limit', () => {
   const [retries, large] = [new Retries(), { retainedBytes: 11 * 1024 ** 3 }];
   retries.failed(0, 0, false);
   assert(!retries.mustRelease(large, HOUR_MS));
@@ -33,7 +33,7 @@ test('only a lasting failure with a large, unlimited slot gives the slot up', ()
   assert(!retries.mustRelease(large, HOUR_MS));
 });
 
-test('a first copy that advances and fails again and again is stopped', { timeout: 60_000 }, async () => {
+test('following stops if its first copy keeps failing after partial progress', { timeout: 60_000 }, async () => {
   await using source = await FollowedSource.create();
   await source.sql(`SELECT pg_create_physical_replication_slot('strata_test', true)`);
   await source.sql('CREATE TABLE filler AS SELECT generate_series(1, 50000) AS n');

@@ -68,7 +68,7 @@ test('a masked branch shares no history with its source, and only refreshes can 
   await api.refused(400, ['cannot mask branch staging', 'sharded'], 'POST', `${at}/masked_branches`, ofShards);
 });
 
-test('a first copy that fails leaves no branch and no timeline', async () => {
+test('a failed first copy of a masked branch leaves no branch and no timeline', async () => {
   await using api = new Api();
   const { project } = await team(api);
   const before = api.world.storage.timelines.size;
@@ -82,7 +82,7 @@ test('a first copy that fails leaves no branch and no timeline', async () => {
   assert.deepEqual(api.world.metadata.all(db.selectFrom('masked_branches').select('id')), []);
 });
 
-test('no point inside a refresh can be branched, during the refresh or later', async () => {
+test('a masked branch cannot be branched at an LSN in the middle of a refresh, then or later', async () => {
   await using api = new Api();
   const { project, id, row, write, head, refresh } = await maskedTeam(api);
   const startOf = async (point: Json) =>
@@ -134,7 +134,7 @@ test('a refresh that fails or is interrupted after a commit is rolled back, and 
   assert.deepEqual([copiedLsn, error], [sourceLsn, null]);
 });
 
-test('changed rules and a restored source cause a full copy with the same secret, and children stay', async () => {
+test('a masked branch is recopied with the same secret after a rule change or a restore of its source', async () => {
   await using api = new Api();
   const { at, project, id, safe, row, main, staging, write, refresh } = await maskedTeam(api);
   const child = await addBranch(api, project, { parent_id: id });
@@ -155,7 +155,7 @@ test('changed rules and a restored source cause a full copy with the same secret
   assert.equal(row(child.branch).ancestor_timeline_id, row().timeline_id);
 });
 
-test('a source with another history needs a new review, because its OIDs say nothing', async () => {
+test('after a major upgrade of its source, refreshing a masked branch needs --accept-replaced', async () => {
   await using api = new Api();
   const { safe, row, main, write, refresh } = await maskedTeam(api);
   const { timeline_id: timelineId } = row(main.branch);
@@ -179,7 +179,7 @@ test('rows of a schema-only branch cannot be merged into a child of a masked bra
   await api.refused(409, ['only masked rows'], 'POST', `${at}/branches/${child.branch}/merge`, merge);
 });
 
-test('a schedule refreshes, the last state of the source is pinned, and a stop is reported', async () => {
+test('a masked branch refreshes on schedule, retains the source state last copied, and reports failures', async () => {
   await using api = new Api();
   const { world } = api;
   const { at, safe, row, main, write, status, tick } = await maskedTeam(api, { refresh_interval_seconds: 600 });
@@ -214,7 +214,7 @@ test('a schedule refreshes, the last state of the source is pinned, and a stop i
   assert.deepEqual([pins(), row().state], [[], 'ready']);
 });
 
-test('a backup must include both timelines up to the last recorded refresh', async () => {
+test('a backup must include a masked branch and its source up to the last recorded refresh', async () => {
   await using api = new Api();
   const { row, main, write, head, refresh } = await maskedTeam(api);
   const sourceLsn = write();
@@ -253,7 +253,7 @@ test('only maintainers of the source set rules or see why a refresh failed', asy
   assert(!JSON.stringify(await status(sandbox.headers)).includes(main.branch));
 });
 
-test("Neon's rules are translated, or rejected by name", async () => {
+test("masking rules of Neon's API are translated, or rejected with an error that names them", async () => {
   await using api = new Api();
   const { project } = await team(api);
   const at = `/projects/${project}`;
@@ -306,7 +306,7 @@ test("Neon's rules are translated, or rejected by name", async () => {
   await api.refused(409, ['read-write endpoint'], 'POST', `${once}/anonymize`);
 });
 
-test('restricting a source names its masked branches, and reads of its rows for masks are audited', async () => {
+test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {
   await using api = new Api();
   const { at, main, maintainer } = await maskedTeam(api);
   const source = `${at}/branches/${main.branch}`;

@@ -8,7 +8,7 @@ function redacted(definition: string, kind = 'FUNCTION'): string {
   return withoutCredentials([entry], { rules: { name: 'app', tables: [] }, tables: [], problems: [] })[0]!.definition;
 }
 
-test('credentials in code are overwritten', () => {
+test('masking overwrites credentials in SQL code', () => {
   for (const code of [
     `headers := '{"Authorization": "Bearer Zq7Xv.abc"}'::jsonb`,
     `jsonb_build_object('apikey', 'Zq7Xv0123456789')`,
@@ -34,7 +34,7 @@ test('credentials in code are overwritten', () => {
   }
 });
 
-test('code that only handles credentials is unchanged', () => {
+test('masking leaves SQL code unchanged that handles credentials but contains none', () => {
   for (const code of [
     `UPDATE users SET password=crypt(new_password, gen_salt('bf')), token = '' WHERE token_type = 'refresh_token'`,
     `headers := jsonb_build_object('Authorization', 'Bearer ' || token); -- Basic authentication also works.`,
@@ -49,7 +49,7 @@ test('code that only handles credentials is unchanged', () => {
   }
 });
 
-test('a trigger keeps only the arguments that are names, numbers or keywords', () => {
+test('masking keeps only those arguments of a trigger that are names, numbers or keywords', () => {
   const trigger = (list: string): string =>
     `CREATE TRIGGER "EXECUTE FUNCTION 'x" AFTER INSERT ON t WHEN (a = 'new') EXECUTE FUNCTION f(${list});`;
   const harmless = `'public.users_history', '{public}', 'pg_catalog.english', 'true', 'POST', '5000', '{}', ''`;
@@ -60,13 +60,13 @@ test('a trigger keeps only the arguments that are names, numbers or keywords', (
   );
 });
 
-test('a custom setting is copied only if its name and its value are plain', () => {
+test('masking copies a custom setting only if neither its name nor its value looks like a credential', () => {
   const plain = ['work_mem=5MB', 'search_path="$user", Shop', 'pgrst.db_schemas=public, api', 'app.limit=10'];
   const secret = ['app.jwt_secret=abc', 'app.url=https://shop.test/a', 'app.stripe=Zq7Xv', 'app.admin=ann@shop.test'];
   assert.deepEqual([...plain, ...secret].filter(maySetCredential), secret);
 });
 
-test('a long and repetitive definition is searched to its end', () => {
+test('credentials are found even at the end of a long and repetitive definition', () => {
   for (const part of ['a', 'token ', ' ', 'hmac(', '://', 'host=', 'http://a/', 'sk-', `secret='`, '?a', 'eyJ-']) {
     const code = `token${part.repeat(100_000 / part.length)}`;
     assert.equal(redacted(code).length, code.length);

@@ -26,7 +26,7 @@ test('the keyed hash gives the reference vectors of SipHash-2-4 with 128 bits', 
 });
 
 // If this test fails, refreshes of stored branches would no longer find their rows. Do not change the values.
-test('masks are the same in every release', () => {
+test('masked values are the same in every release', () => {
   const examples = {
     ...Object.fromEntries(PLAUSIBLE_KINDS.map((kind) => [kind, maskOf({ kind })('Jo Doe +1 415 555 0100')])),
     unique: maskOf({ kind: 'name' }, { isUnique: true })('Jo Doe'),
@@ -65,11 +65,11 @@ test('masks are the same in every release', () => {
   );
 });
 
-test('another secret gives other masks', () => {
+test('a different masking secret gives different masked values', () => {
   assert.notEqual(maskOf({ kind: 'email' })('a@b.c'), maskOf({ kind: 'email' }, {}, 'other')('a@b.c'));
 });
 
-test('hash permutes small integers, and moves every value except zero', () => {
+test('the hash mask permutes small integers, and changes every value except zero', () => {
   const values = range(1999, -999).map(String);
   const masked = values.map(maskOf(HASH, { baseType: 'int2' }));
   assert.deepEqual(new Set(masked), new Set(values));
@@ -80,7 +80,7 @@ test('hash permutes small integers, and moves every value except zero', () => {
   assert(values.every((value, at) => value.length === masked[at]!.length));
 });
 
-test('hash keeps large integers in their type, and equal numbers equal', () => {
+test("the hash mask keeps large integers within their type's range, and equal numbers equal", () => {
   const mask = maskOf(HASH, { baseType: 'numeric' });
   for (const bits of [16, 32, 64]) {
     const max = 2n ** BigInt(bits - 1) - 1n;
@@ -92,7 +92,7 @@ test('hash keeps large integers in their type, and equal numbers equal', () => {
   assert.deepEqual([mask('42.00'), mask('1.50'), mask('NaN')], [`${mask('42')}.00`, `${mask('1.5')}0`, 'NaN']);
 });
 
-test('hash permutes short codes, whatever their case', () => {
+test('the hash mask is one-to-one on short codes, whatever their letter case', () => {
   const letters = range(26, 97).map((code) => String.fromCharCode(code));
   const codes = letters.flatMap((first) => letters.map((second) => first + second));
   const mask = maskOf(HASH, { lengthMax: 2 });
@@ -101,7 +101,7 @@ test('hash permutes short codes, whatever their case', () => {
   assert.match(maskOf(HASH)('山田'), /^[a-z]{16}$/);
 });
 
-test('plausible values fit their column, and are distinct in a unique one', () => {
+test("fake values fit their column's length, and are distinct in a unique column", () => {
   for (const kind of PLAUSIBLE_KINDS) {
     for (const lengthMax of { email: [24, 30], url: [32], ip: [15] }[kind as string] ?? [6, 12, 13, 20]) {
       const values = range(500).map((n) => `v${n}`);
@@ -113,12 +113,12 @@ test('plausible values fit their column, and are distinct in a unique one', () =
   }
 });
 
-test('a plausible name is never the original', () => {
+test('a fake name never equals the original name', () => {
   const mask = maskOf({ kind: 'first_name' });
   for (const name of new Set(range(2000).map(String).map(mask))) assert.notEqual(mask(name), name);
 });
 
-test('shift moves each date by 1 to N days, one to one', () => {
+test('the shift mask moves each date by 1 to N days, one to one', () => {
   const mask = maskOf({ kind: 'shift', days: 10 });
   const days = range(2000, 10_000);
   const shifted = days.map((day) => Date.parse(mask(new Date(day * 864e5).toISOString().slice(0, 10))) / 864e5);

@@ -59,7 +59,7 @@ async function start(context: TestContext, storesUnseenXid?: () => boolean) {
   };
 }
 
-test('a diff reads the pages of a bulk load again only while that load is open', async (context) => {
+test("a diff rereads the pages of a bulk load only while the load's transaction is open", async (context) => {
   const { write, commit, logRunning, rereadCount } = await start(context);
   const fewPages = (3 * XID_STEP_BYTES) / BLOCK_SIZE;
   for (const xid of [FIRST_XID, FIRST_XID + 2]) {
@@ -74,7 +74,7 @@ test('a diff reads the pages of a bulk load again only while that load is open',
   }
 });
 
-test('a state of an earlier release, which has no exact xid, gives an earlier LSN', async (context) => {
+test('a checkpoint state without unseenXid makes the search for changes start earlier', async (context) => {
   const { timeline, write, commit } = await start(context);
   const importLsn = timeline.lastRecordLsn;
   const put = timeline.put.bind(timeline);
@@ -88,7 +88,7 @@ test('a state of an earlier release, which has no exact xid, gives an earlier LS
   assert(foundLsn >= importLsn && foundLsn < importLsn + XID_STEP_BYTES);
 });
 
-test('a load that an earlier release ingests during a rolling upgrade is found', async (context) => {
+test('a diff finds an open transaction that an earlier release ingested in a rolling upgrade', async (context) => {
   const { write, commit, rereadCount } = await start(context, () => false);
   write(FIRST_XID, 30);
   commit(FIRST_XID);

@@ -28,14 +28,14 @@ async function run(blocks: readonly string[]): Promise<string> {
   return (await shell.catch((error: { stdout: string }) => assert.fail(error.stdout))).stdout;
 }
 
-test('the guide to following branches a source, and leaves nothing in it', async () => {
+test('the guide to following works as written: it branches a source, and leaves nothing behind in it', async () => {
   const output = await run(shellBlocks('docs/guides/follow.md'));
   assert.match(output, /warning: max_slot_wal_keep_size is unlimited.*follows app@127.*\b41\b.*is writable/s);
   assert.match(output, /scheduled +public.log, copied/);
   assert.deepEqual(await source.replicationObjects(), []);
 });
 
-test('the guide to moving in loses no write, and waits for a source that still writes', async () => {
+test('the guide to migrating loses no write, and its cutover waits while the source is written', async () => {
   const page = 'docs/guides/move-in.md';
   await run([...shellBlocks(page, 'Copy the database'), ...shellBlocks(page, 'Rehearse')]);
   const writer = await source.connect();
@@ -49,7 +49,7 @@ test('the guide to moving in loses no write, and waits for a source that still w
   assert.deepEqual(await source.replicationObjects(), []);
 });
 
-test('the check recognizes a connection pooler', async () => {
+test('the check before following detects that the source address is a connection pooler', async () => {
   const pooled = (await platform.cli(['connection-string', '--project', 'first', '--pooled'])).stdout.trim();
   const output = await failure(platform.cli(['follow', '--from', pooled, '--check', '--method', 'logical']));
   assert.match(output, /connection pooler/);

@@ -59,7 +59,7 @@ export function testLifecycle(method: FollowMethod): void {
     assert.match(await failure(platform.cli(args)), /project prod already follows a source/);
   });
 
-  void test('a past moment can be branched, but none before the end of the first copy', async () => {
+  void test('a followed branch can be branched at a past time, but not before its first copy ended', async () => {
     oldMoment = new Date().toISOString();
     await prod.applied(await insert('c'));
     const past = await prod.child('past', { parent_timestamp: oldMoment });
@@ -160,7 +160,7 @@ export function testLifecycle(method: FollowMethod): void {
     assert.equal(await platform.psql(ITEMS, (await prod.child('after-crash')).uri), 'a,b,c,d,e');
   });
 
-  void test('a lost slot stops following, and releases the source', async () => {
+  void test('a lost slot stops following, and leaves nothing in the source', async () => {
     await platform.stop();
     await waitUntil(async () => (await source.sql('SELECT active FROM pg_replication_slots')) === 'f', 'it is idle');
     await source.sql('SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots');
@@ -191,7 +191,7 @@ export function testLifecycle(method: FollowMethod): void {
     await observer.end();
   });
 
-  void test('a new copy keeps the children and the history', async () => {
+  void test('copying the source again keeps the child branches and the earlier history', async () => {
     await platform.cli(['follow', 'copy', 'prod']);
     await prod.applied(await insert('g'));
     assert.equal(await platform.psql(ITEMS, (await prod.child('after-copy')).uri), 'a,b,c,d,e,f,g');
@@ -214,7 +214,7 @@ export function testLifecycle(method: FollowMethod): void {
     assert.equal(found.stdout, '');
   });
 
-  void test('only an admin can make Strata connect to an address', async () => {
+  void test('only an admin can make Strata connect to a source address', async () => {
     const { key } = await platform.cliJson<{ key: string }>(['api-keys', 'create', 'ci', '--project', prod.id]);
     const call = (verb: string, path: string) =>
       fetch(`http://127.0.0.1:${platform.httpPort}/api/v2${path}`, {

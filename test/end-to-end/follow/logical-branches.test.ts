@@ -61,7 +61,7 @@ async function write(sql: string): Promise<void> {
   await prod.applied(await source.sql('SELECT pg_current_wal_lsn()'));
 }
 
-test('sequences in a child do not collide, also one that no column owns', async () => {
+test('sequences in a child of a followed branch do not repeat copied values, even if no column owns them', async () => {
   await write(`${ORDER}; ${ORDER}; ${ORDER}`);
   const { uri } = await prod.child('sequences');
   assert.equal(await platform.psql(`${ORDER}; SELECT count(DISTINCT ticket) FROM orders`, uri), '4');
@@ -74,7 +74,7 @@ test("the source's functions run as the project's role, and cannot leave it", as
   await write('DROP TABLE probes');
 });
 
-test('every position under load is a consistent moment of the source', async () => {
+test('under load, every LSN of a followed branch shows a consistent state of the source', async () => {
   const position = async (name: string): Promise<number> => {
     const { id } = await prod.child(name);
     const { body } = await platform.api('GET', `/projects/${prod.id}/branches/${id}`);
@@ -126,7 +126,7 @@ test("after crashes of the worker and the platform, a child's dump equals the so
   assert.deepEqual(await read(() => platform.connect(uri)), await read(() => source.connect()));
 });
 
-test('a table that loses its key stays writable', async () => {
+test('a source table that loses its primary key stays writable while it is followed', async () => {
   await write(`CREATE TABLE events (what text PRIMARY KEY); INSERT INTO events VALUES ('first')`);
   await write(`ALTER TABLE events DROP CONSTRAINT events_pkey; UPDATE events SET what = 'second'`);
   assert.equal(await platform.psql('TABLE events', (await prod.child('keyless')).uri), 'second');

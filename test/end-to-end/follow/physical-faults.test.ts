@@ -39,7 +39,7 @@ after(() => platform.destroy());
 const promote = (standby: FollowedSource) => standby.sql('SELECT pg_promote()', 'postgres');
 const restartPlatform = () => platform.killEverything().then(() => platform.start());
 
-test('no kill during or after the first copy loses a row, or leaves files behind', async () => {
+test('killing a process during or after the first copy loses no row, and leaves no files behind', async () => {
   await using source = await FollowedSource.create();
   using link = await SourceLink.to(source);
   await source.sql(CREATE);
@@ -89,7 +89,7 @@ test('no kill during or after the first copy loses a row, or leaves files behind
   await follow.assertEqual(source, ['shop', 'copied']);
 });
 
-test('following continues after a record that a crash of the source cut short', async () => {
+test('following continues after a crash of the source has left an incomplete WAL record', async () => {
   await using source = await FollowedSource.create();
   await source.sql(CREATE);
   await using follow = await PhysicalFollow.start(api, source.url(), 'torn');

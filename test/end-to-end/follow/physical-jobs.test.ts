@@ -8,7 +8,7 @@ import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
 
 const JOBS = 'SELECT count(*), bool_or(active), (SELECT count(*) FROM cron.job_run_details) FROM cron.job';
 
-test("no job of production runs during a child's first start", { skip: noDebianCron }, async (context) => {
+test("the source's pg_cron jobs do not run when a child first starts", { skip: noDebianCron }, async (context) => {
   const platform = await TestPlatform.start({ args: ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR] });
   context.after(() => platform.destroy());
   const settings = { shared_preload_libraries: 'pg_cron' };

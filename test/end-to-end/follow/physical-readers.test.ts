@@ -30,7 +30,7 @@ before(async () => {
 });
 after(() => Promise.all([platform.destroy(), source[Symbol.asyncDispose]()]));
 
-test('a time travel connection reads an earlier state', async () => {
+test('a time travel connection reads an earlier state of a physically followed branch', async () => {
   assert.equal(await platform.psql(USERS, await uriOf('prod', '--at', earlier)), '1 a');
 });
 

@@ -48,7 +48,7 @@ async function schemasOf(client: Client): Promise<string[]> {
     .sort();
 }
 
-test('children at random points under load are consistent, from the end of the first copy on', async () => {
+test('children of a followed branch under load are consistent at random LSNs after the first copy', async () => {
   await using source = await FollowedSource.create({
     initdbArgs: ['--data-checksums'],
     settings: { wal_level: 'replica', wal_compression: 'pglz', full_page_writes: 'off', shared_buffers: '4MB' },
@@ -96,7 +96,7 @@ const SOURCES = [
 ];
 
 for (const { version, methods, skip, ...build } of SOURCES) {
-  test(`everything that Postgres ${version} does during and after the backup arrives`, { skip }, async () => {
+  test(`changes during and after the base backup of Postgres ${version} are replicated`, { skip }, async () => {
     const settings = { max_prepared_transactions: '4', wal_log_hints: 'on', autovacuum: 'off' };
     await using source = await FollowedSource.create({ version, ...build, settings });
     using link = await SourceLink.to(source);
@@ -164,7 +164,7 @@ for (const { version, methods, skip, ...build } of SOURCES) {
   });
 }
 
-test('a table of several segment files arrives', { skip: unlessAll }, async () => {
+test('physical following copies a table with several segment files', { skip: unlessAll }, async () => {
   await using source = await FollowedSource.create();
   const insert = (from: number) =>
     `INSERT INTO wide SELECT n, repeat('x', 900) FROM generate_series(${from}, ${from + 24_999}) AS n`;
@@ -192,7 +192,7 @@ async function obstaclesOf(source: FollowedSource): Promise<string> {
   return check.methods[0]!.findings.flatMap(({ kind, message }) => (kind === 'obstacle' ? message : [])).join('\n');
 }
 
-test('a tablespace stops following before its record, and the earlier data stays usable', async () => {
+test('following stops before the WAL record that creates a tablespace, and earlier data stays usable', async () => {
   await using source = await FollowedSource.create();
   await source.sql('CREATE TABLE kept AS SELECT 1 AS one');
   await using follow = await PhysicalFollow.start(api, source.url(), 'spaces');
@@ -229,7 +229,7 @@ test('a table that differs stops a cutover, and following continues', async () =
   await follow.catchUp(source);
 });
 
-test('a cutover without checksums compares no table, and has the last commit', async () => {
+test("a physical cutover without checksums compares no table, and includes the source's last commit", async () => {
   await using source = await FollowedSource.create();
   await using follow = await PhysicalFollow.start(api, source.url(), 'quick');
   await follow.catchUp(source);
@@ -261,7 +261,7 @@ test('a cutover waits for an asynchronous commit whose flush is stalled', async 
   assert.equal(await valueOf(client, 'SELECT one FROM last').finally(() => client.end()), '1');
 });
 
-test('the check names what prevents the physical method', async () => {
+test('the check before following names the obstacles to physical replication', async () => {
   await using source = await FollowedSource.create({ initdbArgs: ['--wal-segsize=1'] });
   await source.sql('ALTER ROLE app NOREPLICATION', 'postgres');
   await source.postgres.stop();

@@ -56,7 +56,7 @@ test('an upgraded branch cannot be made directly from the followed branch', asyn
   );
 });
 
-test('a child has the data of now, takes writes, and has no tie to production', async (context) => {
+test('a child of a followed branch is current, writable, and isolated from production', async (context) => {
   await source.sql(`INSERT INTO orders (item) VALUES (nextval('tickets'))`);
   await source.sql('ALTER SUBSCRIPTION feed ENABLE', 'postgres');
   const open = await source.connect();
@@ -128,7 +128,7 @@ test('an adoption that was interrupted at any point is completed before a client
   await source.sql('DROP DATABASE closed', 'postgres');
 });
 
-test('a child can start at any LSN or time after the first copy, and at none before', async () => {
+test('a followed branch can be branched at any LSN or time after its first copy, but not before', async () => {
   await source.sql('DELETE FROM orders WHERE id > 50');
   const [lsn, time] = [await source.sql('SELECT pg_current_wal_lsn()'), await source.sql(NOW)];
   await source.sql('DELETE FROM orders WHERE id > 20');
@@ -141,7 +141,7 @@ test('a child can start at any LSN or time after the first copy, and at none bef
   await assert.rejects(follow.child({ parent_timestamp: beforeCopy.time }), /before the beginning/);
 });
 
-test('a diff reads the followed branch through a hidden branch', async () => {
+test('a diff can read a physically followed branch, although it has no compute', async () => {
   await using child = await follow.child({ name: 'edited' });
   await child.value(`UPDATE orders SET item = 'edited' WHERE id = 7`);
   const { stdout } = await platform.cli(['branches', 'diff', 'edited', 'prod', '--project', 'prod', '--rows']);

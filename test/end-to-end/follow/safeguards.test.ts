@@ -45,14 +45,14 @@ const write = async (server = source): Promise<string> => {
   return server.sql('SELECT pg_current_wal_lsn()');
 };
 
-test('another role can take over', async () => {
+test("following continues after the source's connection string is changed to another role", async () => {
   await source.sql(`CREATE ROLE second LOGIN REPLICATION PASSWORD '${SOURCE_PASSWORD}' IN ROLE app`, 'postgres');
   await update('prod', source.url('shop', 'second'));
   await source.sql('CREATE TABLE later (id int PRIMARY KEY)');
   await prod.applied(await write());
 });
 
-test('another address of the same server keeps the slot', async () => {
+test("changing the source's address to another one of the same server keeps the replication slot", async () => {
   const objects = await source.replicationObjects();
   await update('prod', source.url().replace(`:${source.port}/`, `:${relay.address.port}/`));
   await prod.applied(await write());
@@ -60,7 +60,7 @@ test('another address of the same server keeps the slot', async () => {
   assert.deepEqual(await source.replicationObjects(), objects);
 });
 
-test('an interrupted cutover does not happen when the source becomes quiet', async () => {
+test('a cancelled cutover does not complete later, when the source stops writing', async () => {
   const writer = await source.connect();
   await writer.query('BEGIN; INSERT INTO orders DEFAULT VALUES');
   const env = { ...process.env, STRATA_DATA_DIR: platform.dataDir };
@@ -82,7 +82,7 @@ test('an interrupted cutover does not happen when the source becomes quiet', asy
   await prod.applied(await write());
 });
 
-test('a cutover shows what is left out, and needs consent', async () => {
+test('a cutover lists the objects that the branch lacks, and needs --accept-notes', async () => {
   for (const options of [[], ['--yes'], ['--yes', '--output', 'json']]) {
     const output = await failure(platform.cli(['follow', 'cutover', 'prod', ...options]));
     assert.match(output, /excluded: schema auth.*public.todos.*policy own on public.orders/s);
@@ -95,7 +95,7 @@ test('a cutover shows what is left out, and needs consent', async () => {
   assert.deepEqual(await source.replicationObjects(), []);
 });
 
-test('unfollow says so if the address leads to a standby, and drops the slot once it leads to the primary', async () => {
+test('unfollow reports an undropped slot if it reaches a standby, and later drops it on the primary', async () => {
   await using standby = await standbyOf(source);
   await platform.cli([
     'follow',

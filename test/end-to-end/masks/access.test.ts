@@ -42,7 +42,7 @@ void describe('a masked branch of a restricted source', () => {
   });
   after(() => shop?.destroy());
 
-  test('no command, connection, SQL function, error or log leads to the source (M2)', async () => {
+  test('no command, connection, function, error or log of a masked branch exposes its source', async () => {
     await shop.platform.psql(`ALTER TABLE users ADD note text DEFAULT '${MARKER}'`);
     await shop.failure('branches refresh safe');
     const at = `/api/v2/projects/${main.project_id}`;
@@ -93,7 +93,7 @@ void describe('a masked branch of a restricted source', () => {
     await shop.platform.psql('ALTER TABLE users DROP note');
   });
 
-  test('the schema changes of a child are merged into the source on request, and its rows never (M9)', async () => {
+  test("a masked branch's child can merge schema changes into the source, but never rows", async () => {
     await shop.platform.psql(`${newUser(21)}; CREATE INDEX by_total ON orders (total)`);
     await shop.cli('branches refresh safe');
     await shop.platform.psql('DROP INDEX by_total');

@@ -30,7 +30,7 @@ void describe('a masked branch shows only complete states', () => {
   });
   after(() => shop?.destroy());
 
-  test('a first copy is unusable until it is complete, and starts again after a kill (M10)', async () => {
+  test('a masked branch is unusable until its first copy is complete, which restarts after a kill', async () => {
     let hasTried = false;
     await crashAt(
       'BEFORE UPDATE OF source_lsn ON masked_branches',
@@ -48,7 +48,7 @@ void describe('a masked branch shows only complete states', () => {
     assert.equal(await shop.sql('safe', JOINED), '20');
   });
 
-  test('a refresh that committed but was not recorded is rolled back and repeated after a kill (M10)', async () => {
+  test('a masked refresh that committed but was not recorded is rolled back and repeated after a kill', async () => {
     await shop.platform.psql(newUser(21));
     const reader = await shop.platform.connect(await shop.cli('connection-string safe'));
     const { timeline_id: timelineId } = await shop.branch('safe');

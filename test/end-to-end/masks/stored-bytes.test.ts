@@ -85,7 +85,7 @@ function markersIn(directory: string, isWanted: (path: string) => boolean = () =
   return PLACES.filter((place) => found.has(place));
 }
 
-void describe('the masking engine on computes', () => {
+void describe('masking between real computes', () => {
   let shop: MaskedShop;
   const exports = directoryForExports();
   before(async () => {
@@ -101,7 +101,7 @@ void describe('the masking engine on computes', () => {
     (await shop.platform.cliJson<{ run: MaskRun }>(['branches', 'refresh', 'safe'])).run;
   const IDS = `SELECT count(*), sum(id), sum(code::int)`;
 
-  test('a refresh follows VACUUM, schema changes and a transaction that was open at the last one', async () => {
+  test('a masked refresh handles VACUUM, DDL and a transaction that was open at the last refresh', async () => {
     const open = await shop.platform.connect();
     await open.query(`BEGIN; DELETE FROM people WHERE id BETWEEN 100 AND 400`);
     await shop.platform.psql(`UPDATE people SET name = ${marker('later')} WHERE id % 50 = 0 AND id > 400`);
@@ -116,12 +116,12 @@ void describe('the masking engine on computes', () => {
     assert.equal(await shop.sql('safe', `${IDS} - count(*) FROM people`), await shop.sql('main', `${IDS} FROM people`));
   });
 
-  test('expressions, checks and views cannot become the superuser', async () => {
+  test('during masking, expressions, checks and views cannot become the superuser', async () => {
     const joined = 'FROM people AS p JOIN names AS n USING (id, name) WHERE p.is_confined AND n.is_confined';
     assert.equal(await shop.sql('safe', `SELECT count(*) ${joined}`), '1599');
   });
 
-  test('a killed worker and a failed expression change nothing, and quote no value (M10)', async () => {
+  test('a killed masking worker or a failed rule expression changes nothing, and leaks no value', async () => {
     const before = await shop.sql('safe', `${IDS} FROM people`);
     await shop.platform.psql(`DELETE FROM people WHERE id = 3; UPDATE people SET seconds = 60 WHERE id = 4`);
     const killed = shop.failure('branches refresh safe');
@@ -139,7 +139,7 @@ void describe('the masking engine on computes', () => {
     assert.equal(await shop.sql('safe', `${IDS} - count(*) FROM people`), await shop.sql('main', `${IDS} FROM people`));
   });
 
-  test('no page, WAL record, layer or log of the masked branch has a marker (M1)', async () => {
+  test('no page, WAL record, layer or log of the masked branch contains an original value', async () => {
     const { dataDir } = shop.platform;
     await shop.cli(`export safe --pgdata ${exports}/safe`);
     await shop.platform.stop();

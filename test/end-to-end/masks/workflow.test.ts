@@ -28,7 +28,7 @@ void describe('a masked branch for each developer', () => {
     await assert.rejects(shop.platform.psql('SELECT 1', withSourcePassword.href), /password authentication failed/);
   });
 
-  test('a refresh reaches a connected reader, and a child only when it is reset (M8)', async () => {
+  test('a masked refresh reaches connected readers, and reaches a child branch only when that is reset', async () => {
     const reader = await shop.platform.connect(await shop.cli('connection-string safe'));
     await shop.platform.psql(newUser(21));
     assert.match(await shop.cli('branches refresh safe'), /2 written, 0 removed/);
@@ -42,7 +42,7 @@ void describe('a masked branch for each developer', () => {
     assert.equal(await shop.sql('dev', JOINED), '21');
   });
 
-  test('a new column stops the refresh visibly, and two commands continue it', async () => {
+  test('a new column makes a masked refresh fail visibly, until a rule is suggested and applied', async () => {
     await shop.platform.psql(`ALTER TABLE users ADD ssn text; UPDATE users SET ssn = '${MARKER}'`);
     assert.match(
       await shop.failure('branches refresh safe'),
@@ -58,7 +58,7 @@ void describe('a masked branch for each developer', () => {
     assert.match(await shop.cli('masks schedule safe --every 90m'), /refreshed every 90 minutes$/);
   });
 
-  test('a full copy stops if a masked column has taken a kept name, and omits secret settings', async () => {
+  test("a full copy stops if a masked column takes an unmasked one's name, and omits secret settings", async () => {
     await shop.platform.psql(`ALTER TABLE users RENAME plan TO x; ALTER TABLE users RENAME ssn TO plan;
       ALTER TABLE users RENAME x TO ssn; ALTER TABLE users ALTER ssn TYPE text`);
     assert.match(await shop.failure('branches refresh safe --full'), /users\.plan .*not the column.*--accept-replaced/);

@@ -94,22 +94,22 @@ after(async () => {
   await platform.destroy();
 });
 
-test('the types have other OIDs on the second shard', async () => {
+test('types created after a split have different OIDs on the second shard', async () => {
   const oidOn = (key: number): Promise<Buffer[]> => rows(query(samples(key, 'pg_typeof(tone)::oid')));
   assert.notDeepEqual(await oidOn(otherKey), await oidOn(homeKey));
 });
 
 onBothShards('arrays, composites, domains and ranges have the OIDs of the home shard', (key) => binary(samples(key)));
 
-onBothShards('so do anonymous records, and the row types of tables', (key) =>
+onBothShards('anonymous records and row types of tables have the OIDs of the home shard', (key) =>
   binary(samples(key, 's, ARRAY[s], ROW(tone, ROW(), ARRAY[ROW(span, 1)], ARRAY[1], (nested).raw), ARRAY[ROW(tones)]')),
 );
 
-onBothShards('a value that is larger than a network packet is translated', (key) =>
+onBothShards('OIDs are translated in a value that is larger than a network packet', (key) =>
   binary(samples(key, 'ARRAY(SELECT ROW(nested, repeat($$x$$, n % 7)) FROM generate_series(1, 2000) n)')),
 );
 
-onBothShards('portals in different formats can take turns', (key) => [
+onBothShards('OIDs are translated when portals in different formats are read alternately', (key) => [
   query('BEGIN'),
   parse('', samples(key)),
   bindPortal('binary', '', [], 1),
@@ -119,13 +119,13 @@ onBothShards('portals in different formats can take turns', (key) => [
   query('COMMIT'),
 ]);
 
-onBothShards('binary cursors are translated, in both protocols', (key) => [
+onBothShards('OIDs in binary cursors are translated, in both query protocols', (key) => [
   query(`BEGIN; DECLARE c BINARY SCROLL CURSOR FOR ${samples(key)}; FETCH ALL c`),
   ...binary('FETCH BACKWARD ALL c'),
   query('COMMIT'),
 ]);
 
-onBothShards('a binary COPY of a query or of a reference table is translated', (key) => [
+onBothShards('OIDs are translated in a binary COPY of a query or of a reference table', (key) => [
   query(`COPY /* ( é */ (${samples(key, `s.*, ')é', '2020-01-01'::date`)}) TO STDOUT (FORMAT binary)`),
   ...binary(`COPY (${samples(key)} LIMIT 0) TO STDOUT WITH BINARY`),
   query(`BEGIN; ${samples(key)}; COPY BINARY samples TO STDOUT; COPY samples (id, labels) TO STDOUT BINARY`),
@@ -137,7 +137,7 @@ test('an error in the query of a binary COPY has its position', async () => {
   assert.deepEqual(await exchange(copy(otherKey)), await exchange(copy(homeKey)));
 });
 
-test('the translation follows DDL within a transaction, and its rollback', async () => {
+test('OID translation between shards reflects DDL within a transaction, and its rollback', async () => {
   await rows(query('SET strata.multi_shard = on; BEGIN; CREATE TYPE late AS (tone tone); SAVEPOINT created'));
   for (const sql of ['SELECT', 'DROP TYPE late; ROLLBACK TO created']) {
     await rows(query(sql));

@@ -144,7 +144,7 @@ scenario('an error on one shard undoes the statement on all, up to a savepoint',
   }
 });
 
-test('a write without a key needs both settings, and cannot change a key', async () => {
+test('a write without a shard key needs strata.scatter and strata.multi_shard, and cannot change a key', async () => {
   await rejects('DELETE FROM items', /ST-S001/);
   await rejects('SET strata.multi_shard = on; INSERT INTO items VALUES (1, 1), (2, 1)', /ST-S002/);
   await rejects('SET strata.scatter = on; DELETE FROM items', /ST-S016/);
@@ -177,7 +177,7 @@ test('FOR UPDATE without a key locks the row on its shard', async () => {
   await Promise.all([first.end(), second.end()]);
 });
 
-test('the settings can be those of a database', async () => {
+test("the router's settings can be set with ALTER DATABASE and ALTER ROLE", async () => {
   await rejects('ALTER DATABASE stratadb SET strata.scater = on', /does not exist/);
   await sql('ALTER DATABASE stratadb SET strata.scatter = on; ALTER ROLE current_user SET strata.multi_shard = on');
   assert.equal(await sql('UPDATE items SET x = x; SELECT count(*) FROM items'), '36');
@@ -185,7 +185,7 @@ test('the settings can be those of a database', async () => {
   await rejects('TABLE items', /ST-S001/);
 });
 
-scenario('a stock migration adds a NOT NULL column', (twin) =>
+scenario('an ordinary migration adds a NOT NULL column to a sharded table', (twin) =>
   succeed(
     twin,
     'ALTER TABLE items ADD cents bigint, ADD seen timestamptz DEFAULT now() NOT NULL',
@@ -265,7 +265,7 @@ test('a function or a procedure is routed by its declared key argument', async (
   await twins.withTwin((twin) => succeed(twin, SETTINGS, ITEMS, 'SELECT count(*) FROM drafts'));
 });
 
-scenario('a report can be fetched in parts, through a cursor, or with COPY', async (twin) => {
+scenario('a scatter read can be fetched in parts, through a cursor, or with COPY', async (twin) => {
   const sorted = 'SELECT a.id, b.x FROM items a JOIN items b ON b.id = a.id + $1 ORDER BY 1';
   await twin.run([parse('', sorted), bindPortal('p', '', [integer(4, 10)], 1), execute('p', 2), SYNC]);
   await twin.run([parse('', 'SELECT 1 FROM items'), bindPortal('q', ''), execute('q', 1), SYNC]);
@@ -290,7 +290,7 @@ scenario('a report can be fetched in parts, through a cursor, or with COPY', asy
   await succeed(twin, 'COPY (SELECT x, count(*) FROM items GROUP BY x ORDER BY x) TO STDOUT (FORMAT csv, HEADER)');
 });
 
-test('a report that moves more rows than the router keeps works in a read-only transaction', () =>
+test("a read-only transaction can run a query whose intermediate rows exceed the router's buffer", () =>
   twins.withTwin((twin) =>
     succeed(
       twin,
@@ -324,7 +324,7 @@ test('REFRESH MATERIALIZED VIEW reads all shards, and keeps the query of the vie
     await rejects('SET ROLE app; REFRESH MATERIALIZED VIEW totals', /only the owner/);
   }));
 
-test('a consistent read sees each commit on all shards or on none', async () => {
+test('with strata.consistent_reads, a read sees each commit on all shards or on none', async () => {
   const [writer, reader] = [await connect(), await connect(`${SETTINGS}; SET strata.consistent_reads = on`)];
   await writer.query('UPDATE items SET x = 0');
   const state = { isWriting: true, commits: 0 };

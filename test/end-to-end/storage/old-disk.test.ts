@@ -25,7 +25,7 @@ async function startWithOldCopy(platform: TestPlatform): Promise<void> {
 
 const findingsOf = async (platform: TestPlatform) => JSON.stringify((await platform.api('GET', '/doctor')).body);
 
-test('one of three safekeepers is repaired without an operator', async (context) => {
+test('one of three safekeepers that restarts with an outdated disk is repaired automatically', async (context) => {
   const platform = await TestPlatform.start({ args: QUORUM });
   context.after(() => platform.destroy());
   await startWithOldCopy(platform);
@@ -34,7 +34,7 @@ test('one of three safekeepers is repaired without an operator', async (context)
   await waitUntil(async () => !/old copy/.test(await findingsOf(platform)) || sleep(200, false), 'it is repaired');
 });
 
-test('the only safekeeper is rebuilt with the command that doctor names', async (context) => {
+test('a single safekeeper with an outdated disk is rebuilt by the command that doctor suggests', async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   await startWithOldCopy(platform);
