@@ -30,8 +30,8 @@ const COMMITS_PER_SECOND = 1000;
 const SAMPLE_MS = 10;
 const WRITE = 'UPDATE pgbench_branches SET bbalance = bbalance + 1 WHERE bid = 1';
 /**
- * Has the changes of pgbench's `simple-update` in one statement. With five round trips for each commit, the load itself
- * would take half of a machine with two cores.
+ * Makes the changes of pgbench's `simple-update` in one statement. With the usual five round trips for each commit, the
+ * load itself would take half of a machine with two cores.
  */
 const SCRIPT = `\\set aid random(1, 100000 * :scale)
 \\set delta random(-5000, 5000)
@@ -48,7 +48,7 @@ export async function follow({ quick }: { readonly quick: boolean }): Promise<Ro
   await using source = await createSource({ fsync: 'on' });
   const scale = Math.ceil((gigabytes * 1000) / MB_PER_SCALE);
   await load(source.url(), scale);
-  // pgbench's history has no key, and the logical method would otherwise copy it on a schedule.
+  // Give pgbench_history a primary key. Without one, logical following would copy the table on a schedule.
   await source.sql('ALTER TABLE pgbench_history ADD id bigserial PRIMARY KEY');
   const baselinesMs = new Map<FollowMethod, number>();
   for (const method of methods()) {
@@ -76,7 +76,7 @@ export async function follow({ quick }: { readonly quick: boolean }): Promise<Ro
 export async function followBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = gigabytesOf(quick);
   await using source = await createSource({ wal_level: 'minimal', max_wal_senders: '0' });
-  // Rows of 1 kB, without WAL, load several times as fast as pgbench's. The table has as many pages.
+  // Load rows of 1 kB without WAL. That is several times as fast as pgbench's own load, for the same number of pages.
   await source.sql(`CREATE TABLE pgbench_accounts AS SELECT aid, 0 AS abalance, ''::char(980) AS filler
       FROM generate_series(1, ${Math.ceil((gigabytes * 1e9) / 1024)}) AS aid;
     ALTER TABLE pgbench_accounts ADD PRIMARY KEY (aid)`);
@@ -119,7 +119,7 @@ async function createSource(settings: Readonly<Record<string, string>>): Promise
   return source;
 }
 
-/** Each method gets a new platform, so that none pays for the other's compaction. */
+/** Measures each replication method on a new platform, so that one method's compaction does not slow the other. */
 async function forEachMethod(source: FollowedSource, quick: boolean, measure: (setting: Setting) => Promise<Row[]>) {
   const rows: Row[] = [];
   for (const method of methods()) {
@@ -140,7 +140,7 @@ function row(question: string, unit: string, vanilla: number | undefined, strata
   return { question, unit, vanilla, strata, isRate: false, note };
 }
 
-/** Resolves when the first copy is complete. */
+/** Resolves when the initial copy of the source into the followed branch is complete. */
 async function startFollowing({ source, platform, method }: Setting): Promise<FollowedProject> {
   const body = { follow: { name: method, method, connection_string: source.url() } };
   const followed = new FollowedProject(platform, (await request(platform, 'POST /follows', { body })).follow);
@@ -200,7 +200,10 @@ async function baseBackupMs(source: FollowedSource): Promise<number> {
   return elapsedMs(() => run('pg_basebackup', args)).finally(() => rmSync(directory, { recursive: true }));
 }
 
-/** Samples the source's position and the confirmed one together, and matches each position with its confirmation. */
+/**
+ * Measures replication lag under a pgbench load. Samples the source's WAL position and the position that Strata has
+ * confirmed, and times how long each position takes to be confirmed.
+ */
 async function lagsUnderLoad(source: FollowedSource, scale: number, seconds: number) {
   const script = join(source.postgres.socketDir, 'load.sql');
   writeFileSync(script, SCRIPT);

@@ -15,7 +15,9 @@ import { withPeakUsage } from './peak-usage.ts';
 
 const ROWS_PER_GB = 10_000_000;
 const CHANGED_ROW_COUNT = 1000;
-/** At 1 GB, this is 600,000 rows. A merge handles up to 500,000. */
+/**
+ * The fraction of rows that the large refresh changes. At 1 GB, that is 600,000 rows, above a merge's limit of 500,000.
+ */
 const MANY_ROWS_PART = 0.06;
 const ROUNDS = 3;
 const INGEST_MS_MAX = 600_000;

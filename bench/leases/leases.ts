@@ -22,7 +22,7 @@ const PGLITE = '@electric-sql/pglite@0.6.4';
 const STRATEGIES = ['wal_log', 'file_copy'];
 const WORKER_COUNT = 4;
 const SMALL_MB = 10;
-/** The library's default. */
+/** The test library's default number of spare databases. */
 const POOL_SIZE = 4;
 /**
  * The pause between two latency samples. It gives Strata time to refill its pool of prepared test databases, and to
@@ -31,7 +31,7 @@ const POOL_SIZE = 4;
 const PAUSE_MS = 250;
 /** How long the benchmark waits for Strata's idle processes to return their free memory to the operating system. */
 const REST_MS = 23_000;
-/** Time for Strata to fill its pool. */
+/** How long to wait for Strata to fill its pool of spare test databases. */
 const FILL_MS = 2_000;
 
 interface Setting {
@@ -40,7 +40,7 @@ interface Setting {
   readonly url: string;
 }
 
-/** Tests per second, and the time to the first row, against template databases. */
+/** Compares Strata's test databases with Postgres' template databases: tests per second, and time to the first row. */
 export function leases({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   return withDataDirectory((dataDir) =>
     withVanilla(async ({ connectionString: url }) => {
@@ -56,7 +56,7 @@ export function leases({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   );
 }
 
-/** The platform's start, its growth during many tests, and the figures of PGlite. */
+/** Measures the test platform's startup and its growth during many tests, and PGlite for comparison. */
 export async function leaseCosts({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const installDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
   const pglite = { kind: 'pglite', installDir, megabytes: SMALL_MB } as const;
@@ -159,7 +159,7 @@ async function growth(dataDir: string, quick: boolean): Promise<Row[]> {
   ];
 }
 
-/** Includes the time to remove the computes of the released leases. */
+/** Measures how many test databases are leased per second, including the time to remove their computes. */
 async function leasesPerSecond(dataDir: string, count: number): Promise<number> {
   const computeCount = (): number => readdirSync(join(dataDir, 'computes')).length;
   // Beside the pool's computes, the directory holds the shared page caches and the default branch's compute.

@@ -36,7 +36,9 @@ export interface Agent {
   readonly computeShards: ComputeShards;
   readonly merger: ComputeMerger;
   readonly masker: ComputeMasker;
-  /** Follows a source beside the compute that `spec.target` names. */
+  /**
+   * Follows an outside Postgres by logical replication. It runs on the host of the compute that `spec.target` names.
+   */
   readonly logicalFollower: Follower;
 }
 

@@ -375,7 +375,7 @@ export interface MergedTable {
   ruledCells?: number;
   /** The rows that the merge wrote. Present if `RowMerge.listedRows` requested them. */
   listed?: { readonly key: readonly string[]; readonly rows: readonly MergedRow[] };
-  /** A hash of the source's row changes that were written, and of the columns that each wrote. */
+  /** A hash of the source's row changes that the merge applied, including which columns each change wrote. */
   digest?: string;
 }
 

@@ -67,7 +67,7 @@ export type ProposerAction =
       readonly peer: number;
       readonly incarnation: string;
       readonly state: AcceptorState;
-      /** True if the log is created only because the acceptor never had it. */
+      /** True if the log is created after the timeline came into use, on an acceptor that has never had it. */
       readonly isLate?: boolean;
     }
   /** The code that drives this state machine may now send WAL to the safekeeper, starting at its `sendLsn`. */

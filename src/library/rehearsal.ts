@@ -32,11 +32,14 @@ export interface RehearsalOptions {
 /** Runs the migration on the branch, and resolves to its exit code. */
 export type Migration = (branch: Branch) => Promise<number>;
 
-/** The annotation of a rehearsal's branch. No other branch is ever reset. */
+/** The annotation that marks a branch as created by a rehearsal. A rehearsal resets only branches that have it. */
 const MARK = 'strata-rehearsal';
-/** A temporary branch expires, in case this process is killed before it can delete the branch. */
+/** The lifetime of a temporary branch. It expires in case this process is killed before it can delete the branch. */
 const LIFETIME_MS = 24 * 3_600_000;
-/** A suspend can lose the recording, and a migration tool may take minutes to connect. */
+/**
+ * Keep the compute running for an hour when idle. A suspend can lose the recorded statements and locks, and a migration
+ * tool may take minutes to connect.
+ */
 const SUSPEND_TIMEOUT_SECONDS = 3600;
 
 export async function rehearse(
@@ -107,9 +110,10 @@ async function create(api: ApiClient, parent: Branch, name: string, isTemporary:
   const { principal } = await api.request('GET /users/me/access');
   const parentExpiryMs = parent.expires_at === undefined ? Infinity : Date.parse(parent.expires_at);
   const expiryMs = Math.min(isTemporary ? Date.now() + LIFETIME_MS : Infinity, parentExpiryMs);
-  // Without an expiration time, the branch of a sandbox key gets the latest that the key allows.
+  // The latest expiration time that a sandbox key allows for a new branch. It is also the default for such a key.
   const keyLimitMs = Date.now() + (principal.branch_ttl_seconds ?? Infinity) * 1000;
-  // Every developer could read an unrestricted copy. A caller who cannot restrict it can copy only what they all can.
+  // Restrict a temporary copy of a restricted branch, or every developer could read it. A caller who may not restrict
+  // branches can copy only data that all developers may read anyway.
   const mayRestrict = decide(principal, 'branch.restrict', { projectId: parent.project_id }).outcome === 'allow';
   const { branch } = await api.request('POST /projects/:project/branches', {
     project: parent.project_id,

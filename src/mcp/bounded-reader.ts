@@ -17,12 +17,12 @@ export interface MessageSink {
   readonly wantsRow: boolean;
   row(values: readonly Value[]): void;
   skippedRow(): void;
-  /** Receives every other message. A payload ends after `MESSAGE_BYTES_MAX`. */
+  /** Receives every message that is not a row. The payload is truncated to `MESSAGE_BYTES_MAX`. */
   message(type: string, payload: Buffer): void;
 }
 
 const VALUE_BYTES_MAX = 8 * 1024;
-/** The values of a row share this many bytes. After that, each further value keeps `VALUE_BYTES_MIN`. */
+/** How many bytes of one row's values are kept. Beyond that, each further value is truncated to `VALUE_BYTES_MIN`. */
 const ROW_BYTES_MAX = 16 * 1024;
 const VALUE_BYTES_MIN = 64;
 /** Enough for the largest RowDescription: 1,664 columns of 82 bytes. */
@@ -94,7 +94,7 @@ export class BoundedReader {
 
   *#value(length: number, keptBytes: number): Reading<Value> {
     const bytes = yield* this.#read(length, keptBytes);
-    // The decoder omits a character that was cut in two.
+    // Decode a truncated value with StringDecoder, which drops an incomplete character at the end.
     return length <= keptBytes ? bytes.toString() : { truncated_value: new StringDecoder().write(bytes) };
   }
 

@@ -1,4 +1,4 @@
-/** The tools that list, create, reset and delete branches, and their checkpoints. */
+/** The MCP tools that list, create, reset and delete branches, and that create and restore checkpoints. */
 import * as z from 'zod';
 import { branchParams } from '../api/v2/client-helpers.ts';
 import type { Branch, RestoreOptions } from '../api/v2/branches.ts';
@@ -9,8 +9,9 @@ import { sqlReply } from './sql-replies.ts';
 import { branchId, count, inDatabase, projectId, text, tool, type Tools } from './tool.ts';
 
 /**
- * A checkpoint is a time, by the clock that stamps the branch's commits. Unlike an LSN, a time still means the same
- * state after the branch has been rolled back or reset (control/branches/branch-points.ts).
+ * An MCP checkpoint marks a state of a branch to roll back to. It is a timestamp, from the clock that stamps the
+ * branch's commits. Unlike an LSN, a time still means the same state after the branch has been rolled back or reset
+ * (control/branches/branch-points.ts).
  */
 const NOW = `SELECT pg_catalog.to_char(pg_catalog.clock_timestamp() AT TIME ZONE 'UTC',
   'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')`;
@@ -140,7 +141,8 @@ export const branchTools: Tools = {
     input: { projectId, branchId, checkpoint },
     async run(input, caller) {
       const { branch } = await caller.ownTarget(input);
-      // The API would go back into the parent's history, which is not what a checkpoint of another branch means.
+      // Reject a checkpoint from before the branch was created. It belongs to another branch, and the API would restore
+      // the parent's state at that time instead.
       if (Date.parse(input.checkpoint) < Date.parse(branch.created_at)) {
         throw new Refusal('The checkpoint is older than the branch: use one of this branch, or reset_from_parent.');
       }

@@ -1,7 +1,7 @@
 /**
- * The caller of one tool: its key's rights, and the projects and branches that it names. The API decides what the key
- * may do. On top of that, tools write only to the caller's own branches, so that a key with wider rights than a
- * sandbox key does not change production by accident.
+ * The caller of one MCP tool: its API key's privileges, and the projects and branches that it names. The API decides
+ * what the key may do. On top of that, tools write only to the caller's own branches, so that a key with wider rights
+ * than a sandbox key does not change production by accident.
  */
 import { type Action, decide, type Principal } from '../api/access/policy.ts';
 import type { ApiClient } from '../api/client/api-client.ts';
@@ -9,15 +9,15 @@ import type { Branch } from '../api/v2/branches.ts';
 import type { Project } from '../api/v2/projects.ts';
 import { Refusal } from './replies.ts';
 
-/** How the server reaches the platform. */
+/** How the MCP server reaches the platform. */
 export interface PlatformAccess {
   /** A client of the API, with the caller's key. */
   readonly api: ApiClient;
-  /** The name by which the agent reaches the platform. Undefined if it is on the same machine. */
+  /** The host name by which the MCP client reaches the platform. Undefined if both are on the same machine. */
   readonly remoteHost?: string | undefined;
-  /** The agent's address. It is set only if the server runs inside the platform. */
+  /** The MCP client's IP address. It is set only if the MCP server runs inside the platform. */
   readonly clientAddress?: string;
-  /** True for a platform that only agents use. They own all of its branches. */
+  /** True for a private platform that only MCP clients use. All of its branches count as the caller's own. */
   readonly isPrivate?: boolean;
   /** Returns the project for calls that name none. The default is the only project. */
   readonly defaultProject?: () => Promise<Project>;
@@ -104,7 +104,7 @@ export class Caller {
     return decide(this.principal, action, { projectId, isRestricted: restricted, branch }).outcome === 'allow';
   }
 
-  /** The fields of a branch that an agent needs. */
+  /** Returns the fields of a branch that an MCP client needs. */
   describe(branch: Branch): object {
     const { id, name, parent_id, expires_at, restricted } = branch;
     return { id, name, parent_id, default: branch.default, writable: this.owns(branch), restricted, expires_at };

@@ -1,4 +1,4 @@
-/** The tools that describe a database, with fixed queries of its catalogs and statistics. */
+/** The MCP tools that describe a database, with fixed queries of its catalogs and statistics. */
 import * as z from 'zod';
 import { literal } from '../postgres/sql-text.ts';
 import { withCatalog, withDirectSession } from './databases.ts';
@@ -46,7 +46,8 @@ export const catalogTools: Tools = {
     async run({ tableName, ...input }, caller) {
       return withCatalog(caller, await caller.target(input), { ...input, maxRows: ROWS_MAX }, async (session) => {
         const name = literal(tableName);
-        // Look for the name as it is stored, such as User, before reading it as SQL. This uses the role's search_path.
+        // First look up the table name literally, so that User matches "User", and only then parse it as an SQL
+        // identifier. The lookup uses the role's search_path.
         await session.run(`SELECT c.oid FROM pg_catalog.pg_class c
           JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
           WHERE ${IS_TABLE} AND (c.relname::text = ${name} AND pg_catalog.pg_table_is_visible(c.oid)
@@ -127,7 +128,7 @@ function describing(oid: number): Readonly<Record<string, string>> {
   };
 }
 
-/** Returns the session's results under these names, or its error. */
+/** Builds a reply in which each statement's result is labelled by the matching entry of `names`, or an error reply. */
 function named(session: SqlSession, names: readonly string[], message: string): Reply {
   const { results, error, isCut } = session.output;
   if (error !== undefined) return sqlReply(session);

@@ -1,4 +1,4 @@
-/** The tools that show what a branch has changed, and propose those changes for another branch. */
+/** The MCP tools that show what a branch has changed, and propose those changes for another branch. */
 import type { Branch } from '../api/v2/branches.ts';
 import { branchParams } from '../api/v2/client-helpers.ts';
 import { APPLY_OUTSIDE } from '../api/v2/merges.ts';
@@ -10,7 +10,10 @@ import { Refusal, shorten } from './replies.ts';
 import { branchId, count, databaseName, projectId, text, tool, type Tools } from './tool.ts';
 
 const DEFAULT_ROWS = 10;
-/** Values of changed rows are cut at this length. The API cuts them later, so the cut is noticed. */
+/**
+ * The length at which values of changed rows are truncated. It is below the API's own limit, so that the tool can tell
+ * when a value was too long.
+ */
 const VALUE_LENGTH_MAX = 999;
 
 const OUTSIDE =
@@ -53,7 +56,8 @@ export const changeTools: Tools = {
     },
     async run({ maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
       const { branch } = await caller.target(input);
-      // After a rollback, the API's default base is the checkpoint, which would hide the changes from before it.
+      // If the branch was rolled back, compare it with its branch point. The API would otherwise compare it with the
+      // restored checkpoint, and hide the changes made before that.
       const isRestored = branch.last_reset_at !== undefined && branch.init_source === 'parent-data';
       const start = isRestored ? { base_lsn: branch.parent_lsn } : {};
       const { databases } = await caller.api.request('GET /projects/:project/branches/:branch/compare_rows', {
@@ -92,8 +96,8 @@ export const changeTools: Tools = {
                 'Check your changes with compare_database_schema, and call request_merge.',
         );
       }
-      // A key that may not merge into the target gets the same answer from its own copy of the target.
-      // Only Strata writes a followed or masked branch, so those are always previewed on a copy.
+      // Preview the merge on a temporary copy of the target if the API key may not merge into the target itself. Always
+      // do so for a followed or masked target, which only Strata may write.
       const isDirect = mayManage && !isFollowed && target.init_source !== 'masked';
       const merge = await (isDirect ? preview(target) : withCopy(caller, target, {}, preview));
       const { conflict_count, conflicts, warnings, schema_statements, notes } = merge;
@@ -157,7 +161,7 @@ function stepAfterPreview(target: Branch, conflictCount: number): string {
   );
 }
 
-/** Returns the branch, unless there is nothing to compare it with. */
+/** Returns the branch. Throws if it has neither a parent nor a checkpoint (`since`) to compare with. */
 function withBase(branch: Branch, since: string | undefined): Branch {
   if (branch.parent_id !== undefined || since !== undefined) return branch;
   throw new Refusal('The branch has no parent to compare with: pass a checkpoint, or a branch from create_branch.');

@@ -1,5 +1,5 @@
 /**
- * Decides where a tool's SQL runs. No SQL is ever inspected. On the caller's own branch, it runs directly. For any
+ * Decides where an MCP tool's SQL runs. No SQL is ever inspected. On the caller's own branch, it runs directly. For any
  * other branch, it runs on a hot standby of a temporary copy: Postgres rejects writes there whatever the settings, and
  * the branch's own locks and sessions are on another server.
  */
@@ -26,7 +26,7 @@ const COPY_LIFETIME_MS = 60 * 60_000;
 
 type Use<T> = (session: SqlSession) => Promise<T>;
 
-/** Calls `use` with a session for SQL that the agent wrote. */
+/** Calls `use` with a session for SQL that the MCP client supplied. */
 export function withSession<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
   if (caller.owns(target.branch)) return withDirectSession(caller, target, asked, use);
   assertCopyable(target);
@@ -35,13 +35,16 @@ export function withSession<T>(caller: Caller, target: Target, asked: SessionArg
   );
 }
 
-/** Refuses to copy restricted rows even for a maintainer, because every developer could read the copy. */
+/**
+ * Throws if the branch's rows are restricted, unless the project lets developers branch from it. This applies even to a
+ * maintainer, because every developer could read the temporary copy.
+ */
 export function assertCopyable({ project, branch }: Target): void {
   if (branch.restricted !== true || project.restricted_branching === 'developers') return;
   throw new Refusal('The rows of this branch are restricted. Call create_branch with schemaOnly, and work there.');
 }
 
-/** Calls `use` with a session for the server's own queries of the system catalogs. */
+/** Calls `use` with a session for the MCP server's own queries of the system catalogs. */
 export function withCatalog<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
   const { branch } = target;
   if (caller.may('branch.connect', branch)) return withDirectSession(caller, target, asked, use);
@@ -50,7 +53,7 @@ export function withCatalog<T>(caller: Caller, target: Target, asked: SessionArg
   );
 }
 
-/** Calls `use` with a session on the target itself, or on a copy that stands in for it. */
+/** Calls `use` with a session on the requested branch, or on its temporary copy if `copy` is given. */
 export async function withDirectSession<T>(
   caller: Caller,
   { project, branch }: Target,
@@ -59,14 +62,15 @@ export async function withDirectSession<T>(
   { copy = branch, standbyId }: { readonly copy?: Branch; readonly standbyId?: string | undefined } = {},
 ): Promise<T> {
   const { clientAddress, remoteHost } = caller.platform;
-  // Inside the platform, the proxy sees the control plane's address, so check the agent's address here.
+  // Check the MCP client's address against the IP allowlist here. When the MCP server runs inside the platform, the
+  // proxy sees only the control plane's address.
   if (clientAddress !== undefined) {
     const allowedIps = project.settings.allowed_ips;
     assertAllowedAddress({ projectId: project.id, allowedIps, isProtected: branch.protected }, clientAddress);
   }
   const host = clientAddress === undefined ? remoteHost : undefined;
   const uri = await connectionUri(caller, copy, { databaseName, endpointId: standbyId, host });
-  // A hot standby rejects a default of SERIALIZABLE.
+  // Override the default isolation level on a hot standby, which rejects SERIALIZABLE.
   const settings = standbyId === undefined ? undefined : { default_transaction_isolation: 'repeatable read' };
   const { signal } = caller;
   using session = await SqlSession.open(uri, { timeoutMs: timeoutSeconds * 1000, maxRows, signal, settings });
@@ -92,7 +96,7 @@ export function withCopy<T>(
   );
 }
 
-/** `host` replaces a loopback address in the result. */
+/** Returns a connection string for the branch. `host`, if given, replaces a loopback address in it. */
 export async function connectionUri(
   caller: Caller,
   branch: Branch,

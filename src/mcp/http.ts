@@ -48,7 +48,8 @@ export class HttpEndpoint {
     const admit = (id: unknown) => this.#admit({ keyId, name: nameOf(id), ended });
     const handler = createMcpHandler(() => createServer({ platform: async () => platform, admit }));
     const request = new Request('http://localhost/mcp', { method, headers, signal: ended.signal });
-    // This listener also keeps the request alive. Its signal would stop following `ended` if it were collected.
+    // Close the handler when the request ends. The listener also keeps `request` from being garbage collected, which
+    // would disconnect its abort signal from `ended`.
     ended.signal.addEventListener('abort', () => void handler.close().then(() => request));
     const response = await handler.fetch(request, { parsedBody: body });
     if (response.ok && isInitializeRequest(body)) response.headers.set(SESSION_HEADER, randomUUID());

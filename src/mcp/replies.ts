@@ -19,7 +19,10 @@ export interface CutValue {
   readonly truncated_value: string;
 }
 
-/** A tool's refusal. `message` gives the reason and the next step, and must not contain users' text. */
+/**
+ * The error with which an MCP tool rejects a call. `message` gives the reason and the next step, and must not contain
+ * users' text.
+ */
 export class Refusal extends Error {
   readonly data: object;
 
@@ -31,7 +34,7 @@ export class Refusal extends Error {
 
 export const DATA_BYTES_MAX = 48 * 1024;
 const ITEMS_MAX = 1024;
-/** Only objects with more fields than this, such as wide rows, can lose fields. */
+/** When a result is shortened, an object loses fields only if it has more than this many, as a wide row does. */
 const FIELDS_MIN = 32;
 
 const CUT =

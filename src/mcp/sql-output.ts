@@ -18,7 +18,7 @@ export type ServerMessage = Partial<Record<(typeof FIELDS)[keyof typeof FIELDS],
 
 const FIELDS = { V: 'severity', C: 'code', M: 'message', D: 'detail', H: 'hint', P: 'position', W: 'where' } as const;
 const FIELD_LENGTH_MAX = 1000;
-/** The bytes after a column's name in a RowDescription. */
+/** The size of the fixed fields that follow each column's name in a RowDescription message. */
 const COLUMN_FIELDS_BYTES = 18;
 
 export class SqlOutput {
@@ -29,7 +29,10 @@ export class SqlOutput {
   /** True if anything was omitted or shortened. */
   isCut = false;
   readonly #maxRows: number;
-  /** The remaining space. Each kind has its own, so that many rows or notices do not hide later statements. */
+  /**
+   * The remaining output budget, in bytes. Rows, statements and notices have separate budgets, so that many rows or
+   * notices cannot crowd out the results of later statements.
+   */
   readonly #leftBytes = { rows: 32 * 1024, statements: 10 * 1024, notices: 3 * 1024 };
   #current: StatementResult | undefined;
 

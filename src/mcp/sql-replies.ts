@@ -36,7 +36,7 @@ export function sqlReply({ output, stopReason, isOnStandby }: SqlSession, nextSt
   return { isError: true, message: `The SQL failed: see data.error. ${outcome} ${next}`, data, isCut };
 }
 
-/** Like `sqlReply`, but a transaction that the agent left open is an error, because its changes are lost. */
+/** Like `sqlReply`, but a transaction that the MCP client left open is an error, because its changes are lost. */
 export function finalReply(session: SqlSession): Reply {
   const reply = sqlReply(session);
   if (reply.isError === true || !session.isInTransaction) return reply;

@@ -22,7 +22,7 @@ import { BoundedReader } from './bounded-reader.ts';
 import { SqlOutput } from './sql-output.ts';
 
 export interface SessionOptions {
-  /** The limit for all statements together. It starts after the login. */
+  /** The time limit for all of the session's statements together. It starts after the login. */
   readonly timeoutMs: number;
   readonly maxRows: number;
   readonly signal: AbortSignal;
@@ -36,9 +36,9 @@ export const RECEIVED_BYTES_MAX = 128 * 1024 * 1024;
 export const CONNECTION_FAILURE = '08006';
 const QUERY_CANCELED = '57014';
 const LOGIN_TIMEOUT_MS = 60_000;
-/** Postgres ignores a cancel request that overtakes its statement, so the request is repeated. */
+/** How often a cancel request is repeated. Postgres ignores one that arrives before its statement has started. */
 const CANCEL_INTERVAL_MS = 500;
-/** PL/pgSQL can catch a cancel request. After this many, the session disconnects. */
+/** The session disconnects after this many cancel requests, because PL/pgSQL code can catch them. */
 const CANCEL_COUNT_MAX = 4;
 const SASL = { start: 10, challenge: 11, end: 12 } as const;
 const SETTINGS = {

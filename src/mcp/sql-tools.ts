@@ -1,4 +1,4 @@
-/** The tools that run the agent's SQL. databases.ts decides where it runs. */
+/** The MCP tools that run the client's SQL. databases.ts decides where it runs. */
 import * as z from 'zod';
 import { rehearse } from '../library/rehearsal.ts';
 import { assertCopyable, withDirectSession, withSession } from './databases.ts';

@@ -20,7 +20,7 @@ interface Definition<Shape extends z.ZodRawShape> {
   readonly description: string;
   /** What the tool can do to existing branches. */
   readonly effect: 'reads' | 'adds' | 'destroys';
-  /** True if the tool runs the agent's SQL, which can reach other servers, for example with dblink. */
+  /** True if the tool runs the MCP client's SQL, which can reach other servers, for example with dblink. */
   readonly runsSql?: true;
   readonly input: Shape;
   run(input: z.output<z.ZodObject<Shape>>, caller: Caller): Promise<Reply>;

@@ -27,7 +27,7 @@ async function snapshot(directory: string): Promise<() => Promise<void>> {
   };
 }
 
-/** Removes what the host's memory knows about a safekeeper's disk, as a reboot does. */
+/** Removes the record of a safekeeper's disk epoch from /dev/shm, as a reboot does. */
 async function reboot(dataDir: string): Promise<void> {
   for (const name of await readdir(WITNESS_DIRECTORY)) {
     const path = join(WITNESS_DIRECTORY, name);
@@ -148,7 +148,7 @@ test('the object store exposes an old copy that a stale memory has confirmed', a
   const lost = Promise.withResolvers<string>();
   const { cluster, objectStore, diskOf, loseCommit } = await start(context, { checksDisk: true, onLost: lost.resolve });
   await loseCommit();
-  // Let the host's memory know only the old copy, as if the original disk had moved to another host.
+  // Make /dev/shm record only the old disk copy's epoch, as if the original disk had moved to another host.
   await reboot(diskOf(0));
   await rename(join(objectStore, 'safekeepers/1'), join(objectStore, 'hidden'));
   await cluster.startOne(0);

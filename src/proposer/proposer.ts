@@ -256,7 +256,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return this.#buffer.endLsn;
   }
 
-  /** Where the WAL begins that no quorum has acknowledged yet, if there is any. It never decreases. */
+  /** The start of the WAL that no quorum has acknowledged yet, or undefined if there is none. It never decreases. */
   get unacknowledgedLsn(): Lsn | undefined {
     const lsn = Math.max(this.#takenLsn, this.commitLsn);
     return lsn < this.endLsn ? lsn : undefined;
@@ -441,7 +441,8 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   #electAgain(): void {
-    // Only a greeting tells whether a safekeeper has a leader, and the proposer that outbid this one may lead by now.
+    // Reconnect to the safekeepers before running another election. The proposer that outbid this one may be the leader
+    // by now, and a safekeeper reports whether it has a leader only in its reply to a new connection's greeting.
     if (this.#options.yieldsToLeader === true) {
       for (const peer of this.#peers) {
         this.#perform(this.#state.lost(peer.index));

@@ -33,9 +33,9 @@ export type ControlFile =
 export interface EpochRecord {
   readonly kind: 'epoch';
   readonly epoch: number;
-  /** Only in the host's memory: the epoch that the object store is known to have. */
+  /** The disk epoch that the object store is known to have. Present only in the copy of this file in /dev/shm. */
   readonly uploadedEpoch?: number;
-  /** Only in the host's memory: the directory that has this epoch. */
+  /** The data directory that the epoch belongs to. Present only in the copy of this file in /dev/shm. */
   readonly dataDir?: string;
 }
 

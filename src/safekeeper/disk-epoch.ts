@@ -39,11 +39,14 @@ export const WITNESS_DIRECTORY = `/dev/shm/strata-${process.geteuid?.() ?? 0}-ep
 const FILE_NAME = 'epoch';
 const INTERVAL_MS = 1_000;
 const READ_TIMEOUT_MS = 5_000;
-/** The timeout for reading the object store if it is the only witness, so that the start depends on it. */
+/**
+ * The timeout for reading the disk's epoch from the object store when /dev/shm has no record of it. The safekeeper
+ * cannot start without that read.
+ */
 const ONLY_WITNESS_TIMEOUT_MS = 15_000;
 const WRITE_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 1_000;
-/** How long an unused witness is kept in memory, although its data directory is not visible to this process. */
+/** How long an unused epoch file stays in /dev/shm although this process cannot see its data directory. */
 const ABANDONED_MS = 3_600_000;
 /** The type of tmpfs in statfs(2). */
 const TMPFS_MAGIC = 0x01021994;
@@ -72,7 +75,10 @@ export interface DiskEpochOptions {
   readonly log: Logger;
 }
 
-/** No witness has answered, so the safekeeper must not start yet. */
+/**
+ * Thrown if the disk's epoch can be verified against neither /dev/shm nor the object store. The disk may be an old
+ * copy, so the safekeeper must not start yet.
+ */
 export class UnconfirmedDiskError extends StrataError {
   constructor(dataDir: string, cause: StrataError) {
     const problem = `the safekeeper waits for the object store, to check that ${dataDir} is not an old copy`;
@@ -90,8 +96,8 @@ export class DiskEpoch {
   /** The epoch that the object store is known to have. */
   #uploadedEpoch = 0;
   /**
-   * The disk's epoch at the start, while only the host's memory has confirmed it. That witness is stale if the disk has
-   * been in use on another host, so the object store is still asked, before its epoch is overwritten.
+   * The disk's epoch at startup, while it has been verified only against /dev/shm. That record is stale if the disk was
+   * in use on another host, so the object store's epoch is still checked before it is overwritten.
    */
   #uncheckedEpoch: number | undefined;
   #isOutdated = false;
@@ -107,7 +113,7 @@ export class DiskEpoch {
 
   /**
    * Checks whether the safekeeper's disk is an old copy, and calls `discard` if so. Throws `UnconfirmedDiskError` if
-   * no witness can tell.
+   * neither /dev/shm nor the object store can tell.
    */
   static async open(options: DiskEpochOptions): Promise<DiskEpoch> {
     const disk = new DiskEpoch(options);
@@ -153,12 +159,12 @@ export class DiskEpoch {
       this.#uploadedEpoch = memory.uploadedEpoch ?? 0;
       if (witnessedEpoch <= this.#epoch) this.#uncheckedEpoch = this.#epoch;
     } else {
-      // An empty disk makes no claims: its timelines count as lost.
+      // An empty disk needs no verification, because all of its timelines count as lost anyway.
       if ((await readdir(dataDir)).every((name) => name === LOCK_FILE_NAME)) return;
       throw new UnconfirmedDiskError(dataDir, stored);
     }
-    // An old copy adopts the witness's epoch without raising it, so that the original disk is still accepted if it is
-    // put back.
+    // If the disk is an old copy, discard its timelines and give it the recorded epoch. Do not raise that epoch, so
+    // that the original disk is still accepted if it is put back.
     if (witnessedEpoch > this.#epoch) await discard().then(() => this.#write(witnessedEpoch));
     this.#memory.removeAbandoned();
     await this.#publish();
@@ -173,8 +179,8 @@ export class DiskEpoch {
   async #raise(): Promise<void> {
     if (this.#isOutdated) return;
     this.#hasChanged = false;
-    // Make the new epoch at least the current time. Another copy of this disk may have written a higher epoch locally
-    // that no witness has, and the new epoch must exceed that one too.
+    // Make the new epoch at least the current time. Another copy of this disk may have written a higher epoch that was
+    // never recorded elsewhere, and the new epoch must exceed that one too.
     const epoch = Math.max(this.#epoch + 1, Date.now());
     if (await this.#attempt('on the disk', () => this.#write(epoch))) await this.#publish();
     else this.#hasChanged = true;
@@ -185,7 +191,10 @@ export class DiskEpoch {
     this.#epoch = epoch;
   }
 
-  /** Tells the witnesses the disk's epoch. Does not wait for the object store, whose outage must not delay a raise. */
+  /**
+   * Records the disk's epoch in /dev/shm and in the object store. Does not wait for the upload, so that an outage of
+   * the object store cannot delay the next increase of the epoch.
+   */
   async #publish(): Promise<void> {
     await this.#remember();
     if (this.#isUploadDue) this.#uploading ??= this.#keepUploading();
@@ -218,7 +227,10 @@ export class DiskEpoch {
     await this.#remember();
   }
 
-  /** Resets the disk's epoch, which may have passed the object store's by now, so that the next start discards it. */
+  /**
+   * Stops a running safekeeper whose disk has turned out to be an old copy. Resets the disk's epoch to 0, because it
+   * may have passed the object store's by now. The next start then detects the old copy, and discards its timelines.
+   */
   async #giveUp(): Promise<void> {
     this.#options.log.error('the disk is an old copy, so the safekeeper must restart');
     this.#isOutdated = true;
@@ -241,7 +253,10 @@ export class DiskEpoch {
     }
   }
 
-  /** Resolves to false if `record` fails. Logs only the first of consecutive failures in one place. */
+  /**
+   * Calls `record` to store the disk's epoch, and resolves to false if that fails. Logs only the first of consecutive
+   * failures for each location `where`.
+   */
   async #attempt(where: string, record: () => Promise<void> | void): Promise<boolean> {
     try {
       await record();
@@ -262,8 +277,9 @@ export class DiskEpoch {
 }
 
 /**
- * The epoch in the host's memory. The file may vanish at any time, as with a reboot or a new container, or when systemd
- * removes a user's shared memory at logout. The safekeeper then depends on the object store for its next start.
+ * The record of a safekeeper's disk epoch in /dev/shm. The file may vanish at any time, as with a reboot or a new
+ * container, or when systemd removes a user's shared memory at logout. The safekeeper then depends on the object store
+ * for its next start.
  */
 class MemoryWitness {
   readonly #dataDir: string;
@@ -292,13 +308,14 @@ class MemoryWitness {
       writeFileSync(partial, bytes, { mode: 0o600 });
       renameSync(partial, this.#path);
     } catch (error) {
-      // A witness that falls behind would confirm old copies.
+      // Delete the epoch file if it cannot be updated. With an outdated epoch, it would make an old disk copy look
+      // current.
       for (const path of [this.#path, partial]) rmSync(path, { force: true });
       throw error;
     }
   }
 
-  /** Removes the witnesses of deleted data directories, unless they know more than the object store. */
+  /** Removes the epoch files in /dev/shm whose data directory is gone, unless the object store lacks their epoch. */
   removeAbandoned(): void {
     try {
       openWitnessDirectory();
@@ -310,7 +327,7 @@ class MemoryWitness {
           rmSync(path, { force: true });
       }
     } catch {
-      // Another safekeeper is doing the same, or there is no directory.
+      // Ignore errors: another safekeeper is removing the same files, or the directory does not exist.
     }
   }
 }

@@ -58,7 +58,8 @@ export async function assertRouteRights(api: TeamApi, people: Team, send: Send):
       // authorized the request.
       const call = ({ headers }: Caller) =>
         send(method, url, { ...headers, 'content-type': 'text/plain' }, method === 'GET' ? undefined : 'x');
-      // One machine lacks the routes of a cluster, and says so only if it has not rejected the body.
+      // Skip the routes that exist only in a cluster. A single machine reports them as unavailable, but only if the
+      // request has not already been rejected for its body.
       const { outsider } = people;
       const ofOutsider = await (action === 'platform.manage' ? send(method, url, outsider.headers) : call(outsider));
       if (ofOutsider.text.includes('does not provide this service')) continue;

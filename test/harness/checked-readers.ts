@@ -1,7 +1,7 @@
 /**
- * Clients that look for stale reads while the writers of checked-writers.ts run. They read the register's version. A
- * read is stale if it returns a lower version than one that was acknowledged before the read began. `History.check`
- * fails after a stale read. Use them only on a primary, because a replica may lag.
+ * Clients that look for stale reads while the writers of checked-writers.ts run. They read the version of the one row
+ * that all writers update. A read is stale if it returns a lower version than one that was acknowledged before the read
+ * began. `History.check` fails after a stale read. Use them only on a primary, because a replica may lag.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
@@ -13,7 +13,7 @@ const PAUSE_MS = 100;
 /** A reader begins its next read after this long, even if the last one is still waiting for its response. */
 const PATIENCE_MS = 2_000;
 
-/** Reads the register's version once. */
+/** Reads the version of the row that all writers update, once. */
 export type Reader = () => Promise<number>;
 
 export interface Readers {

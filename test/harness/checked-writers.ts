@@ -43,7 +43,7 @@ export class History {
   /** For each writer: the list items whose append was acknowledged, and the last item that it tried to append. */
   readonly lists = Array.from({ length: WRITERS }, () => ({ acknowledged: [] as number[], tried: 0 }));
   readonly versions = new Map<number, string>();
-  /** The highest version of the register that has been acknowledged. */
+  /** The highest acknowledged version of the one row that all writers update (the table `register`). */
   newestVersion = 0;
   /** The reads that missed an acknowledged commit (checked-readers.ts). */
   readonly staleReads: string[] = [];

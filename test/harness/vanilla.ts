@@ -51,7 +51,8 @@ export class VanillaPostgres implements AsyncDisposable {
   constructor(version: number, dataDir?: string, pgBinDir?: string) {
     this.#directory = mkdtempSync(join(tmpdir(), 'strata-vanilla-'));
     if (this.#user !== undefined) chownSync(this.#directory, this.#user.uid, this.#user.gid);
-    // Strata can follow a server of a major version that it cannot run.
+    // Accept an older major version than Strata can run, because such a server can still be the source of a followed
+    // branch.
     const found: PostgresInstallation =
       pgBinDir !== undefined && version < Math.min(...PG_VERSIONS)
         ? { binDir: pgBinDir, pgVersion: version as PgVersion, fullVersion: String(version), tlsClients: 'none' }

@@ -44,7 +44,7 @@ export const limitUpTo1000 = {
 export const flagText = enumOf('true', 'false');
 /** The schema of an expiration time in a request. Null removes the current expiration time. */
 export const expiry = nullable({ type: 'string', maxLength: 64 } as const);
-/** The values can be long, because Neon's GitHub action stores a commit message in one. */
+/** Annotation values may be long, because Neon's GitHub action stores a commit message in one. */
 export const annotations = map({ type: 'string', maxLength: 65_536 } as const, { maxProperties: 50 });
 /** A settings object whose contents the control plane validates. */
 export const uncheckedSettings = typed<Readonly<Record<string, unknown>>>({ type: 'object' });

@@ -37,7 +37,7 @@ export function encodeFrameStart(type: number, parts: readonly Uint8Array[], res
 }
 
 /**
- * Frees the memory of `bytes` now, unless it holds anything besides them and the `headerBytes` before them. Large
+ * Frees the ArrayBuffer behind `bytes` immediately, if it holds only `bytes` and a header of `headerBytes`. Large
  * buffers that are left to the garbage collector cause full collections.
  */
 export function freeIfUnshared(bytes: Buffer, headerBytes = 0): void {

@@ -79,7 +79,7 @@ export interface RpcMethod {
 }
 
 export interface CallOptions {
-  /** It is not copied, so it must not change until the call has ended. */
+  /** Bytes to send with the call. They are not copied, so they must not change until the call has ended. */
   readonly attachment?: Uint8Array;
   readonly timeoutMs?: number;
   /**

@@ -75,7 +75,8 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
         },
       });
       if ((options.sandbox && !created.sandbox) || (expiresAt(options, context) && !created.expires_at)) {
-        // A release before 0.5.0 ignores these limits, so its key would have more rights than the user asked for.
+        // Revoke the new key. A platform before 0.5.0 ignores expiry and sandbox limits, so the key has more privileges
+        // than the user asked for.
         await api.request('DELETE /api_keys/:key', { key: String(created.id) });
         throw new CliError('this platform has no sandbox keys or expiring keys: upgrade it to 0.5.0 or later', 1);
       }

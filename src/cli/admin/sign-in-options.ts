@@ -51,7 +51,7 @@ export function signInConfig(command: Command, environment: NodeJS.ProcessEnv): 
   if (publicUrl === undefined || clientId === undefined) {
     throw new CliError(`--oidc-issuer needs --${publicUrl === undefined ? 'public-url' : 'oidc-client-id'}`, 2);
   }
-  // `openid-client` would not compare the issuer of a discovery document that is named directly.
+  // Reject the URL of a discovery document. Given such a URL, `openid-client` would not verify the document's issuer.
   if (secureUrl('oidc-issuer', issuer).pathname.includes('/.well-known/')) {
     throw new CliError(`--oidc-issuer ${issuer} is a discovery document: omit "/.well-known/" and what follows`, 2);
   }

@@ -123,7 +123,8 @@ function createCommand(context: CliContext): Command {
         .request('POST /projects/:project/merge_requests', { project: project.id, body })
         .catch(async (error: unknown) => {
           if (!(error instanceof CliError && error.message.includes(APPLY_OUTSIDE))) throw error;
-          // The refusal names a next step too, so it is still useful without the SQL.
+          // Add the schema changes to the error as SQL, if they can be computed. The error is still useful without
+          // them, because it names a next step.
           const migration = await migrationOf(context, scope, source, target).catch(() => undefined);
           throw migration === undefined ? error : new CliError(`${error.message}\n\n${migration}`, 1, error);
         });
@@ -134,7 +135,7 @@ function createCommand(context: CliContext): Command {
 
 /** Returns the schema changes of `source` as SQL, from a preview of its merge into a temporary child of `target`. */
 async function migrationOf(context: CliContext, { api }: ProjectScope, source: Branch, target: Branch) {
-  // Developers could read the child.
+  // Do not preview on a child of a restricted branch, because developers could read that child.
   if (target.restricted === true) return undefined;
   const request = { endpoints: [{ type: 'read_write' }] } as const;
   const answer = await withChild(api, target, context.now() + PREVIEW_LIFETIME_MS, request, ({ branch }) =>
@@ -156,7 +157,10 @@ async function migrationOf(context: CliContext, { api }: ProjectScope, source: B
   return visible(lines.join('\n'));
 }
 
-/** The roles that own objects in Strata may not exist in the outside server. There, the migration's role owns them. */
+/**
+ * Omits the statements that refer to the owners of objects. Those roles may not exist in the outside Postgres, where
+ * the role that runs the migration will own the objects.
+ */
 function withoutOwners(statements: readonly string[]): string[] {
   const owners = statements.flatMap((statement) => OWNERSHIP.exec(statement)?.[1] ?? []);
   const isOwners = (statement: string): boolean =>

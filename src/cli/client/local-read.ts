@@ -1,10 +1,10 @@
-/** On one machine, some commands read a branch's storage directly, so the API would not see them. */
+/** Audits the CLI commands that read a branch's storage directly on one machine, and so bypass the API. */
 import type { CliContext } from './context.ts';
 import { isLocal, type SelectedPlatform } from './platform.ts';
 
 /**
- * Records such a read in the audit log. A failure is only a warning, because these commands also rescue data from a
- * broken platform, and their user can read the data directory anyway.
+ * Records a direct read of a branch's storage in the audit log. A failure is only a warning, because these commands
+ * also rescue data from a broken platform, and their user can read the data directory anyway.
  */
 export async function recordLocalRead(
   context: CliContext,

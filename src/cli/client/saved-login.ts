@@ -36,7 +36,10 @@ export function readLogin(environment: NodeJS.ProcessEnv): SavedLogin | undefine
   throw new CliError(`${loginPath(environment)} is not a valid login: remove the file, and run "strata login" again`);
 }
 
-/** Creates the login's directory, so that a failure to do so comes before a single-use link is used. */
+/**
+ * Creates the directory for the saved login. Call it before redeeming a single-use sign-in link, so that a failure does
+ * not waste the link.
+ */
 export function prepareLogin(environment: NodeJS.ProcessEnv): void {
   makeDirectories(dirname(loginPath(environment)), 0o700);
 }

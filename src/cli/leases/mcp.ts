@@ -43,7 +43,8 @@ export function mcpCommand(context: CliContext): Command {
 function selected(context: CliContext, options: McpOptions): PlatformAccess {
   const { environment } = context;
   const { api, dataDirectory } = selectPlatform(options.dataDir, context);
-  // Other commands fall back to the key file or the login. Here, that would give an agent more rights than intended.
+  // Reject an API key variable that would not be used. Other commands fall back to the key file or the saved login, but
+  // that would give an AI agent more privileges than intended.
   if (environment['STRATA_API_KEY'] !== undefined && (dataDirectory !== undefined || api.isLogin)) {
     throw new CliError('STRATA_API_KEY is empty, or has no platform: set both STRATA_API_URL and STRATA_API_KEY', 2);
   }
@@ -55,7 +56,10 @@ function selected(context: CliContext, options: McpOptions): PlatformAccess {
   };
 }
 
-/** The platform stops by itself when this process, or the last one that uses it, has ended in any way. */
+/**
+ * Returns a function that gives access to a private platform. That platform stops automatically once every process that
+ * uses it has ended, even by a crash.
+ */
 function privatePlatform(context: CliContext, options: McpOptions): () => Promise<PlatformAccess> {
   // Keep the data outside the working directory, because some clients start their servers in the root directory.
   const name = createHash('sha256')

@@ -6,7 +6,7 @@ import type { Rehearsal } from '../../library/rehearsal.ts';
 import { objectsText } from '../branches/object-diff.ts';
 
 export interface Limits {
-  /** In milliseconds. */
+  /** The longest time that a migration may hold a lock, in milliseconds. */
   readonly maxLock?: number;
   readonly failOnScan?: true;
 }
@@ -53,7 +53,10 @@ export function summaryOf(rehearsal: Rehearsal, quote: Quote): string {
   return `${total} The longest lock, by statement ${longest.number}, blocked ${table} for ${formatMs(longestMs)}.`;
 }
 
-/** Omits the quick queries without findings, if there are many. `notes` then says so. */
+/**
+ * Returns the statements to show in the report. If there are many quick queries that affected no other session, they
+ * are omitted, and `notes` says how many.
+ */
 export function shownStatements({ statements }: Rehearsal): { shown: readonly RecordedStatement[]; notes: string[] } {
   const shown = statements.filter((each) => !isQuickQuery(each) || findingsOf(each, oneLine).length > 0);
   const count = statements.length - shown.length;
@@ -95,7 +98,7 @@ export function warningsOf({ statements, duration_ms: durationMs, storage_wait_m
   return warnings;
 }
 
-/** Returns the diffs as text, by title. */
+/** Formats the rehearsal's schema and row diffs as pairs of title and text. */
 export function diffsOf({ schema, rows }: Rehearsal): (readonly [title: string, text: string])[] {
   const printable = <Diff>(diff: Diff) =>
     JSON.parse(JSON.stringify(diff), (_, value: unknown) =>

@@ -88,18 +88,22 @@ async function runOn(
 ): Promise<number> {
   const url = await connectionUri(scope, branch.id, options);
   if (context.environment['GITHUB_ACTIONS'] === 'true') {
-    // Have the runner hide the password, in case the program prints its connection string.
+    // Tell the GitHub Actions runner to mask the password in its log, in case the program prints its connection string.
     const { password } = new URL(url);
     for (const form of new Set([password, decodeURIComponent(password)])) {
       context.printError(`::add-mask::${form.replaceAll(/[%\r\n]/g, encodeURIComponent)}`);
     }
   }
-  // Migration tools prefer these two variables to DATABASE_URL, and an inherited value could name production.
+  // Override DIRECT_URL and DATABASE_URL_UNPOOLED too. Migration tools prefer them to DATABASE_URL, and an inherited
+  // value could point to production.
   const environment = { ...programEnvironment(url, context.environment), DIRECT_URL: url, DATABASE_URL_UNPOOLED: url };
   return (await context.runProgram('/bin/sh', ['-c', 'exec "$@" >&2', 'strata', ...commandLine], environment))!;
 }
 
-/** Keeps the first signal from ending the process, so that the branch is deleted. The reason is the signal's number. */
+/**
+ * Turns the first termination signal into an abort, so that the rehearsal can delete its branch before the process
+ * exits. The abort reason is the signal's number.
+ */
 function catchSignals(): Disposable & { readonly signal: AbortSignal } {
   const controller = new AbortController();
   const abort = (name: NodeJS.Signals) => controller.abort(constants.signals[name]);

@@ -75,7 +75,7 @@ function code(text: string): string {
   return /^`|`$|^$/.test(line) ? `${fence} ${line} ${fence}` : `${fence}${line}${fence}`;
 }
 
-/** The indentation of a fence is removed from its lines, so it is not shown. */
+/** Formats text as an indented, fenced code block. Markdown removes the fence's indentation from each line. */
 function codeBlock(text: string): string {
   const lines = within(
     SECTION_BYTES_MAX,
@@ -86,7 +86,7 @@ function codeBlock(text: string): string {
   return ` ${fence}text\n${lines}\n ${fence}`;
 }
 
-/** Returns more backticks than the text has in a row. */
+/** Returns a code fence that is longer than any run of backticks in `text`. */
 function fenceFor(text: string, least: number): string {
   return '`'.repeat((text.match(/`+/g) ?? []).reduce((most, run) => Math.max(most, run.length + 1), least));
 }

@@ -124,7 +124,7 @@ export function whoamiCommand(context: CliContext): Command {
   );
 }
 
-/** The messages do not quote `text`, which may be a secret link. */
+/** Parses the URL to log in to. Error messages do not quote `text`, because it may be a secret link. */
 function loginUrl(text: string): URL {
   const url = URL.parse(text.includes('://') ? text : `https://${text}`);
   if (url === null || !['http:', 'https:'].includes(url.protocol)) {

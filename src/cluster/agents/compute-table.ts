@@ -83,7 +83,7 @@ interface Change extends Pick<ReportedCompute, 'projectId' | 'tenantId' | 'timel
 
 /** How long a compute start waits for an agent while no agent is up. */
 const AGENT_WAIT_MS = 10_000;
-/** How long an endpoint's next start waits for its old compute to exit. With a disk that hangs, it never does. */
+/** How long an endpoint's next start waits for its old compute to exit. A compute on a hung disk never exits. */
 const STRAY_WAIT_MS = 2_000;
 
 export class ComputeTable {
@@ -160,7 +160,7 @@ export class ComputeTable {
     return link.nodes('agent').find((node) => node.name === name);
   }
 
-  /** Stores the agent on which the endpoint is about to start. Joins an open transaction. */
+  /** Records the agent on which the endpoint is about to start, in the open metadata transaction if there is one. */
   recordPlacement(endpointId: string, node: ClusterNode): void {
     if (this.lastAgentOf(endpointId) === node) return;
     const row = { endpoint_id: endpointId, node_id: node.name };

@@ -85,7 +85,8 @@ export async function joinHost(options: JoinOptions, report: (report: HostReport
     host ??= await addressTowards(leader);
     await runner.prepare();
     const controlDir = runner.dataDirOf('control');
-    // `control.env` is written after the keys, so it shows that they are complete.
+    // Skip storing the cluster's keys if the control plane is already configured. Its `control.env` is written after
+    // the keys, so that file shows that they are complete.
     const hasKeys = configured.includes('control') && readNodeFile(controlDir, 'control') !== undefined;
     if (grant.keys !== undefined && !hasKeys) storeKeys(controlDir, grant.keys);
     configure(runner, host, [...options.control, ...grant.controlAddresses], grant.variables);
@@ -94,7 +95,7 @@ export async function joinHost(options: JoinOptions, report: (report: HostReport
   await runner.finish();
 }
 
-/** Returns `given`, followed by the control planes that the nodes of this host have learned. */
+/** Returns the control plane addresses `given`, followed by those that this host's nodes have stored. */
 function withLearned(runner: HostRunner, given: readonly ServiceAddress[]): ServiceAddress[] {
   const learned = NODE_ROLES.flatMap((role) => readNodeFile(runner.dataDirOf(role), role)?.controlAddresses ?? []);
   return distinctAddresses([...given, ...learned]);

@@ -42,7 +42,7 @@ interface Call {
 
 const ACCOUNT_DIR = '/var/run/secrets/kubernetes.io/serviceaccount';
 const TIMEOUT_MS = 5_000;
-/** Includes the sockets of the watches. */
+/** The most connections to the Kubernetes API server, including those of watches. */
 const SOCKETS_MAX = 24;
 const THROTTLED_TRIES = 3;
 const PAUSE_MS_MAX = 60_000;
@@ -160,7 +160,10 @@ export class KubernetesApi {
     }
   }
 
-  /** `retryAfter` is a number of seconds or an HTTP date. Returns false if it is neither. */
+  /**
+   * Pauses all requests as a Retry-After header demands. Returns false if the header is neither a number of seconds nor
+   * an HTTP date.
+   */
   #pause(retryAfter = ''): boolean {
     const waitMs = /^\d+$/.test(retryAfter) ? Number(retryAfter) * 1000 : Date.parse(retryAfter) - Date.now();
     if (Number.isNaN(waitMs)) return false;

@@ -7,7 +7,7 @@ export const CLOCK_SKEW_MS_MAX = 60_000;
 export interface Witnesses {
   readonly databaseOffsetMs: number;
   readonly standbyOffsetsMs: readonly number[];
-  /** One offset for each host other than the leader's. */
+  /** For each host other than the leading control plane's, its time minus the leader's time. */
   readonly hostOffsetsMs: readonly number[];
 }
 

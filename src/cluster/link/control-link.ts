@@ -150,8 +150,8 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   }
 
   /**
-   * For a proxy, true while the control plane wants other proxies to take its new clients. That ends with the control
-   * plane's replies, because the other proxies may fail next.
+   * For a proxy, true while the control plane wants new clients to go to other proxies. It becomes false if the control
+   * plane stops answering heartbeats, because the other proxies may have failed since.
    */
   get isEvacuated(): boolean {
     return this.#isEvacuated && this.isAnswered;

@@ -137,7 +137,8 @@ function findSicknesses(
     const text = `the network does not connect it with ${listOf(lost.map(({ name }) => name))}`;
     return [{ kind: 'network', text, isDisabling: hasNoQuorum || blamed.some(({ role }) => role !== 'safekeeper') }];
   };
-  // WAL waits on every host while a group has too few safekeepers, which are reported as down.
+  // Do not blame a node for stalled WAL while a safekeeper group lacks a majority. WAL then stalls on every host, and
+  // the missing safekeepers are already reported as down.
   const isWalStopped = groups.some((all) => all.filter((name) => byName.has(name)).length <= all.length / 2);
   const ofHost = ({ role, failures }: ExaminedNode): Sickness[] =>
     failures

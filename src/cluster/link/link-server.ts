@@ -186,8 +186,9 @@ export class LinkServer extends EventEmitter<LinkEvents> {
       this.#declareDown(node, 'it was removed from the cluster');
     }
     if (!isChanged || nodes.length === 0) return isChanged;
-    // A new roster revokes the removed nodes' tokens. Compute pods are removed very often, and their tokens open only
-    // storage. So only storage hears of them, and does not wait for its disk to record it.
+    // Send a new roster, which revokes the removed nodes' tokens. Compute pods are removed very often, and their tokens
+    // give access only to storage. If only such pods were removed, tell only the safekeepers and pageservers, which
+    // then do not wait to write the roster to disk.
     if (nodes.some(({ row }) => row.role !== 'agent' || row.pod_uid === null)) this.#sendRoster();
     else this.#sendRoster('podRoster', [...this.nodes('safekeeper'), ...this.nodes('pageserver')]);
     return true;

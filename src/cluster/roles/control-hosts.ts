@@ -19,7 +19,7 @@ export interface HostRequest {
 }
 
 export interface HostGrant {
-  /** The environment variables of each requested role. A node's include its join token. */
+  /** The environment variables of each requested role. Those of a node role include its join token. */
   readonly variables: Partial<Record<ClusterRole, Variables>>;
   /** The cluster's key files. Present if the host runs a control plane. */
   readonly keys?: Record<string, string> | undefined;

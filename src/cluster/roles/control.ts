@@ -74,7 +74,8 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   };
   cleanup.add(keepFresh(identity.token, renew, log));
 
-  // On Kubernetes, nodes find the control planes through a Service, and the address of a pod does not last.
+  // Do not advertise this control plane's address on Kubernetes. Nodes find the control planes through a Service there,
+  // and pod addresses change.
   const address = kubernetes || isAnyAddress(options.host) ? undefined : { host: options.host, port };
   const location = { ...locateMetadata(directory.path, options.state, secrets), address };
   const open = () => openClusterMetadata(directory.path, options.state, secrets, context);

@@ -109,8 +109,9 @@ export function peerProbe({ name, host, port: firstPort, secondPort }: Peer): Pr
 }
 
 /**
- * Fails while the WAL of one and the same timeline makes no progress at all, so slow progress never fails it. `waiting`
- * returns the position of each timeline that has WAL left to transfer, under a name that `describe` accepts.
+ * Returns a probe that fails if one timeline's WAL position has not moved since the previous attempt. Slow progress
+ * never fails it. `waiting` returns the name and position of each timeline that has WAL left to transfer, and
+ * `describe` turns such a name into the error message.
  */
 export function walProbe(waiting: () => Iterable<readonly [string, Lsn]>, describe: (name: string) => string): Probe {
   let suspects: (readonly [string, Lsn])[] = [];

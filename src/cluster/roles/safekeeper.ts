@@ -57,7 +57,10 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
   return { isReady: () => link.isCaughtUp };
 }
 
-/** Starts the safekeeper as soon as its disk can be checked. Until then, the heartbeats say why it waits. */
+/**
+ * Starts the safekeeper once it can verify that its disk is not an old copy. Until then, its heartbeats report why it
+ * is waiting.
+ */
 async function runOnceConfirmed(
   { link, log }: Node,
   { signal, progress }: RoleContext,

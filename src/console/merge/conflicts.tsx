@@ -106,8 +106,9 @@ function useSeenConflicts({ conflicts, resolved_conflicts: resolved = [] }: Merg
 }
 
 /**
- * Finds the seen conflicts that a column rule has resolved, which the API no longer reports. Returns the description of
- * each one's rule, by conflict ID. A conflict is left out once its values are outdated by a change of the source.
+ * Finds the conflicts that the page showed earlier and that a column rule has since resolved, so that the API no longer
+ * reports them. Returns each rule's description by conflict ID. Omits a conflict if the source branch has since changed
+ * its values.
  */
 function useRuledConflicts(
   seen: readonly ConflictAnswer[],

@@ -27,7 +27,7 @@ export function AuditPage({ project }: { readonly project: Project }) {
   const isAdmin = useAccess().can('platform.read');
   const [kind, setKind] = useState<AuditKind>();
   const [user, setUser] = useState<string>();
-  // Sign-ins belong to no project.
+  // Whether to show the whole platform's entries. Sign-ins appear only there, because they belong to no project.
   const [isOfPlatform, setIsOfPlatform] = useState(false);
   const query = { kind, user, project_id: isOfPlatform ? undefined : project.id, limit: PAGE_SIZE };
   const { data, error, hasNextPage, fetchNextPage, refetch, isFetching } = useInfiniteQuery({

@@ -30,7 +30,7 @@ export interface BranchDatabase {
 interface BranchDatabaseOptions {
   readonly isPooled?: boolean;
   readonly endpointId?: string | undefined;
-  /** Selects only among the branches on which this action is allowed. */
+  /** If set, only a branch on which the caller may perform this action is selected. */
   readonly needs?: Action;
 }
 

@@ -1,11 +1,11 @@
 /**
- * Decides which branches are restricted. A maintainer restricts one branch. Every *copy* of that branch, which holds
- * its earlier or parallel state, follows it: backups, snapshots, branches restored from a snapshot, shards and internal
- * branches. A child branch is not a copy.
+ * Decides which branches are restricted. A maintainer restricts one branch. The restriction also applies to every
+ * *copy* of that branch: its backups, snapshots and shards, branches restored from its snapshots, and the hidden
+ * branches that Strata creates from it for diffs and merges. A child branch is not a copy.
  *
  * Each row stores the result in `restricted`, so that authorization reads only one row. A branch that a maintainer
- * restricted is also protected, unless it was created with an expiration time. A copy is not, so it can still be
- * deleted and expire.
+ * restricted is also protected, unless it was created with an expiration time. A copy is not protected, so it can still
+ * be deleted and expire.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -42,9 +42,9 @@ export function originalsOf(metadata: Metadata, branch: BranchRow): BranchRow[] 
 export function restrictCopies(metadata: Metadata, projectId: string): void {
   for (const row of metadata.all(db.selectFrom('branches').selectAll().where('project_id', '=', projectId))) {
     const chain = originalsOf(metadata, row);
-    // A copy is restricted if its first original is, or if a protected branch in its chain of originals is. Protected
-    // shards do not count, because a shard's protection only mirrors that of its home shard. A copy whose original is
-    // gone keeps its current setting.
+    // A copy of a branch, such as a backup, can itself be copied. It is restricted if the branch at the start of that
+    // chain is restricted, or if any protected branch in the chain is. Protected shards do not count, because a shard's
+    // protection only mirrors that of its home shard. A copy whose original is gone keeps its current setting.
     const deciding = chain.filter((each) => each === chain.at(-1) || (each.protected === 1 && !isShard(each)));
     const restricted = deciding.some((each) => each.restricted === 1) ? 1 : 0;
     if (restricted !== row.restricted) metadata.update('branches', row.id, { restricted });

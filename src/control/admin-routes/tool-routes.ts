@@ -30,7 +30,7 @@ export function registerTools(api: FastifyInstance, tools: StorageTools | undefi
     scope.addHook('onRoute', (route) => void (route.bodyLimit = BODY_LIMIT_BYTES));
     registerScrub(scope, cluster);
     registerReads(scope, cluster);
-    // The audit hooks do all the work of this route.
+    // This route exists only to be audited: the CLI calls it when it reads a branch's storage directly.
     serve(scope, 'GET /timelines/:timeline/local/:command', () => ({}));
     serve(scope, 'POST /uploads', () => cluster().uploads.begin());
     serve(scope, 'PATCH /uploads/:id', ({ params, body }) =>

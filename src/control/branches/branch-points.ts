@@ -103,13 +103,14 @@ export class BranchPoints {
     return lsn === undefined ? point : { ...point, lsn, isHead: false };
   }
 
-  /** Rejects a point at which a followed branch had only a part of its source. */
+  /** Rejects a point in a followed branch's history from before the initial copy of its source was complete. */
   #afterFirstCopy(branch: BranchRow, point: PointInHistory): PointInHistory {
     const follow = followOfTimeline(this.#context.metadata, point.branch.timeline_id);
     if (follow === undefined) return point;
     const { copied_lsn: lsn, copied_at: atMs } = follow;
     if (lsn === null || atMs === null) throw uncopiedError(branch);
-    // A time resolves to the last commit before it, which can precede the end of the copy.
+    // If a time was requested, compare times instead of LSNs. A time resolves to the last commit before it, whose LSN
+    // can precede the end of the initial copy.
     const isEarly = point.timestampUs === undefined ? point.lsn < lsn : point.timestampUs < atMs * 1000;
     if (!isEarly) return { ...point, lsn: Math.max(point.lsn, lsn) };
     throw new StrataError(
@@ -229,7 +230,7 @@ export class BranchPoints {
       );
     }
     if (root.ancestor_timeline_id === root.timeline_id && lsn < root.ancestor_lsn) {
-      // The root began as a base backup, which is consistent only from its end on.
+      // The root branch began as a base backup of an outside Postgres, so reject times before that backup ended.
       const firstUs = (await storage.timestampOfLsn(root.timeline_id, root.ancestor_lsn)) ?? 0;
       if (timestampUs < firstUs) {
         const range = `its first copy has the commits up to ${formatTimestampUs(firstUs)}`;

@@ -11,7 +11,10 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 import { db, type Parameter, prepared } from '../metadata/query.ts';
 
-/** The columns of a branch that the renewal of its expiry, or the start of its compute, changes. */
+/**
+ * The branch columns to ignore when checking whether a test has changed its branch. Renewing the branch's expiry or
+ * starting its compute changes them.
+ */
 const IGNORED = { expires_at: 0, ttl_seconds: 0, updated_at: 0, copies_subscriptions: 0 };
 
 const childrenOf = prepared((timelineId: Parameter<string>) =>
@@ -31,7 +34,10 @@ export class BranchRecycler {
   readonly #branchId: string;
   readonly #original: string | undefined;
 
-  /** The branch must be new, and must have only a read-write endpoint. */
+  /**
+   * Remembers a branch's metadata, to detect later changes. The branch must be new, and have only a read-write
+   * endpoint.
+   */
   constructor(parts: RecyclerParts, branchId: string) {
     this.#parts = parts;
     this.#branchId = branchId;
@@ -39,8 +45,9 @@ export class BranchRecycler {
   }
 
   /**
-   * Returns undefined, and changes nothing, if the branch's metadata has changed. Otherwise, removes the endpoint at
-   * once. The promise resolves to the new endpoint, or to undefined if the caller must delete the branch after all.
+   * Resets the branch for another test. Returns undefined, and changes nothing, if the test has changed the branch's
+   * metadata. Otherwise, removes the endpoint at once. The promise resolves to the new endpoint, or to undefined if the
+   * branch cannot be reused after all, so that the caller must delete it.
    */
   recycle(): Promise<EndpointRow | undefined> | undefined {
     const [endpoint, other] = this.#parts.endpoints.records.allOfBranch(this.#branchId);
@@ -51,7 +58,8 @@ export class BranchRecycler {
     const { context, endpoints, isUnwritten } = this.#parts;
     const { metadata, computeFiles } = context;
     const { id, project_id: projectId, timeline_id: timelineId } = metadata.byId('branches', this.#branchId)!;
-    // The endpoint's mutex orders these steps: a start in progress, discarding the WAL, and removing the compute.
+    // Take the endpoint's lock, so that the WAL is discarded after any compute start in progress, and before the
+    // compute is removed.
     const discarded = endpoints.lifecycle.withLock(endpoint.id, () => computeFiles.discardWal(timelineId));
     await Promise.all([discarded, endpoints.lifecycle.remove(endpoint).done]);
     if (!(await isUnwritten(timelineId))) return undefined;

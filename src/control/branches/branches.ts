@@ -105,7 +105,9 @@ export class Branches {
   readonly shardCopies: ShardCopies;
   /** Serializes timeline removals per project, so that a child's timeline is removed before its parent's. */
   readonly #removals = new KeyedMutex();
-  /** Resolves when the source no longer writes a deleted branch. `Follows` sets it. */
+  /**
+   * Stops replication into a followed branch that was deleted, and resolves when it has stopped. `Follows` sets this.
+   */
   stopFollowing: (branch: BranchRow) => Promise<void> = () => Promise.resolve();
 
   constructor(context: ControlContext, catalog: Catalog, endpoints: Endpoints) {
@@ -613,7 +615,8 @@ export class Branches {
       throw new StrataError('conflict', `branch ${branch.name} is the default branch and cannot be deleted: ${advice}`);
     }
     if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
-    // Deleting a masked or followed branch cancels its first copy, which can take hours.
+    // A masked or followed branch may be deleted before it is ready. That cancels its initial copy, which can take
+    // hours.
     if (branch.init_source !== 'masked' && branch.follow_method === null) this.#refuseUnready(branch);
     const children = this.#context.metadata.all(
       // Find the child branches that the user must delete before this branch. Internal branches do not count. Neither
@@ -689,7 +692,10 @@ function oldestFirst(projectId: string) {
   return db.selectFrom('branches').selectAll().where('project_id', '=', projectId).orderBy('created_at').orderBy('id');
 }
 
-/** If `viewer` is a sandbox key, selects only its base and its own branches. */
+/**
+ * Selects the project's branches that match `search`. A sandbox key sees only the branches that it created, and the
+ * branch from which it creates them.
+ */
 function searched(projectId: string, search: string | undefined, viewer: Principal | undefined) {
   const { sandbox_branch_id: baseId, key_id: keyId } = viewer ?? {};
   return db

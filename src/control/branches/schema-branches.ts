@@ -186,7 +186,8 @@ export class SchemaBranches {
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: template });
     try {
       const { wakes } = this.#endpoints.lifecycle;
-      // Developers can get no other copy of a restricted branch, so their migration tools must work on this one.
+      // From a restricted branch, also copy the history tables of migration tools. Developers can get only a
+      // schema-only copy of such a branch, so their migrations must work on it.
       const copy = () => merger.copySchema(from, { ...to, timelineId }, false, original.restricted === 1);
       const catalog = await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, copy)));
       return { catalog, endLsn: await storage.headLsn(timelineId) };

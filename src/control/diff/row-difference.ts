@@ -14,7 +14,7 @@ export interface DifferenceAsked {
   readonly table?: string | undefined;
   /** The number of differing rows to return per table. */
   readonly shownRows: number;
-  /** The number of characters after which the values of those rows are cut off. */
+  /** The number of characters at which the values of the returned rows are truncated. */
   readonly valueLength?: number;
   readonly signal?: AbortSignal;
 }
@@ -98,7 +98,7 @@ class Collected implements ComparisonReader {
 
   #cut(value: string | null): string | null {
     if (value === null || value.length <= this.#valueLength) return value;
-    // Copy the beginning, because a slice would keep the whole string in memory.
+    // Copy the truncated value through a Buffer, because a string slice would keep the whole string in memory.
     return Buffer.from(value.slice(0, this.#valueLength)).toString();
   }
 }

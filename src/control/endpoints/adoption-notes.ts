@@ -22,7 +22,10 @@ export function noteAdoption(context: ControlContext, branchId: string, report: 
   metadata.run(db.updateTable('imports').set(change).where('id', '=', row.id));
 }
 
-/** Returns the project's role if its pages come from an outside Postgres cluster, which must be adopted. */
+/**
+ * Returns the name of the project's owner role if the project is a physical copy of an outside Postgres cluster, and so
+ * needs adoption. Otherwise returns undefined.
+ */
 export function adoptingOwnerOf(metadata: Metadata, projectId: string): string | undefined {
   if (lastFollowOf(metadata, projectId)?.method === 'physical') return DEFAULT_ROLE_NAME;
   return metadata.get(db.selectFrom('imports').select('owner_name').where('project_id', '=', projectId))?.owner_name;

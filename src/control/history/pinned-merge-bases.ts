@@ -89,7 +89,7 @@ function wantedCopies(nowMs: number): Query<Base> {
     });
 }
 
-/** Selects the states that masked branches have of their sources, if they are older than half the retention period. */
+/** Selects the source state that each masked branch last copied, if it is older than half the retention period. */
 function wantedSources(nowMs: number): Query<Base> {
   return db
     .selectFrom('masked_branches')

@@ -137,7 +137,7 @@ function createdBy({ routeOptions: { url = '' } }: FastifyRequest, changes: read
   return created === undefined ? {} : { [`${kinds[created.table]}_id`]: String(created.id) };
 }
 
-/** A request for a connection string may name neither a branch nor an endpoint. It then gets the default branch's. */
+/** Adds the default branch to the audit entry of a connection string request that names no branch or endpoint. */
 function withDefaultBranch({ branches }: Control, entity: Entity, { routeOptions }: FastifyRequest): Entity {
   const { project_id: projectId, branch_id: branchId, endpoint_id: endpointId } = entity;
   if (routeOptions.config.action !== 'branch.connect' || (branchId ?? endpointId) !== undefined) return entity;

@@ -49,8 +49,8 @@ export function registerMcp(server: FastifyInstance, { apiKeys }: Control, isRea
 }
 
 /**
- * Rejects requests from the pages of other sites. Comparing Origin with Host is enough only for HTTPS, because DNS
- * rebinding makes both name the attacker's domain.
+ * Rejects cross-site requests from browsers. An Origin that matches Host is trusted only with HTTPS, because with DNS
+ * rebinding both headers name the attacker's domain.
  */
 function assertOrigin({ headers: { origin }, host }: FastifyRequest): void {
   if (origin === undefined || origin === `https://${host}`) return;

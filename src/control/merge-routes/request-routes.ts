@@ -37,7 +37,8 @@ export function registerMergeRequests(api: FastifyInstance, control: Control): v
     const { id } = projects.get(params.project);
     access.requireOnBranch('branch.manage', id, asked.source_branch_id);
     access.requireOnBranch('merge.request', id, asked.branch_id);
-    // A request into a masked branch is meant for that branch's source, which a sandbox key cannot see or name.
+    // If the requested target is a masked branch, request the merge into that branch's source instead. A sandbox key
+    // cannot see or name the source itself.
     const named = branches.ready(id, asked.branch_id);
     const masked = named.init_source === 'masked' ? context.metadata.byId('masked_branches', named.id) : undefined;
     const branch = masked === undefined ? named : branches.ready(id, masked.source_branch_id);

@@ -75,7 +75,7 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
   return findObstacle(branch.name, before, own, incoming) ?? { head, own, incoming };
 }
 
-/** Returns true if the new contents have credentials that the branch must not get (endpoints/isolation.ts). */
+/** Returns true if a fast-forward would give the branch credentials that it must not have (endpoints/isolation.ts). */
 export function comesFromSeparateBranch(
   { context: { metadata } }: MergeParts,
   { branch, contents }: Replacement,

@@ -121,7 +121,10 @@ async function firstStateOf(context: ControlContext, copy: BranchRow, pair: Merg
   );
 }
 
-/** Returns the newest state of a masked branch that is in `contents`. Its schema is one that the source once had. */
+/**
+ * Returns the merge base for a child of a masked branch: the newest state of the masked branch that the child contains.
+ * The masked branch's source once had that state's schema.
+ */
 async function lastMaskedState(context: ControlContext, contents: Contents, pair: MergedPair): Promise<Candidate> {
   const masked = db.selectFrom('branches').select('timeline_id').where('init_source', '=', 'masked');
   const [newest] = context.metadata

@@ -17,7 +17,10 @@ import { rejectMaskedRows } from './masked-merges.ts';
 export const OPEN_REQUESTS_MAX = 50;
 /** How many of one requester's requests that ended without a merge are kept in a project. */
 const UNMERGED_REQUESTS_MAX = 100;
-/** An agent of an earlier cluster version cannot tell whether a merge equals the reviewed one. */
+/**
+ * The first cluster version that supports merge requests. An earlier agent cannot verify that a merge makes the
+ * reviewed change.
+ */
 const CLUSTER_VERSION = 8;
 const RETRY_MS = 30_000;
 

@@ -4,7 +4,8 @@
  * in pg_stat_activity.
  *
  * A standby appends its defects to its session's `application_name`: the difference of its clock from the server's in
- * seconds, and then `full` if its disk is. It leaves a vacancy to a standby that has no defect.
+ * seconds, and then `full` if its disk is full. If there is no leader, a standby with a defect lets a standby without
+ * one take over first.
  *
  * Safety does not depend on timing. Only the session with the lock can write, and a leader that has lost its session
  * continues only if `state_holder` still names it.
@@ -65,7 +66,7 @@ interface Sample {
 export interface HeartbeatResult {
   readonly databaseOffsetMs: number;
   readonly standbys: readonly { readonly offsetMs: number; readonly isDiskFull: boolean }[];
-  /** The addresses that the standbys have given. */
+  /** The addresses that the standby control planes have advertised. */
   readonly addresses: readonly ServiceAddress[];
   /** True if the server would reject the leader's writes. */
   readonly isReadOnly: boolean;

@@ -27,7 +27,10 @@ export function hasMaskedTimeline({ init_source: source }: BranchRow): boolean {
   return source === 'masked' || source === 'anonymized';
 }
 
-/** Returns the start of the refresh inside which the point lies, or undefined if the point is a complete state. */
+/**
+ * If the point lies within the WAL that a refresh of a masked branch wrote, returns the LSN at which that refresh
+ * began. Otherwise the point is a consistent state, and the result is undefined.
+ */
 export function refreshAround(metadata: Metadata, { timelineId, lsn }: BranchPoint): Lsn | undefined {
   return metadata.get(
     refreshesOf(timelineId)
@@ -36,7 +39,9 @@ export function refreshAround(metadata: Metadata, { timelineId, lsn }: BranchPoi
   )?.from_lsn;
 }
 
-/** Returns the start of the timeline's refresh that may have committed and has not finished, if there is one. */
+/**
+ * Returns the LSN at which an unfinished refresh of this masked timeline began. That refresh may have partly committed.
+ */
 export function unfinishedRefresh(metadata: Metadata, timelineId: string): Lsn | undefined {
   return metadata.get(refreshesOf(timelineId).where('to_lsn', 'is', null))?.from_lsn;
 }

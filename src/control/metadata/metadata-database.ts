@@ -35,7 +35,7 @@ export interface MetadataDatabase {
    * throw its error. Returns false only if it is known that no row changed.
    */
   write(sql: string, parameters: Parameters): boolean;
-  /** Throws unless this platform still holds the database. A read alone does not prove that. */
+  /** Throws if another control plane has taken over the metadata database. A successful read does not rule that out. */
   assertHeld?(): void;
   begin(): void;
   /** Commits the transaction. It is durable when this returns. */

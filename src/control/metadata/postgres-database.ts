@@ -36,7 +36,10 @@ const WAIT_MAX_MS = 180_000;
  * standby deposes the leader.
  */
 const TRUST_MS = 2_000;
-/** A commit that takes this long is a problem. One that waits for a lost synchronous standby takes 20 seconds. */
+/**
+ * A metadata commit that takes this long is reported as a problem. A commit that waits for a lost synchronous standby
+ * takes 20 seconds.
+ */
 const SLOW_COMMIT_MS = 15_000;
 /** How long a failed or slow write is reported, unless a later commit succeeds in time. */
 const WRITE_PROBLEM_MS = 5 * 60_000;
@@ -84,7 +87,7 @@ export class PostgresDatabase implements MetadataDatabase {
   readonly #interrupted = new Int32Array(new SharedArrayBuffer(4));
   #answeredAtMs = -Infinity;
   #writeProblem: { readonly text: string; readonly atMs: number } | undefined;
-  /** Undefined until the schema is migrated. */
+  /** The in-memory copy of the metadata. Undefined until the schema is migrated. */
   #mirror: MetadataMirror | undefined;
   /** The open transaction. `isOnServer` is true once a part of it has been sent. */
   #transaction: { readonly unsent: Statement[]; isOnServer: boolean } | undefined;
@@ -381,7 +384,7 @@ export class PostgresDatabase implements MetadataDatabase {
   }
 }
 
-/** Selects the page of a large table that follows the row `last`, or all rows of any other table. */
+/** Returns the query for the next batch of a large table's rows after `last`. Other tables are read in one query. */
 function nextPageOf(table: string, last: CopiedRow | undefined): Statement {
   const key = LARGE_TABLES.get(table);
   if (key === undefined) return { sql: `SELECT * FROM ${table}`, parameters: [] };

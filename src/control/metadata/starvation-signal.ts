@@ -1,18 +1,18 @@
 /**
  * Shows standby control planes that the leader is alive while its main thread lacks CPU time for a heartbeat
- * (leadership.ts). It runs in a worker thread, which needs so little that the kernel schedules it much sooner. A main
- * thread that is blocked, or that gets CPU time but loops, is not vouched for.
+ * (leadership.ts). This code runs in a worker thread, which uses so little CPU that the kernel schedules it much
+ * sooner. It sends no signal if the main thread is blocked, or is stuck in a loop.
  */
 import { readProcessState } from '../../base/busy-process.ts';
 
 const CHECK_MS = 250;
-/** Longer than the interval of a leader's heartbeats. */
+/** How old the main thread's last request must be to count as late. It exceeds the leader's heartbeat interval. */
 const LATE_MS = 1_250;
 const LOOP_CPU_MS = 1_000;
 
 /**
- * Calls `signal` while the main thread's last request is too long ago, and the thread is waiting for a CPU. Returns a
- * function that stops this.
+ * Calls `signal` repeatedly while the main thread's next metadata request is overdue because that thread is waiting for
+ * a CPU. Returns a function that stops the monitoring.
  */
 export function signalWhileStarved(lastRequestAtMs: () => number, signal: () => Promise<unknown>): () => void {
   let late: { readonly sinceMs: number; readonly usedMs: number } | undefined;

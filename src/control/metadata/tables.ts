@@ -287,13 +287,13 @@ interface MergeReviewsTable {
 interface MaskedBranchesTable {
   /** The ID of the masked branch. */
   readonly id: string;
-  /** It is not a foreign key, because the masked branch outlives its source. */
+  /** The ID of the source branch. It is not a foreign key, because the masked branch can outlive its source. */
   readonly source_branch_id: string;
   /** The key of the mask functions, encrypted (secrets.ts). */
   readonly sealed_secret: Uint8Array;
   /** The interval of scheduled refreshes. Null if there is no schedule. */
   readonly refresh_seconds: number | null;
-  /** The state of the source that the branch has, and the time at which it was read. Null before the first copy. */
+  /** The source's state that the masked branch last copied, and when it was read. Null before the first copy. */
   readonly source_timeline_id: string | null;
   readonly source_lsn: number | null;
   readonly source_at: number | null;
@@ -314,7 +314,7 @@ interface MaskingRulesTable {
   readonly rules: string | null;
   /** If Neon's API created the branch, its `masking_rules` as JSON. They take effect at the next `anonymize`. */
   readonly neon_rules: string | null;
-  /** The tables and columns to which `rules` apply: `Review` as JSON. */
+  /** The tables and columns to which the masking rules were applied, as JSON. */
   readonly review: string | null;
 }
 
@@ -447,35 +447,38 @@ interface OperationsTable {
 }
 
 /**
- * One row for each copy of a followed source (control/follow/). There are no foreign keys, because a row outlives its
- * project until the source's slot is dropped.
+ * One row for each attempt to follow an outside Postgres (control/follow/), starting with a full copy. There are no
+ * foreign keys, because a row outlives its project until the source's replication slot is dropped.
  */
 interface FollowsTable {
-  /** Also the name of the slot. */
+  /** The row's ID, which is also the name of the replication slot in the source. */
   readonly id: string;
   readonly project_id: string;
   readonly branch_id: string;
   readonly timeline_id: string;
   readonly method: FollowMethod;
-  /** The user, host and database, for display. */
+  /** The source's user, host and database, for display. */
   readonly source_label: string;
   /** The `SourceConnection` as encrypted JSON. Null once Strata will not connect again. */
   readonly sealed_source: Uint8Array | null;
   /** `FollowExclusions` as JSON. */
   readonly exclusions: string;
-  /** The end of the first copy in the timeline. Nothing before it can be branched. */
+  /** The LSN at which the initial copy of the source was complete. No branch can be created before it. */
   readonly copied_lsn: number | null;
   readonly copied_at: number | null;
   /** Why following stopped by itself: a `FollowHalt`'s reason, `deleted`, `cancelled` or `restored`. */
   readonly stop_reason: string | null;
   readonly stop_message: string | null;
-  /** When the engine was told to stop permanently, for any reason. */
+  /** When replication from the source was told to stop permanently, for any reason. */
   readonly stopped_at: number | null;
-  /** When the slot was dropped. */
+  /** When the replication slot in the source was dropped. */
   readonly released_at: number | null;
-  /** When another server became the source, while the previous one may have kept the slot. */
+  /** When the source failed over to another server. The previous server may still have the replication slot. */
   readonly failed_over_at: number | null;
-  /** When the timeline became an ordinary one: by a cutover, by `unfollow`, or as the backup of a new copy. */
+  /**
+   * When the timeline stopped being a followed one: at a cutover, at `unfollow`, or when a new copy of the source
+   * replaced it and it was kept as a backup.
+   */
   readonly ended_at: number | null;
   readonly created_at: number;
 }
@@ -529,7 +532,7 @@ interface UsersTable {
   /** The user's identity at the identity provider. Both are null until the user signs in through it. */
   readonly issuer: string | null;
   readonly subject: string | null;
-  /** The address that the identity provider has verified. It is only displayed. */
+  /** The user's e-mail address, as verified by the identity provider. It is used only for display. */
   readonly email: string | null;
   readonly created_at: number;
 }

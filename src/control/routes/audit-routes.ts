@@ -45,7 +45,8 @@ function shown(row: AuditRow, access: Access): AuditLogEntry {
   const { source_branch_id: sourceId, table_name: tableName, ...plain } = entity;
   const hasDetails = (error ?? sourceId ?? tableName) !== undefined;
   const branchIds = [entity['branch_id'] ?? null, ...(sourceId === undefined ? [] : [sourceId])];
-  // An entry that several rejected requests share belongs to no project, but has the error of the first of them.
+  // An audit entry that counts several rejected requests has no project, but has the first request's error. Use that
+  // request's project to decide whether the caller may see the error.
   const projectId = row.project_id ?? entity['project_id'];
   const isHidden =
     hasDetails && projectId !== undefined && !branchIds.every((id) => access.seesErrorsOf(projectId, id));

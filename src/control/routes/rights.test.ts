@@ -194,7 +194,7 @@ test("doctor, imports and the audit log show a restricted branch's errors to no 
     error: 'row of a dump',
   };
   context.mock.method(fakeDatabaseImports, 'list', () => [failed]);
-  // After ten different rejections, the others share an audit entry.
+  // After ten different rejected requests of one API key, its further rejections share one audit entry.
   const at = `/projects/${project}/branches`;
   for (let n = 0; n < 10; n++) await api.ok(404, 'GET', `${at}/br-${n}`, undefined, maintainer.headers);
   await api.ok(400, 'POST', `${at}/${main.branch}/masks/check`, { rules: ['row of a rule'] }, maintainer.headers);

@@ -71,7 +71,8 @@ export class IdentityProvider {
       const claims = tokens.claims()!;
       if (!this.#isIncomplete(claims) || provider.serverMetadata().userinfo_endpoint === undefined) return claims;
       const info = await client.fetchUserInfo(provider, tokens.access_token, claims.sub).catch((error: unknown) => {
-        // AD FS rejects its own access tokens here. Any other failure must not cost the person their groups.
+        // If the UserInfo endpoint returns 401, use only the ID token's claims, because AD FS rejects its own access
+        // tokens there. Any other failure must fail the sign-in, or the person would lose the roles of their groups.
         if (error instanceof client.WWWAuthenticateChallengeError && error.status === 401) return claims;
         throw error;
       });
@@ -111,7 +112,8 @@ export class IdentityProvider {
     const client = await import('openid-client');
     const { clientId, clientSecret: secret } = this.#config;
     const authenticate: ReturnType<typeof client.None> = (server, ...others) => {
-      // Prefer the request body. Providers disagree on the escaping of Basic credentials, and Google rejects it.
+      // Send the client secret in the request body if the provider supports that. Providers disagree on how Basic
+      // credentials are escaped, and Google rejects escaped ones.
       const isInBody = server.token_endpoint_auth_methods_supported?.includes('client_secret_post') ?? false;
       const withSecret = isInBody ? client.ClientSecretPost : client.ClientSecretBasic;
       (secret === undefined ? client.None() : withSecret(secret))(server, ...others);

@@ -122,7 +122,7 @@ function registerSingleSignOn(routes: FastifyInstance, context: ControlContext, 
 
   post(routes, '/console/sso/finish', object({ query: secret }, ['query']), async ({ query }, request, reply) => {
     const attempts = attemptsOf(request, cookie, context);
-    // If no attempt has the response's state, `finish` rejects the response.
+    // Find the sign-in attempt by the response's `state`. If none matches, use any attempt: verification then fails.
     const attempt = attempts.find(({ state }) => state === new URLSearchParams(query).get('state')) ?? attempts[0];
     if (attempt === undefined) {
       throw new StrataError('unauthorized', 'this sign-in has expired, or began in another browser: sign in again');

@@ -118,7 +118,7 @@ export class Users {
   remove(userId: string): number {
     return this.#metadata.transaction(() => {
       const revokedCount = this.signOut(userId);
-      // Mark the user's branches, because a later user can get the same name.
+      // Add "(removed)" to the owner name of the user's branches, because a later user can get the same name.
       const owned = db.updateTable('branches').where('owner_user_id', '=', userId).where('owner_key_id', 'is', null);
       this.#metadata.run(owned.set({ owner_name: `${this.get(userId).name} (removed)` }));
       this.#metadata.run(db.deleteFrom('users').where('id', '=', userId));

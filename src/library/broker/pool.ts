@@ -21,7 +21,10 @@ export class Pool {
   readonly #source: PoolSource;
   /** Spare databases, oldest first. The last one may still be starting. */
   readonly #spares: Promise<Database>[] = [];
-  /** Recycled databases, which have no compute. A promise resolves to undefined if its branch had to be deleted. */
+  /**
+   * Released test databases that are being reset for reuse, and have no compute. A promise resolves to undefined if its
+   * branch had to be deleted instead.
+   */
   readonly #recycled: Promise<Database | undefined>[] = [];
   readonly #recyclers = new WeakMap<Database, Recycle>();
   #size = 0;
@@ -45,7 +48,7 @@ export class Pool {
     return this.#spares.shift() ?? this.#create();
   }
 
-  /** Takes a released database back. Returns false if the caller must delete it instead. */
+  /** Resets a released test database for reuse. Returns false if the caller must delete it instead. */
   recycle(database: Database): boolean {
     const recycle = this.#recyclers.get(database);
     if (recycle === undefined || this.#isDrained || this.#recycled.length >= RECYCLED_MAX) return false;

@@ -62,9 +62,9 @@ export interface BrokerHost {
    * spares, and any other compute starts at its first connection.
    */
   wake?(database: Database): Promise<void>;
-  /** Makes the first session of a spare test database faster. */
+  /** Warms up a spare test database, so that its first session is faster. */
   warm?(database: Database): Promise<void>;
-  /** Called for a new test database, before its first connection. */
+  /** Returns the function that resets a test database for reuse. Called before the database's first connection. */
   recyclerOf?(database: Database): Recycle;
   /** Makes the commits of a test database durable before it is preserved. Never rejects. */
   flush?(database: Database): Promise<void>;

@@ -211,7 +211,7 @@ export class TestBranches {
 
   async #readPrincipal(): Promise<Partial<Principal>> {
     if (this.#principal !== undefined) return this.#principal;
-    // Releases before 0.5.0 have neither this route nor owners.
+    // Treat `not-found` as a key without an owner. Platforms before 0.5.0 have neither this route nor owners.
     const access = await this.#api.request('GET /users/me/access').catch(ignoring('not-found'));
     return (this.#principal = access?.principal ?? {});
   }

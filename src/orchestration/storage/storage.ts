@@ -58,7 +58,7 @@ export interface StorageAdminOptions {
    * cluster.
    */
   readonly mayLosePrimaries?: boolean;
-  /** The limits for the WAL of a physically followed source. */
+  /** The backpressure limits for WAL that arrives from a physically followed source. */
   readonly backpressure?: BackpressureLimits;
   readonly log: Logger;
 }
@@ -82,7 +82,7 @@ export class StorageAdmin implements Storage {
     return this.#options.upgrades;
   }
 
-  /** The engine is loaded on first use. */
+  /** Follows an outside Postgres by physical replication. Its code is loaded on first use. */
   readonly physicalFollower: Follower = {
     run: async (...request) => (await this.#follower()).run(...request),
     cutover: async (...request) => (await this.#follower()).cutover(...request),

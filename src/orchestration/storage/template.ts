@@ -120,7 +120,7 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
     // Unicode never changes these properties for assigned characters.
     ...['--locale=C', `--lc-ctype=${CTYPE}`],
     ...(installation.pgVersion >= 17 ? ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : []),
-    // Huge pages can crash Postgres in a pod. The initdb of Postgres 15 accepts no settings.
+    // Turn off huge pages, which can crash Postgres in a Kubernetes pod. initdb has `--set` only from Postgres 16.
     ...(installation.pgVersion >= 16 ? ['--set=huge_pages=off'] : []),
     ...(installation.pgVersion >= 18 ? ['--no-data-checksums'] : []),
   ];

@@ -54,7 +54,8 @@ export function privateHost(platform: Platform, dataDir: string, pgBinDir: strin
       // suspended compute has no open connections.
       const admin = await connect(database).catch(() => undefined);
       if (admin !== undefined) await assertDisconnected(admin).finally(() => admin.end());
-      // The setup may have invalidated Postgres' relation cache file. Rebuild it, so that every lease starts with it.
+      // The template's setup may have invalidated Postgres' relation cache file. Rebuild it, so that every test
+      // database starts with that file.
       await warm(database).catch(() => {});
     },
     recyclerOf({ id }) {
@@ -67,7 +68,7 @@ export function privateHost(platform: Platform, dataDir: string, pgBinDir: strin
   };
 }
 
-/** Returns the database with another endpoint. A URL names its endpoint either by ID or by address. */
+/** Returns the test database with its URL changed to a new endpoint. A URL names its endpoint by ID or by address. */
 function withEndpoint(database: Database, { id, address }: EndpointRow): Database | undefined {
   const { url, endpointId } = database;
   if (url.includes(endpointId)) return { ...database, endpointId: id, url: url.replace(endpointId, id) };

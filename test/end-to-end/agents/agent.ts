@@ -1,4 +1,4 @@
-/** An agent for tests: the MCP SDK's client, and a team's platform on which it has a sandbox key. */
+/** Simulates an AI agent: the MCP SDK's client, and a team's platform on which it has a sandbox key. */
 import assert from 'node:assert/strict';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
@@ -6,7 +6,7 @@ import type { ServerMessage, StatementResult } from '../../../src/mcp/sql-output
 import { executable } from '../../harness/cli.ts';
 import { cli, type Deployment, startDeployment } from '../platform/deployment.ts';
 
-/** `legacy` is the protocol of 2025, with a handshake. `modern` is that of 2026, without one. */
+/** The MCP protocol version: `legacy` is that of 2025, with a handshake, and `modern` that of 2026, without one. */
 export type Era = 'legacy' | 'modern';
 
 export interface Answer<Data> {
@@ -31,7 +31,7 @@ export const SECRET = 'row-of-production';
 
 export class Agent implements AsyncDisposable {
   readonly client: Client;
-  /** The process of a server on standard input and output. */
+  /** The MCP server's process, if it is reached over standard input and output. */
   pid: number | undefined;
 
   private constructor(era: Era) {
@@ -65,7 +65,7 @@ export class Agent implements AsyncDisposable {
 
   async try<Data = SqlData>(name: string, input: object = {}, signal?: AbortSignal): Promise<Answer<Data>> {
     const result = await this.client.callTool({ name, arguments: { ...input } }, signal && { signal });
-    // The SDK itself rejects invalid arguments, with only a text.
+    // A call with invalid arguments is rejected by the MCP SDK itself, with plain text instead of structured content.
     const answer = result.structuredContent ?? { message: JSON.stringify(result.content), data: {} };
     return { ...(answer as Answer<Data>), isError: result.isError === true };
   }
@@ -91,7 +91,10 @@ export class Agent implements AsyncDisposable {
   }
 }
 
-/** Starts a platform whose restricted `main` has a row with SECRET, and whose `staging` is the base of the key. */
+/**
+ * Starts a platform for MCP tests. Its restricted branch `main` has a row with SECRET, and the sandbox key creates its
+ * branches from `staging`.
+ */
 export async function startTeam(schema: string): Promise<Team> {
   const deployment = await startDeployment();
   await deployment.psql(schema);

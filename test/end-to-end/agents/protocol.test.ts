@@ -12,7 +12,10 @@ import { cli, send } from '../platform/deployment.ts';
 import { Agent, createKey, startTeam, type Team } from './agent.ts';
 
 const CONFORMANCE = join(import.meta.dirname, '../../node_modules/@modelcontextprotocol/conformance/dist/index.js');
-/** The other scenarios need the suite's own example tools, or capabilities that the server does not declare. */
+/**
+ * The scenarios of the MCP conformance suite to run. The others need the suite's own example tools, or capabilities
+ * that Strata's server does not declare.
+ */
 const SCENARIOS = [
   'server-initialize',
   'ping',
@@ -43,7 +46,7 @@ function post(headers: Record<string, string>, body = '{"jsonrpc":"2.0","id":1,"
 }
 
 test('the scenarios of the official conformance suite pass', async () => {
-  // The suite cannot send a key, so a relay adds it.
+  // The conformance suite cannot send an API key, so a relay adds one.
   await using relay = createServer((incoming, response) => {
     const headers = { ...incoming.headers, authorization: `Bearer ${team.key}` };
     const onward = request(`${team.deployment.origin}/mcp`, { method: incoming.method!, headers }, (answer) =>

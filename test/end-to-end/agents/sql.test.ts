@@ -1,4 +1,4 @@
-/** What an agent's SQL can reach, and what the agent gets back. Several cases are faults of other MCP servers. */
+/** Tests what an MCP client's SQL can reach, and what it gets back. Several cases cover bugs of other MCP servers. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { Client } from 'pg';

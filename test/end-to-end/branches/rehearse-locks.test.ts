@@ -321,7 +321,7 @@ test('a long report keeps every lock, and a cold table is reported as cold', asy
 });
 
 test('a recording that exceeds its size limit fails instead of omitting statements', async () => {
-  // The recording needs six bytes for each line break.
+  // Each line break takes six bytes in the recording file, because it is escaped for JSON.
   const statements = `SELECT ${'\n'.repeat(3900)} 1;`.repeat(3000);
   await assert.rejects(
     rehearsing(async (connect) => (await connect()).query(statements)),

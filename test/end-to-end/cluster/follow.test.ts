@@ -19,7 +19,8 @@ test('following survives the loss of the leader and of an agent, and ends in a c
   await source.sql('CREATE TABLE orders (id serial PRIMARY KEY)');
   const first = await cluster.connectionString();
   cluster.addStandby();
-  // The first leader waits minutes for a silent node, so the agent fails under the second one.
+  // Start a standby with a short heartbeat timeout. The first leader would take minutes to notice a silent agent, so
+  // the test fails the agent only after this standby has taken over.
   const standby = await cluster.launch('control-2', { STRATA_TEST_MISSED_HEARTBEATS: '12' });
   const follows: Follow[] = [];
   for (const method of ['logical', 'physical']) {

@@ -16,7 +16,7 @@ import { startBothReaders, stopwatch, whileChecked } from './sick-cluster.ts';
 
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 
-/** Removes what the host's memory knows about the disk of a safekeeper, as a reboot does. */
+/** Removes the record of a safekeeper's disk epoch from /dev/shm, as a reboot does. */
 function forgetInMemory(disk: string): void {
   for (const path of readdirSync(WITNESS_DIRECTORY).map((name) => join(WITNESS_DIRECTORY, name))) {
     try {

@@ -138,7 +138,7 @@ export function stopwatch(context: TestContext): (event: string) => void {
 /** Starts one reader that keeps its session, and one that opens a session for each read. */
 export function startBothReaders(cluster: TestCluster, uri: string, history: History): Readers {
   const connect = () => cluster.connect(uri, 10_000);
-  // A connection after the stop could wake an endpoint that the test has suspended.
+  // Open no connection after the readers are stopped. It could wake an endpoint that the test has suspended.
   const stopping = new AbortController();
   const readers = startReaders(history, {
     'an old session': inOneSession(connect),
@@ -147,7 +147,9 @@ export function startBothReaders(cluster: TestCluster, uri: string, history: His
   return { counts: readers.counts, stop: () => (stopping.abort(), readers.stop()) };
 }
 
-/** `committing` waits for further commits, and for a read in a new session. */
+/**
+ * Work to run while clients write and read. Its argument waits for further commits, and for a read in a new session.
+ */
 type CheckedWork = (committing: () => Promise<void>) => Promise<unknown>;
 
 /**

@@ -14,7 +14,7 @@ import { SAFEKEEPERS } from './faults.ts';
 import { noHosts, SickCluster, stopwatch, until } from './sick-cluster.ts';
 import { TestClocks } from './test-clocks.ts';
 
-/** The load average lags: this many busy processes raise it to 50 within about this many seconds. */
+/** This many busy processes raise the load average to 50 within about this many seconds. */
 const OVERLOAD = { processCount: 140, seconds: 30 };
 
 void describe('a cluster recovers when a host is up but cannot do its work', { skip: noHosts }, () => {
@@ -126,7 +126,8 @@ void describe('a cluster recovers when a host is up but cannot do its work', { s
     const { length } = readLog();
     const session = await cluster.connect(sick.main);
     await sick.whileChecked(async () => {
-      // All loops begin together, when their input ends. `timeout` ends them if this process cannot.
+      // Each busy loop starts when its standard input closes, so that all start together. `timeout` ends the loops if
+      // this process cannot.
       const loop = ['120', 'sh', '-c', 'read line; while :; do :; done'];
       const burners = Array.from({ length: OVERLOAD.processCount }, () =>
         spawn('timeout', loop, { stdio: ['pipe', 'ignore', 'ignore'] }),

@@ -115,7 +115,7 @@ test(
     assert.equal(await upgraded(), 0);
     const main = await cluster.connectionString();
     await prepare(() => cluster.connect(main));
-    // Each release's control plane leads nodes of both releases.
+    // Upgrade the control plane midway, so that the old and the new control plane each manage nodes of both releases.
     const order = ['safekeeper-1', 'pageserver-1', 'agent-1', 'control', 'safekeeper-2', 'agent-2', 'proxy-1'];
     await whileChecked(cluster, main, new History(), async (committing) => {
       for (const name of new Set([...order, ...cluster.processes.keys()])) {

@@ -77,7 +77,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     // of the WAL, so write 9 MB of WAL.
     const admin = await platform.connectAdmin(basename(cacheDir));
     await admin.query("SELECT pg_logical_emit_message(true, '', repeat('x', 9 << 20))").finally(() => admin.end());
-    // A wake can create a base at the pageserver's position. Wake once first, so that the pageserver has the table.
+    // A wake can create the host's shared page cache at the LSN that the pageserver has reached. Wake once first, so
+    // that this LSN is after the table's creation.
     await dropCaches();
     await platform.psql('SELECT 1');
     await dropCaches();

@@ -88,7 +88,7 @@ suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pag
       return existsSync(join(platform.postmasters()[0]!.dataDir, 'base', oid, 'pg_internal.init'));
     };
     const oid = await platform.psql('SELECT oid FROM pg_database WHERE datname = current_database()');
-    // In the second round, the file is unchanged, so that the suspend stores only its stamp.
+    // In the second round, pg_internal.init is unchanged, so the suspend stores only a new checksum for it.
     for (let round = 0; round < 2; round++) {
       await suspend();
       assert(await hasFileAfterColdStart());

@@ -218,7 +218,8 @@ test('a released branch that serves another test shows nothing of the first, and
     );
     return isReused;
   };
-  // On a slow machine, the WAL may reach the safekeeper before the release.
+  // Retry, because on a slow machine the branch's WAL may reach the safekeeper before the test database is released.
+  // The branch cannot be reused then.
   await waitUntil(() => isReusedAfter(async () => {}), 'a branch is reused', 120_000);
   await isReusedAfter(({ url }) => column(url, 'CREATE ROLE clerk'));
   assert(!(await isReusedAfter((db) => db.diff())));

@@ -92,7 +92,7 @@ export class TestProvider {
     });
     const handle = provider.callback();
     this.#server.on('request', (request, response) => {
-      // An issuer can have this path.
+      // Also serve the provider under /realm/, for tests of an issuer URL that has a path.
       request.url = request.url!.replace(/^\/realm\//, '/');
       const { pathname, searchParams } = new URL(request.url, this.issuer);
       const accountId = searchParams.get('account');

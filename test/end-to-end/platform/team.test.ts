@@ -185,7 +185,7 @@ test('no route, SQL function or log shows the rows or passwords of a restricted 
         const sent = method === 'GET' ? undefined : (bodies[path.split('/').at(-1)!] ?? {});
         const { status, text } = await send(platform, key, method, filled + query, sent);
         assertClean(text, `${name} with the ${who} key`);
-        // A sign-in link gives only the caller's own rights.
+        // Creating a sign-in link may succeed, because the link grants only the caller's own privileges.
         assert(
           method === 'GET' || status >= 400 || path === '/console/links',
           `${name} with the ${who} key succeeded: ${text}`,

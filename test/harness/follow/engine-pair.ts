@@ -17,7 +17,7 @@ import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { contentsOf, VanillaPostgres } from '../vanilla.ts';
 import { FollowedSource, SOURCE_PASSWORD, type SourceOptions } from './followed-source.ts';
 
-/** A synchronization runs pg_dump several times, which takes long on a busy machine. */
+/** The timeout for waits. A schema synchronization runs pg_dump several times, which is slow on a busy machine. */
 const WAIT_MS = 300_000;
 const TARGET_SETTINGS = { fsync: 'off', shared_buffers: '32MB' };
 const OUTPUT_SETTINGS = `SET DateStyle = ISO; SET IntervalStyle = postgres; SET TimeZone = UTC; SET search_path = '';

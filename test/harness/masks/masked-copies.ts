@@ -134,7 +134,7 @@ export class MaskedCopy {
     return inspectSource(this.#cluster(this.#source), RIGHTS, request);
   }
 
-  /** Makes a full copy. By default, the rules are taken as reviewed for the source's current columns. */
+  /** Makes a full masked copy. By default, the rules are accepted even for columns that were renamed or re-created. */
   async fill(rules = this.#rules, acceptsReplaced = true): Promise<MaskResult> {
     this.database = await this.#servers.target.create();
     return this.#remember(rules, await this.#fill(this.database, rules, acceptsReplaced));

@@ -19,12 +19,15 @@ const masking = record(
   {
     branch_id: text,
     branch_name: text,
-    /** `waiting`: Neon's API created the branch, and has not started the copy. `stopped`: the last attempt failed. */
+    /**
+     * The masked branch's state. `waiting` means that Neon's API created the branch but has not started the copy, and
+     * `stopped` that the last copy or refresh failed.
+     */
     state: enumOf('waiting', 'copying', 'refreshing', 'ready', 'stopped'),
     refresh_interval_seconds: nullable(count),
   },
   {
-    /** The fields about the source are absent if it was deleted, or the caller cannot see it. */
+    /** The fields about the source branch are absent if it was deleted, or if the caller cannot see it. */
     source_branch_id: text,
     source_branch_name: text,
     source_lsn: lsn,

@@ -50,7 +50,7 @@ const QUICK_QUERY_MS = 100;
 
 /**
  * Returns true for a successful query that took little time, such as those with which an ORM reads the catalogs. The
- * text only tells a query from CREATE TABLE AS, which has the same command tag.
+ * SQL text is checked only to exclude CREATE TABLE AS, which has the same command tag as SELECT.
  */
 export function isQuickQuery(
   each: Pick<RecordedStatement, 'sql' | 'command' | 'duration_ms' | 'storage_wait_ms'>,
