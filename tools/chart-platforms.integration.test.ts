@@ -39,7 +39,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
     }
   });
 
-  test('only removing safekeeper groups changes an immutable Kubernetes object', () => {
+  test('an immutable object blocks removing safekeeper groups, but not adding them', () => {
     const [one, three] = [1, 3].map((groups) => renderChart({ ...PRODUCTION, safekeeper: { groups } }));
     const violations = (before: Manifest[], next: Manifest[]) =>
       before
@@ -86,7 +86,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
     assert.deepEqual(render(false), []);
   });
 
-  test('labels reach all objects and pods, but no selector', () => {
+  test('custom labels are set on all objects and pods, but not in selectors', () => {
     const labels = { commonLabels: { team: 'data' }, podLabels: { mesh: 'off' }, proxy: { podLabels: { mesh: 'on' } } };
     const objects = renderChart({ ...TRIAL, ...labels });
     for (const { metadata } of [...objects, ...pods(objects)]) assert.equal(metadata.labels['team'], 'data');
@@ -142,7 +142,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
     assert.throws(() => renderChart({ ...TRIAL, oidc }), /set oidc.issuer, oidc.clientId and api.publicUrl/);
   });
 
-  test('computes cannot reach the public ranges that the operator calls private', () => {
+  test('the network policy blocks computes from the ranges in networkPolicy.privateRanges', () => {
     const privateRanges = ['2001:db8::/56', 'fd00::/8', '198.51.100.0/24'];
     const policy = find(renderChart({ ...TRIAL, networkPolicy: { privateRanges } }), 'NetworkPolicy', 'compute');
     assert.match(

@@ -16,7 +16,7 @@ function dataRow(values: readonly (string | null)[]): Buffer {
   return encodeMessage('D', Buffer.from([0, values.length]), ...fields);
 }
 
-test('the output is the same wherever the stream is split', () => {
+test('Postgres messages are parsed the same however the stream is split into chunks', () => {
   const value = fc.option(fc.string({ unit: 'grapheme' }));
   const rows = fc.array(fc.tuple(value, value), { minLength: 4 });
   fc.assert(
@@ -33,7 +33,7 @@ test('the output is the same wherever the stream is split', () => {
   );
 });
 
-test('only the beginning of a value of a gigabyte is kept', () => {
+test('a 1 GB column value is truncated while it is read', () => {
   const output = new SqlOutput(1);
   const reader = new BoundedReader(output);
   const start = dataRow(['', 'end']).subarray(0, 11);
@@ -46,6 +46,6 @@ test('only the beginning of a value of a gigabyte is kept', () => {
   assert.deepEqual(output.results[0]!.rows, [[{ truncated_value: 'x'.repeat(8192) }, 'end']]);
 });
 
-test('an invalid length is rejected', () => {
+test('a Postgres message with an invalid length is rejected', () => {
   assert.throws(() => new BoundedReader(new SqlOutput(1)).push(Buffer.from('E\0\0\0\x03')), ProtocolError);
 });

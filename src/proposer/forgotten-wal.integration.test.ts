@@ -103,7 +103,7 @@ test('a safekeeper accepts its original disk again after starting with an old co
   assert.equal((await elect()).startLsn, wal.endLsn);
 });
 
-test('if the object store is down, a restarted safekeeper votes only with its current disk', async (context) => {
+test('a safekeeper on an old disk copy does not vote, even while the object store is down', async (context) => {
   const { cluster, objectStore, elect, assertNoElection, loseCommit } = await start(context, { checksDisk: true });
   await loseCommit();
   await rename(objectStore, `${objectStore}.away`);
@@ -114,7 +114,7 @@ test('if the object store is down, a restarted safekeeper votes only with its cu
   assert.equal((await elect()).startLsn, wal.endLsn);
 });
 
-test('a copy that was made during an outage of the object store is detected afterwards', async (context) => {
+test('an old disk copy is detected even if it was taken during an object store outage', async (context) => {
   const { cluster, objectStore, elect, loseCommit } = await start(context, { checksDisk: true });
   const first = await elect({ mayCreate: true });
   await first.waitEqual(AbortSignal.timeout(60_000));
@@ -144,7 +144,7 @@ test('after a reboot, a safekeeper starts only if the object store answers or it
   assert.equal(await cluster.flushLsn(1), wal.endLsn);
 });
 
-test('the object store exposes an old copy that a stale memory has confirmed', async (context) => {
+test('a safekeeper detects its old disk copy via the object store if /dev/shm is also stale', async (context) => {
   const lost = Promise.withResolvers<string>();
   const { cluster, objectStore, diskOf, loseCommit } = await start(context, { checksDisk: true, onLost: lost.resolve });
   await loseCommit();

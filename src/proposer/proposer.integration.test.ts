@@ -501,7 +501,7 @@ test('with the option yieldsToLeader, a proposer is not elected while the leader
   assert.equal(next.term, leader.term + 1);
 });
 
-test('with the option yieldsToLeader, a proposer that was outbid does not depose the winner', async (context) => {
+test('with yieldsToLeader, a proposer that loses an election does not depose the winner', async (context) => {
   const cluster = await Cluster.start(context);
   const signal = AbortSignal.timeout(60_000);
   const first = await cluster.elect({ signal });

@@ -131,7 +131,7 @@ test('the control plane restores deleted keys and certificates, and logs that it
   assert.match(log, new RegExp(`^(?=.*${KEYS}).*restored a deleted Secret`, 'm'));
 });
 
-test('the control plane never replaces lost keys, and restored ones survive a chart apply', async () => {
+test('the control plane waits for lost key Secrets instead of recreating them, and accepts a restore', async () => {
   const saved = await save(KEYS);
   await stopControl();
   await release.kubectl('delete', 'secret', KEYS, KEYS_COPY);
@@ -148,7 +148,7 @@ test('the control plane never replaces lost keys, and restored ones survive a ch
   await assertHasKeysAndData();
 });
 
-test("no key is lost if a chart apply empties the keys' copy while no control plane runs", async () => {
+test("the cluster's keys survive if applying the chart empties their second Secret with no control plane", async () => {
   const saved = await save(KEYS_COPY);
   await stopControl();
   await release.kubectl('delete', 'secret', KEYS_COPY);
@@ -157,7 +157,7 @@ test("no key is lost if a chart apply empties the keys' copy while no control pl
   await assertHasKeysAndData();
 });
 
-test('Kubernetes rejects a rendering with fewer groups of safekeepers, and nothing is pruned', async () => {
+test('applying the chart with fewer safekeeper groups is rejected, and deletes none', async () => {
   await sync('--set', 'safekeeper.groups=2');
   await assert.rejects(sync(), /strata-safekeeper-group-2-cannot-be-removed" is invalid/);
   assert.match(await release.kubectl('get', 'statefulsets', '--output', 'name'), /strata-safekeeper-2/);

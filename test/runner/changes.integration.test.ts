@@ -46,7 +46,7 @@ describe('changedPaths lists the files that differ from a commit', { skip: noGit
     assert.deepEqual(changedPaths(base, repository), expected);
   });
 
-  test('a TypeScript file runs the same if only its comments, types or layout have changed', () => {
+  test('a TypeScript file counts as unchanged if only its comments, types or layout differ', () => {
     const source = "import { a } from './a.ts';\n// One.\nexport const b: number = a + '// text'.length;\n";
     write('code.ts', source);
     const first = commit();

@@ -3,7 +3,7 @@ import type { NetworkInterfaceInfo } from 'node:os';
 import { test } from 'node:test';
 import { anyAddress } from './addresses.ts';
 
-test('the wildcard address is that of IPv6 only on a host with a routable IPv6 address', () => {
+test('the wildcard listen address is :: only on a host with a routable IPv6 address', () => {
   const common = { netmask: '', mac: '', cidr: null, internal: false };
   const v4: NetworkInterfaceInfo = { ...common, family: 'IPv4', address: '10.0.0.2' };
   const v6 = (address: string, scopeid = 0): NetworkInterfaceInfo => ({ ...common, family: 'IPv6', address, scopeid });

@@ -48,7 +48,7 @@ test('FrameReader decodes frames, whole or in parts, however the byte stream is 
   );
 });
 
-test('freeing chunks and payloads never affects another frame', () => {
+test('freeing the memory of one frame never corrupts another frame', () => {
   const frames = fc.array(fc.record({ sizeBytes: fc.nat(20_000), isFreed: fc.boolean() }));
   const cuts = fc.array(fc.integer({ min: 1, max: 30_000 }), { minLength: 1 });
   fc.assert(

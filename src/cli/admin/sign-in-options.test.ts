@@ -13,7 +13,7 @@ function configOf(environment: NodeJS.ProcessEnv, ...words: string[]) {
   return signInConfig(withSignInOptions(new Command()).parse(words, { from: 'user' }), environment);
 }
 
-test('single sign-on is configured by options, or else by variables that are not empty', () => {
+test('single sign-on is configured by options, or else by non-empty environment variables', () => {
   assert.equal(configOf({ STRATA_OIDC_ISSUER: '', STRATA_PUBLIC_URL: '' }), undefined);
   const environment = { ...REQUIRED, STRATA_OIDC_CLIENT_SECRET: 'secret\n', STRATA_OIDC_ROLES: 'ignored=admin' };
   const words = ['--oidc-roles', 'cn=dba=admin, org:eng=my shop:developer', '--oidc-allowed-domains', 'Example.com'];

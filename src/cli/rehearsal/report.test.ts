@@ -37,7 +37,7 @@ function reportOf(text: string, count: number, waitMs = 0): CheckedRehearsal {
 
 const MARKUP = '/merge `` ``` | \\| </details><img src=x> @team [x](y)\n/close\r\n```\n\u001b[2J\u202e `';
 
-test("in Markdown, users' text appears only as code, starts no line, and adds no table column", () => {
+test("a rehearsal's Markdown report shows users' text only as code, so it cannot inject markup", () => {
   const markdown = rehearsalMarkdown(reportOf(MARKUP, 2));
   const prose = markdown
     .replaceAll(/^ (`{3,})text\n[^]*?\n \1$/gm, '')
@@ -47,7 +47,7 @@ test("in Markdown, users' text appears only as code, starts no line, and adds no
   for (const row of markdown.match(/^\|.*/gm)!) assert([4, 5].includes(row.match(/(?<!\\)\|/g)!.length), row);
 });
 
-test('neither report contains characters that control a terminal', () => {
+test("a rehearsal's text and Markdown reports contain no terminal control characters", () => {
   const report = reportOf(MARKUP, 2);
   for (const text of [rehearsalText(report), rehearsalMarkdown(report)]) {
     assert.doesNotMatch(text.replaceAll('\n', ''), /[\p{Cc}\p{Bidi_Control}]/u);
@@ -63,7 +63,7 @@ test('the Markdown of the largest migration fits into a GitHub comment, and says
   }
 });
 
-test("an ORM's quick queries are counted instead of listed, unless they are slow, block or create something", () => {
+test('a rehearsal report counts quick read-only queries, and lists only the notable statements', () => {
   const report = reportOf('orders', 1);
   const [locking, plain] = report.statements as [RecordedStatement, RecordedStatement];
   const query = (sql: string, ms = 1) => ({ ...plain, sql, command: 'SELECT 1', duration_ms: ms });
@@ -83,7 +83,7 @@ test("an ORM's quick queries are counted instead of listed, unless they are slow
   }
 });
 
-test('time spent on cold reads is named in the report and in the failure of a limit', () => {
+test("a rehearsal's report and its --max-lock error show the time spent waiting for uncached pages", () => {
   const cold = reportOf('orders', 1, 90);
   assert.match(rehearsalText(cold), /100 ms \(90 ms cold reads\)[^]*The cache was cold/);
   assert.doesNotMatch(rehearsalText(reportOf('orders', 1, 1)), /cold/);

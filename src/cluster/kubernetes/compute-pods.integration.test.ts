@@ -7,7 +7,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import { ComputeTable } from '../agents/compute-table.ts';
 import { ComputePods, type ComputePodsOptions } from './compute-pods.ts';
 
-test('a wake claims a spare in one transaction, and after a failed start claims another', async () => {
+test('a wake claims a spare compute pod in one transaction, and another pod after a failed start', async () => {
   await using cluster = await startLinkServer();
   const { server: link, metadata, log } = cluster;
   const tried: string[] = [];

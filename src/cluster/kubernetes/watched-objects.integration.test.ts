@@ -95,7 +95,7 @@ test('a watch reports an outage, keeps its objects, and recovers', async (contex
   assert.equal(watched.failure, undefined);
 });
 
-test('a watch that stays silent beyond its time is replaced', async (context) => {
+test('a Kubernetes watch is restarted if the server stays silent past its timeout', async (context) => {
   const { next, watch } = await startServer(context);
   watch(1);
   (await next()).end(list('1'));

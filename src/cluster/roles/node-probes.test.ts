@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { LOOPBACK } from '../../base/net/addresses.ts';
 import { peerProbe, walProbe } from './node-probes.ts';
 
-test('the probe of a peer needs both of its ports', async ({ signal }) => {
+test('the health probe of a peer fails if either of its two ports is closed', async ({ signal }) => {
   await using first = createServer().listen(0, LOOPBACK);
   const second = createServer().listen(0, LOOPBACK);
   await Promise.all([first, second].map((server) => once(server, 'listening')));
@@ -15,7 +15,7 @@ test('the probe of a peer needs both of its ports', async ({ signal }) => {
   await assert.rejects(run(signal), { code: 'ECONNREFUSED', port: secondPort });
 });
 
-test('the probe of WAL fails only while the same timeline makes no progress', async ({ signal }) => {
+test("the WAL health probe fails only while one timeline's position does not advance", async ({ signal }) => {
   let positions: Record<string, number> = {};
   const { run } = walProbe(() => Object.entries(positions), String);
   const stalledAt = (next: typeof positions) => {

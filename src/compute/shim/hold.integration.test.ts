@@ -19,7 +19,7 @@ import {
 } from '../../../test/harness/shim-cluster.ts';
 import { TestPageServer } from '../../../test/harness/shim-page-server.ts';
 
-test('a held postmaster initializes its memory without the page map, and never runs without one', async (context) => {
+test('a postmaster spawned early waits for its page map, and exits if there is none', async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-hold-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);

@@ -85,7 +85,7 @@ for (const order of ['before', 'after'] as const) {
   });
 }
 
-test('after a snapshot replaces a branch, the result is restricted and unowned if either was restricted', async () => {
+test('a branch replaced by a snapshot is restricted, and has no owner, if either one was restricted', async () => {
   await using api = new Api();
   const { project, main, staging, developer } = await team(api);
   const own = await addBranch(api, project, { parent_id: staging.branch }, developer);

@@ -187,7 +187,7 @@ test('a change and its audit entry commit together, and a crash leaves the entry
   );
 });
 
-test('reads of secrets and logs name the person, and repetitions within an hour share an entry', async () => {
+test('reads of secrets and logs are audited by user, and repeats within an hour share an entry', async () => {
   await using api = new Api();
   const { project, main, maintainer } = await team(api);
   const { world } = api;
@@ -232,7 +232,7 @@ test('without room for an audit entry, no secret is returned, but an operator ca
   );
 });
 
-test('rejected requests are counted per key in a few entries, without a write or a change event', async (context) => {
+test('rejected requests are counted per API key in a few audit entries, without a write each', async (context) => {
   await using api = new Api();
   const { project, viewer, outsider, metricsKey, maintainer } = await team(api);
   const { world } = api;
@@ -274,7 +274,7 @@ test('rejected requests are counted per key in a few entries, without a write or
   assert.deepEqual(new Set(visible.map(({ user }) => user?.name)), new Set(['victor', 'maria']));
 });
 
-test('a caller sees the entries of its own projects, without errors from branches that it cannot read', async () => {
+test("the audit log shows only a caller's projects, and hides errors of branches it cannot read", async () => {
   await using api = new Api();
   const { project, main, staging, maintainer, developer, projectKey, readKey } = await team(api);
   const { metadata } = api.world;

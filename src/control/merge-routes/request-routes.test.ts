@@ -20,7 +20,7 @@ async function setUp(api: Api) {
   return { ...people, at, asking, branchOf, list };
 }
 
-test('creating a merge request requires managing its source, and starts no operation', async () => {
+test('a merge request needs the right to manage its source branch, and starts no operation', async () => {
   await using api = new Api();
   const { main, staging, developer, sandboxKey, viewer, asking, branchOf } = await setUp(api);
   const [devs, jobs] = [await branchOf(developer), await branchOf(sandboxKey)];
@@ -37,7 +37,7 @@ test('creating a merge request requires managing its source, and starts no opera
   await api.refused(409, ['merge request 1', 'still open'], ...asking(devs, main, developer));
 });
 
-test('only a maintainer approves or rejects, and only the owner of the source withdraws', async () => {
+test("only a maintainer can approve or reject a merge request, and only its source's owner withdraws it", async () => {
   await using api = new Api();
   const { project, main, developer, maintainer, projectKey, at, asking, branchOf, list } = await setUp(api);
   const devs = await branchOf(developer);
@@ -119,7 +119,7 @@ test("one caller cannot add, change or remove another caller's conflict resoluti
   assert.deepEqual([...resolvedConflicts(metadata, pair, '').keys()].toSorted(), ['a1', 'c3']);
 });
 
-test('merge requests and merges of schema-only branches wait for cluster version 8', async () => {
+test('merge requests and merges of schema-only branches are rejected before cluster version 8', async () => {
   await using api = new Api();
   const { project, main, developer, asking } = await setUp(api);
   const bare = await addBranch(api, project, { init_source: 'schema-only' }, developer);

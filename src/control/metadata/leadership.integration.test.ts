@@ -65,7 +65,7 @@ test('a standby control plane never deposes the leader of another Strata install
   assert.equal(leader.settings.get('object-store-id'), 'kept');
 });
 
-test('a standby whose session stays open but no longer polls does not count', async () => {
+test('the leader ignores a standby control plane whose session is open but no longer polls', async () => {
   using leader = lead();
   const silent = await server.connect();
   const count = () => sendHeartbeat(leader.metadata, locate()).standbys.length;

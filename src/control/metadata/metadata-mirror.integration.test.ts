@@ -117,7 +117,7 @@ test('a mirror preserves the columns that a newer release has added', async (con
   assert.deepEqual(textOf(await stored('SELECT size, color FROM parents')), ['[1,"blue"]', '[null,"red"]']);
 });
 
-test("history tables are read from the server, after the transaction's earlier changes", async (context) => {
+test("tables outside the mirror are read from Postgres, and see the transaction's earlier writes", async (context) => {
   const { database } = await open(context);
   await admin.query("INSERT INTO audit_notes (name) VALUES ('a')");
   database.begin();

@@ -149,7 +149,7 @@ test('reading a project neither writes nor queries the stored usage', async (con
   assert(!reads.calls.some(({ arguments: [query] }) => query.compile().sql.includes('consumption_')));
 });
 
-test("each control plane's consumption file is added once, also after a crash", async () => {
+test('the usage file of each older control plane is imported only once, even after a crash', async () => {
   await using api = new Api({ counts: true });
   const { world } = api;
   const { id, branch, timeline } = await projectIn(api);

@@ -39,7 +39,7 @@ test('sign-in by domain needs a verified e-mail address and, for Google, a domai
   for (const claims of rejected) assert(!identityOf(claims).isAllowed, JSON.stringify(claims));
 });
 
-test('sign-in reads groups from any claim format, and fails if the provider omits too many', () => {
+test('sign-in reads groups from any claim format, and fails if the provider sends a groups overage', () => {
   const isAdmin = (claims: object, groupsClaim: string) => identityOf(claims, { groupsClaim }).roles.length === 1;
   assert(isAdmin({ roles: 'dba' }, 'roles'));
   assert(isAdmin({ realm_access: { roles: ['dba'] } }, 'realm_access.roles'));

@@ -145,7 +145,7 @@ test('removing a member revokes their project keys, or all keys if they have no 
   await api.refused(401, [], 'GET', '/projects', undefined, developer.headers);
 });
 
-test('a password shown in any response counts as seen on all branches that share it', async () => {
+test('a password in any API response is recorded as seen by the user, on all branches that share it', async () => {
   await using api = new Api();
   const { project, staging, maintainer } = await team(api);
   const at = `/projects/${project}`;
@@ -175,7 +175,7 @@ test('a password shown in any response counts as seen on all branches that share
   await api.refused(404, ['nobody'], 'GET', '/users/nobody/passwords');
 });
 
-test('the password of a new project counts as seen, even if it is not stored', async () => {
+test("a new project's password is recorded as seen by its creator, even if it is not stored", async () => {
   await using api = new Api();
   const { maintainer } = await team(api);
   const ada = await accept(api, await api.ok(201, 'POST', '/users', { name: 'ada', is_admin: true }));
@@ -208,7 +208,7 @@ test('the sign-in routes limit the request rate of each network, and the size of
   }
 });
 
-test("flooding the pending sign-in codes drops only the flooder's, and their total is limited", () => {
+test('a client that requests too many sign-in codes evicts only its own, and the total is limited', () => {
   const codes = new PendingCodes<true>(1000, () => 0);
   const keptCount = (count: number) =>
     Array.from({ length: count }, (_, i) => codes.get(`${i}`)).filter(Boolean).length;

@@ -18,12 +18,12 @@ function platformPid(): number {
   return (JSON.parse(readFileSync(path, 'utf8')) as PlatformFile).pid;
 }
 
-test('without a platform, the server starts, and a call says what to do', async () => {
+test('without a platform, the MCP server starts, and a tool call says what to do', async () => {
   await using agent = await Agent.overStdio({ STRATA_DATA_DIR: join(directory, 'none') });
   assert.match((await agent.try('list_projects')).message, /strata mcp --private/);
 });
 
-test('a private platform starts for its clients, ends with the last one, and keeps its data', async () => {
+test('a private platform starts for MCP clients, stops after the last one, and keeps its data', async () => {
   const start = () => Agent.overStdio({ XDG_STATE_HOME: directory }, { args: ['--private'] });
   await using first = await start();
   await first.rows(undefined, "CREATE TABLE notes AS SELECT 'kept' AS note");

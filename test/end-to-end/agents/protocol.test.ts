@@ -45,7 +45,7 @@ function post(headers: Record<string, string>, body = '{"jsonrpc":"2.0","id":1,"
   return fetch(`${team.deployment.origin}/mcp`, { method: 'POST', headers: { ...common, ...headers }, body });
 }
 
-test('the scenarios of the official conformance suite pass', async () => {
+test('the scenarios of the official MCP conformance suite pass', async () => {
   // The conformance suite cannot send an API key, so a relay adds one.
   await using relay = createServer((incoming, response) => {
     const headers = { ...incoming.headers, authorization: `Bearer ${team.key}` };
@@ -86,7 +86,7 @@ for (const transport of ['stdio', 'http'] as const) {
   }
 }
 
-test('a cancellation spares another client that has the same key and request ID', async () => {
+test('cancelling an MCP call does not affect another client with the same key and request ID', async () => {
   await using first = await Agent.over('http', team);
   await using second = await Agent.over('http', team);
   const cancel = new AbortController();
@@ -105,7 +105,7 @@ test('a cancellation spares another client that has the same key and request ID'
   assert.match(message, /check what was committed/);
 });
 
-test('a statement ends when its server is killed', async () => {
+test('a running SQL statement ends when the MCP server is killed', async () => {
   await using agent = await Agent.over('stdio', team);
   const lost = assert.rejects(agent.try('run_sql', SLEEP));
   await untilSleeping(1);
@@ -114,7 +114,7 @@ test('a statement ends when its server is killed', async () => {
   await untilSleeping(0);
 });
 
-test('a server whose client leaves deletes its temporary branch, and exits', async () => {
+test('when its client disconnects, the MCP server deletes its temporary branch and exits', async () => {
   await using watcher = await Agent.over('http', team);
   const agent = await Agent.over('stdio', team);
   const lost = assert.rejects(agent.try('run_sql', { ...SLEEP, branchId: 'staging' }));
@@ -125,7 +125,7 @@ test('a server whose client leaves deletes its temporary branch, and exits', asy
   assert.deepEqual(await watcher.branchNames(), ['staging', 'work']);
 });
 
-test('a key has a limited number of calls, and they end when it is revoked', async () => {
+test('concurrent MCP calls per API key are limited, and end when the key is revoked', async () => {
   const { id, key } = await createKey(team.deployment, '--sandbox', 'staging');
   await using agent = await Agent.overHttp(team.deployment.origin, key);
   await agent.call('create_branch', { branchName: 'revoked' });
@@ -137,7 +137,7 @@ test('a key has a limited number of calls, and they end when it is revoked', asy
   await untilSleeping(0, uri);
 });
 
-test('HTTP needs a key, and rejects the pages of other sites', async () => {
+test('MCP over HTTP requires an API key, and rejects cross-site requests', async () => {
   const authorization = `Bearer ${team.key}`;
   const statuses = await Promise.all([
     post({}),
@@ -156,7 +156,7 @@ test('HTTP needs a key, and rejects the pages of other sites', async () => {
   );
 });
 
-test('over HTTP, a request that would stall the control plane is rejected', async () => {
+test('an MCP request that would stall the control plane is rejected over HTTP', async () => {
   const answer = async (body: object) => {
     const response = await post({ authorization: `Bearer ${team.key}` }, JSON.stringify(body));
     return `${response.status} ${await response.text()}`;
@@ -168,7 +168,7 @@ test('over HTTP, a request that would stall the control plane is rejected', asyn
   assert.match(await answer({ jsonrpc: '2.0', id: 1, method: 'tools/call', params }), /^400 .*5000 JSON values/);
 });
 
-test('over HTTP, the audit log and the IP allowlist see the agent', async () => {
+test('MCP calls over HTTP are audited, and checked against the IP allowlist', async () => {
   const { deployment } = team;
   await using agent = await Agent.over('http', team);
   const { projects } = await agent.call<{ projects: { id: string }[] }>('list_projects');

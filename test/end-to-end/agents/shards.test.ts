@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { TestPlatform } from '../../harness/platform.ts';
 import { Agent } from './agent.ts';
 
-test('an agent reads a sharded branch, and writes to its own copy', async (context) => {
+test('an MCP client reads a sharded branch, and writes to its own child of it', async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   await platform.psql(`CREATE TABLE orders (tenant_id bigint PRIMARY KEY, total int);

@@ -197,7 +197,7 @@ test('the GitLab jobs keep a branch, update one comment and clean up', { skip: n
   assert.deepEqual(await branchNames(), ['main']);
 });
 
-test('every job skips forks, and no command contains text of the pull request', () => {
+test('the CI jobs skip forks, and interpolate no pull request text into shell commands', () => {
   assert.deepEqual(Object.keys(github.on), ['pull_request']);
   for (const job of Object.values(github.jobs)) {
     assert.match(job.if, /&&\s+github\.event\.pull_request\.head\.repo\.full_name == github\.repository &&/);

@@ -175,7 +175,7 @@ test('for forty common migrations, the report agrees with pg_locks and pg_class'
   assert.deepEqual(effects, MIGRATIONS);
 });
 
-test('statements that commit or unlock by themselves are reported with the locks that pg_locks no longer shows', async () => {
+test('a rehearsal reports locks that a statement releases before it ends, as VACUUM does', async () => {
   const expected = {
     'CREATE INDEX CONCURRENTLY ON orders (amount)': '',
     'REINDEX TABLE CONCURRENTLY orders': '',
@@ -226,7 +226,7 @@ test('a lock on an index that the migration created counts once other sessions c
   assert.match(effectsOf(report.statements.findLast(({ command }) => command === 'REINDEX')!), /^AccessExclusive/);
 });
 
-test('a lock lasts until its transaction, savepoint or batch ends, in each of several sessions', async () => {
+test('a rehearsal times each lock until its transaction, savepoint or batch ends, per session', async () => {
   let savepointMs = 0;
   const report = await rehearsing(async (connect) => {
     const [first, second] = await Promise.all([connect(), connect('--pooled')]);
@@ -253,7 +253,7 @@ test('a lock lasts until its transaction, savepoint or batch ends, in each of se
   }
 });
 
-test('each statement of both protocols has its own text and result, without passwords or parameter values', async () => {
+test('a rehearsal reports each simple or extended query, without passwords or parameter values', async () => {
   const report = await rehearsing(async (connect) => {
     const client = await connect();
     await client.query("-- one; two\nSELECT 'é\"\\'; /* three */ CREATE ROLE ann PASSWORD 'secret';;");
@@ -306,7 +306,7 @@ test('a recording survives a suspend, and reports a missing COMMIT and a stateme
   );
 });
 
-test('a long report keeps every lock, and a cold table is reported as cold', async () => {
+test('a truncated rehearsal report keeps every lock, and shows the wait for uncached pages', async () => {
   // Keep the table small. After a large change, a new branch prefetches the pages that its parent has cached.
   await deployment.psql("CREATE TABLE cold AS SELECT n, repeat('x', 500) AS text FROM generate_series(1, 2000) AS n");
   const report = await rehearsing(async (connect) => {

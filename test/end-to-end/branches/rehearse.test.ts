@@ -102,7 +102,7 @@ test('the migrations of Knex are reported with their locks, rewrites and diffs, 
   assert.deepEqual(await branchNames(), ['main']);
 });
 
-test('a rehearsal fails above a limit, with its command, or without statements, and always deletes its branch', async () => {
+test('a rehearsal fails if a limit is exceeded, its command fails or no SQL runs, and deletes its branch', async () => {
   const slow = 'ALTER TABLE orders ALTER id SET NOT NULL; SELECT pg_sleep(0.1)';
   const [limited, failed, silent, missing, interrupted] = await Promise.all([
     rehearse(

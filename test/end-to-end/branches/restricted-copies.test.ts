@@ -82,7 +82,7 @@ void describe('branches of a restricted branch get neither its credentials nor i
     }
   });
 
-  test('a merge copies no password, and a fast-forward that would lose one is rejected', async () => {
+  test('a merge copies no password, and may not fast-forward if the target would lose one', async () => {
     const { url } = await shop.branch({ name: 'feature' });
     await platform.psql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)', url);
     await assert.rejects(

@@ -62,7 +62,7 @@ void describe('a cluster recovers when a host is up but cannot do its work', { s
     await sick.healthy();
   });
 
-  test('a proxy that cannot reach the port for clients of the agents is not ready', async (context) => {
+  test("a proxy is not ready if it cannot reach the agents' port for client connections", async (context) => {
     const { cluster } = sick;
     await cluster.start('proxy-2', { STRATA_HEALTH_PORT: '55490' });
     const isReady = async () => (await fetch(`http://${cluster.hosts.get('proxy-2').address}:55490/readyz`)).ok;
@@ -118,7 +118,7 @@ void describe('a cluster recovers when a host is up but cannot do its work', { s
     rmSync(cacheDir, { force: true });
   });
 
-  test('changes nothing at a load average of 50', async (context) => {
+  test('a load average of 50 causes no failover, evacuation or compute restart', async (context) => {
     const { cluster } = sick;
     cluster.addStandby();
     await (await cluster.launch('control-2', REAL_HEARTBEATS)).printed(/standing by/);
@@ -153,7 +153,7 @@ void describe('a cluster recovers when a host is up but cannot do its work', { s
     assert.doesNotMatch(cluster.processes.get('control-2')!.output, /^ready$/m);
   });
 
-  test('a standby that hangs no longer counts', async (context) => {
+  test('a standby control plane that hangs is reported as missing', async (context) => {
     const lacksStandby = async () => (await sick.risks()).includes('no standby');
     await until('the standby counts', async () => !(await lacksStandby()));
     await sick.survive(context, {

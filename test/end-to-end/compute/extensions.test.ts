@@ -162,7 +162,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     assert.equal(await platform.psql('SELECT count(*) FROM cron.job', stdout.trim()), '2');
   });
 
-  test('a restricted branch inherits no pg_cron job with a password, and its merge deletes none', async () => {
+  test("a restricted child omits pg_cron jobs with passwords, and merging it keeps the parent's jobs", async () => {
     await platform.psql(`SELECT cron.schedule('secret', '0 0 1 1 *', $$SELECT 'user=u password=p'$$),
       cron.schedule('plain', '0 0 1 1 *', 'SELECT 1')`);
     await platform.cli(['branches', 'create', 'separate', '--restricted']);

@@ -43,7 +43,7 @@ const HANGS: Record<string, readonly [hang: (compute: Compute) => void, evidence
 
 void describe('the platform restarts a Postgres that hangs, but not one that is busy', { concurrency: true }, () => {
   for (const [name, [hang, evidence]] of Object.entries(HANGS)) {
-    test(`restarts a Postgres that has lost its ${name}, and doctor reports it`, async () => {
+    test(`restarts a hung Postgres (cause: ${name}), and doctor reports it`, async () => {
       const compute = await startCompute(name);
       hang(compute);
       await waitUntil(() => !isAlive(compute.pid), 'the postmaster is killed', PATIENCE_MS);

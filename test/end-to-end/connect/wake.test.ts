@@ -80,7 +80,7 @@ suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pag
     assert.equal(starts().at(-1), true);
   });
 
-  test('a cold wake has the relcache init file only at the LSN where a suspend saved it', async () => {
+  test('a wake without a cache restores pg_internal.init only at the LSN where it was saved', async () => {
     /** Wakes the endpoint without its cache, and returns whether the init file preceded the first client. */
     const hasFileAfterColdStart = async (): Promise<boolean> => {
       rmSync(cacheDir, { recursive: true, force: true, maxRetries: 3 });

@@ -189,7 +189,7 @@ test('a new test database keeps its commits through a checkpoint, and through a 
   assert.deepEqual(await body(), ['committed']);
 });
 
-test('a released branch that serves another test shows nothing of the first, and rejects the old URL', async () => {
+test("a branch that is reused for another test has none of the first test's data, and rejects its URL", async () => {
   const seeded = await strata.template({ key: 'recycled', setup: (url) => column(url, NOTES), poolSize: 0 });
   const { api } = findPlatform(dataDir);
   const project = (await api.request('GET /projects')).projects[0]!.id;
@@ -229,7 +229,7 @@ test('a released branch that serves another test shows nothing of the first, and
   assert(!(await isReusedAfter(rename)));
 });
 
-test('a lease is released before its first connection, or with open connections and locks', async () => {
+test('a test database can be released while unused, or with open connections and locks', async () => {
   const seeded = await strata.template({ key: 'recycled', setup: (url) => column(url, NOTES), poolSize: 0 });
   const unused = await Promise.all([seeded.lease(), seeded.lease(), seeded.lease()]);
   await Promise.all(unused.map((db) => db.release()));

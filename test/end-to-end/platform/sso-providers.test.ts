@@ -65,7 +65,7 @@ async function authorize(start: string): Promise<string> {
   return url.search.slice(1);
 }
 
-test('a new signing key and an elliptic curve work at once, and a shared secret gets advice', async () => {
+test('sign-in accepts rotated RS256 and ES384 signing keys, and rejects HS256 with a hint', async () => {
   const { signIn } = browserFor();
   const metadata = { id_token_signing_alg_values_supported: ['RS256', 'ES384', 'HS256'] };
   assert.equal(await signIn(), 'signed in');
@@ -73,14 +73,14 @@ test('a new signing key and an elliptic curve work at once, and a shared secret 
   assert.match(await signIn({ algorithm: 'HS256', metadata }), /sign its tokens with RS256/);
 });
 
-test("a provider's clock may be a little ahead, and a larger difference is named", async () => {
+test('sign-in tolerates a small clock skew of the identity provider, and reports a large one', async () => {
   const { signIn } = browserFor();
   const ahead = (seconds: number) => ({ claims: { nbf: Math.floor(Date.now() / 1000) + seconds } });
   assert.equal(await signIn(ahead(20)), 'signed in');
   assert.match(await signIn(ahead(3600)), /"nbf".*check the clocks/);
 });
 
-test('the slash at the end of an issuer is optional, and any other difference is named', async () => {
+test('sign-in ignores a trailing slash in the issuer URL, and reports any other mismatch', async () => {
   const realm = `${provider.issuer}/realm`;
   const stating = (iss: string) => ({ metadata: { issuer: iss }, claims: { iss }, query: { iss } });
   assert.equal(await browserFor({ issuer: realm }).signIn(stating(`${realm}/`)), 'signed in');
@@ -88,7 +88,7 @@ test('the slash at the end of an issuer is optional, and any other difference is
   assert.match(await browserFor({ issuer: realm }).signIn(stating(`${realm}/v2`)), /names the issuer .*realm\/v2/);
 });
 
-test('an address counts as verified by a string, or by UserInfo if the ID token omits the flag', async () => {
+test('sign-in accepts email_verified as a string, or from UserInfo if the ID token omits it', async () => {
   const { signIn } = browserFor(BY_DOMAIN);
   const email = 'Ada@Example.COM';
   assert.equal(await signIn({ claims: { email, email_verified: 'true' } }), 'signed in');
@@ -100,7 +100,7 @@ test('an address counts as verified by a string, or by UserInfo if the ID token 
   assert.match(await signIn({ claims: { email } }), /not in a group or domain/);
 });
 
-test('a UserInfo endpoint that rejects the access token is skipped, and one that is down is not', async () => {
+test('sign-in continues if the UserInfo endpoint returns 401, and fails if it returns 503', async () => {
   const { signIn } = browserFor();
   const claims = { upn: 'ada@corp.example', groups: ['staff'] };
   assert.equal(await signIn({ claims, userInfoStatus: 401 }), 'signed in');
