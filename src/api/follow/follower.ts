@@ -91,7 +91,7 @@ export interface FollowHalt {
 export const STOP_THE_APPLICATION = 'stop the application now: waiting until the source stops writing';
 
 export interface CutoverOptions {
-  /** True if row counts and checksums must be compared. Otherwise, only row counts are. */
+  /** True if row counts and checksums must be compared. Otherwise, only the logical method counts rows. */
   readonly comparesChecksums: boolean;
   /** How long to wait for the application to stop writing. */
   readonly timeoutMs: number;

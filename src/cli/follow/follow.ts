@@ -141,7 +141,7 @@ at the prompt or with --accept-notes; --yes does not.`;
       const compared = options.checksums ? 'row counts and checksums' : 'row counts';
       const verified =
         follow.method === 'physical' && !options.checksums
-          ? "the source's WAL has arrived in full"
+          ? "the source's WAL has arrived in full, and no table was compared"
           : `the ${compared} of ${formatCount(result.table_count, 'table')} match`;
       show(context, options, result, () =>
         [

@@ -87,8 +87,8 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
         {source} will not arrive.
       </p>
       <label class="check">
-        <input type="checkbox" checked={checksums} onChange={() => setChecksums(!checksums)} /> Compare the checksums of
-        all tables
+        <input type="checkbox" checked={checksums} onChange={() => setChecksums(!checksums)} /> Compare the{' '}
+        {follow.method === 'physical' && 'row counts and '}checksums of all tables
       </label>
       {notes.length > 0 && (
         <>
