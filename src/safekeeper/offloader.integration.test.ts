@@ -26,10 +26,12 @@ import { identityOf } from '../base/trust/identity.test-data.ts';
 import { FaultyStore } from '../object-store/faulty-store.ts';
 import { FileSystemStore } from '../object-store/file-system-store.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../postgres/lsn.ts';
+import { RM_XLOG } from '../postgres/rmgr.ts';
+import { encodeRecordAt } from '../postgres/wal/writer.ts';
 import { removalHorizon } from './retained-wal.ts';
 import { type LedTimeline, startLedTimeline } from './led-timeline.test-data.ts';
 import { runSafekeeper } from './main.ts';
-import { makeWal, MID_SEGMENT_LSN } from './synthetic-wal.test-data.ts';
+import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
 import { OffloadedWal } from './offloaded-wal.ts';
 import { Offloader } from './offloader.ts';
 import { decodeOffloaded, encodeOffloaded, offloadedName, parseOffloadedName } from './offloaded-segment.ts';
@@ -37,6 +39,7 @@ import { Timelines } from './timelines.ts';
 import { decodeWalExtent, encodeWalExtent, EXTENT_FILE_NAME, readWalExtent } from './wal-extent.ts';
 
 const QUICK = { quietMs: 100, busyMs: 60_000, turnMs: 50, keptSegments: 0, lookMs: 20 };
+const XLOG_SWITCH = 0x40;
 const FIRST_SEGMENT = segmentStart(MID_SEGMENT_LSN);
 const IDENTITY = {
   tenantId: 'a'.repeat(32),
@@ -101,6 +104,23 @@ test('a safekeeper uploads WAL again from its disk after the object store has lo
   await client.offloadAgain(led.timeline.tenantId, led.timeline.timelineId);
   await eventually(async () => (await objectsOf(store)).length === before.length, 'all of it again');
   assert.deepEqual(await objectsOf(store), before);
+});
+
+test('offloading continues after a segment switch that was followed by no WAL for a while', async (context) => {
+  const store = mkdtempSync(join(tmpdir(), 'strata-store-'));
+  context.after(() => rmSync(store, { recursive: true, force: true }));
+  const led = await startLedTimeline(context, { pgVersion: 17, objectStore: store, offload: QUICK });
+  const second = FIRST_SEGMENT + WAL_SEGMENT_SIZE;
+  const record = { prevLsn: MID_SEGMENT_LSN - 8, rmid: RM_XLOG, info: XLOG_SWITCH, xid: 0, mainData: Buffer.alloc(0) };
+  const { bytes } = encodeRecordAt({ ...record, lsn: MID_SEGMENT_LSN, version: 17, systemId: SYSTEM_ID });
+  const next = makeWal(second, [100]);
+  const wal = Buffer.concat([bytes, Buffer.alloc(second - MID_SEGMENT_LSN - bytes.length), next.bytes]);
+  for (const { startLsn, endLsn } of [{ startLsn: MID_SEGMENT_LSN, endLsn: second }, next]) {
+    led.append(wal, startLsn, endLsn, endLsn);
+    await led.flushed(endLsn);
+    await eventually(async () => (await objectsOf(store)).some((name) => name.endsWith(hex(endLsn))), 'the upload');
+    await sleep(QUICK.quietMs);
+  }
 });
 
 test('a safekeeper never deletes local WAL that is still needed', () => {

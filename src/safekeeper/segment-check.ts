@@ -9,6 +9,7 @@ import { formatLsn, type Lsn, WAL_PAGE_SIZE } from '../postgres/lsn.ts';
 import { toPgVersion } from '../postgres/version.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
 import { WalError } from '../postgres/wal/error.ts';
+import { pageHeaderInfo, XLP_FIRST_IS_CONTRECORD } from '../postgres/wal/page-header.ts';
 import { WalReader } from '../postgres/wal/reader.ts';
 import type { Timeline } from './timeline.ts';
 import { WalFileReader } from './wal-store.ts';
@@ -44,7 +45,7 @@ export class SegmentCheck {
         this.#over = { segmentEnd: endLsn, endLsn: over };
         return;
       }
-      const before = over === undefined ? await rest(timeline, files, fromLsn) : undefined;
+      const before = over === undefined ? await rest(timeline, files, fromLsn, bytes) : undefined;
       const beginLsn = before?.lsn ?? over ?? firstBoundary(timeline, fromLsn, bytes);
       // Nothing can be verified if the whole range is part of one record that begins before the WAL on this disk.
       if (beginLsn === undefined) return;
@@ -75,10 +76,13 @@ export class SegmentCheck {
  * Returns the beginning of the WAL record that spans `lsn`, so that the record can be verified in full. The result
  * covers the bytes from the record's start up to `lsn`. It is undefined if the record's start is not on this disk.
  *
- * `lsn` must be the start of a segment, or the start of this safekeeper's copy of the WAL.
+ * `lsn` must be the start of a segment, or the start of this safekeeper's copy of the WAL. `after` begins there.
  */
-async function rest({ kept: retained }: Timeline, files: WalFileReader, lsn: Lsn): Promise<Part | undefined> {
-  const { localStartLsn, logStartLsn } = retained;
+async function rest({ kept }: Timeline, files: WalFileReader, lsn: Lsn, after: Buffer): Promise<Part | undefined> {
+  const { localStartLsn, logStartLsn } = kept;
+  // After `pg_switch_wal()`, the previous segment ends with pages of zeros, in which no record could be found.
+  if (lsn > localStartLsn && (pageHeaderInfo(after, 0) & XLP_FIRST_IS_CONTRECORD) === 0)
+    return { lsn, bytes: Buffer.alloc(0) };
   for (let back = WAL_PAGE_SIZE; lsn > localStartLsn; back *= BACK_FACTOR) {
     const fromLsn = Math.max(lsn - back, localStartLsn);
     const bytes = await files.readAll(fromLsn, lsn);
