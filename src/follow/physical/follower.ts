@@ -15,7 +15,7 @@ import type {
   FollowSpec,
 } from '../../api/follow/follower.ts';
 import type { LogIdentity, PageserverClient, PageserverTimelineStatus } from '../../api/pageserver.ts';
-import type { SafekeeperGroups } from '../../api/safekeeper-set.ts';
+import type { SafekeeperDirectory, SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { BackpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -148,7 +148,7 @@ class Run {
     // backup would begin at another LSN than that WAL.
     if (!timeline.hasWal) await pageserver.waitStored(timelineId);
     const proposer = await electProposer({
-      ...{ safekeepers: safekeepers.of(timelineId), token, timeline, mayCreate: !timeline.hasWal },
+      ...{ safekeepers: overTcp(safekeepers.of(timelineId)), token, timeline, mayCreate: !timeline.hasWal },
       ...(backpressure && { backpressure }),
       signal: AbortSignal.any([signal, electionLimit(ELECTION_TIMEOUT_MS)]),
       log: log.child({ timelineId }),
@@ -222,4 +222,20 @@ class Run {
   #inBackground(task: Promise<void>): void {
     this.#tasks.push(task.catch((error: unknown) => this.#ended.abort(error)));
   }
+}
+
+/**
+ * A Unix socket holds only about 200 kB, and the proposer refills it once per turn of the event loop. On a busy
+ * machine, that is less than a source writes. TCP's buffers grow to megabytes.
+ */
+function overTcp(directory: SafekeeperDirectory): SafekeeperDirectory {
+  return {
+    get current() {
+      const { configuration, addresses } = directory.current;
+      const entries = Array.from(addresses, ([id, { socketPath: _, ...address }]) => [id, address] as const);
+      return { configuration, addresses: new Map(entries) };
+    },
+    watch: (callback) => directory.watch(callback),
+    settled: (timelineId, version) => directory.settled(timelineId, version),
+  };
 }
