@@ -51,6 +51,8 @@ export class FollowRun {
   readonly #records: FollowRecords;
   readonly #row: FollowRow;
   readonly #stopping = new AbortController();
+  /** Ends only the attempt in progress. */
+  #interrupting = new AbortController();
   readonly #retries: Retries;
   #isSlotCurrent = false;
   /** The specification of the attempt in progress. */
@@ -161,9 +163,13 @@ export class FollowRun {
       failedOver: async () => this.#records.noteFailover(this.#row.id),
     };
     this.#stopping.signal.throwIfAborted();
-    this.#spec = spec;
+    [this.#spec, this.#interrupting] = [spec, new AbortController()];
     try {
-      return await this.#engine.run(spec, observer, this.#stopping.signal);
+      return await this.#engine.run(
+        spec,
+        observer,
+        AbortSignal.any([this.#stopping.signal, this.#interrupting.signal]),
+      );
     } finally {
       this.#spec = undefined;
     }
@@ -213,10 +219,15 @@ export class FollowRun {
     while (!signal.aborted) {
       let delayMs = SLOT_POLL_MS;
       try {
-        const { connectToSource, readSlot } = await loadSourceCode();
+        const { connectToSource, findSynchronousProblem, readSlot } = await loadSourceCode();
         client ??= await connectToSource(this.#records.sourceOf(this.#row));
         this.slot = await within(SLOT_TIMEOUT_MS, readSlot(client, this.#row.id));
         this.#isSlotCurrent = true;
+        // The physical engine has only a replication connection, on which it cannot read settings while it streams.
+        if (this.#row.method === 'physical' && this.progress?.phase === 'following') {
+          const problem = await within(SLOT_TIMEOUT_MS, findSynchronousProblem(client));
+          if (problem !== undefined) this.#interrupting.abort(new StrataError('unavailable', problem));
+        }
       } catch {
         this.#isSlotCurrent = false;
         // Do not report this error, because the engine itself reports why the source is unreachable.

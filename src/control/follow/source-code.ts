@@ -1,9 +1,10 @@
 /** Loads the code that connects to a source on demand, so that a platform that follows nothing starts without it. */
 export async function loadSourceCode() {
-  const [connect, connection, objects] = await Promise.all([
+  const [connect, connection, objects, standbys] = await Promise.all([
     import('../../follow/source/connect.ts'),
     import('../../follow/source/source-connection.ts'),
     import('../../follow/source/source-objects.ts'),
+    import('../../follow/source/synchronous-standbys.ts'),
   ]);
-  return { ...connect, ...connection, ...objects };
+  return { ...connect, ...connection, ...objects, ...standbys };
 }

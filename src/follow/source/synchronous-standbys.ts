@@ -1,4 +1,5 @@
 /** Tells whether a source would treat Strata's replication connection as a synchronous standby. */
+import type { Client } from 'pg';
 
 export const NAME_THE_STANDBYS = 'list the synchronous standbys by name';
 
@@ -7,4 +8,13 @@ export function synchronousStandbyProblem(standbys: string, applicationName: str
   const names = Array.from(standbys.matchAll(/"([^"]*)"|[^\s,()]+/g), ([plain, quoted]) => quoted ?? plain);
   if (!names.some((name) => name === '*' || name.toLowerCase() === applicationName.toLowerCase())) return undefined;
   return `synchronous_standby_names is ${standbys}, so the source's commits could wait for Strata`;
+}
+
+/** Returns the problem and its fix, if any. The client must have the application name of the replication connection. */
+export async function findSynchronousProblem(client: Client): Promise<string | undefined> {
+  const { rows } = await client.query<{ standbys: string; name: string }>(
+    `SELECT current_setting('synchronous_standby_names') AS standbys, current_setting('application_name') AS name`,
+  );
+  const problem = synchronousStandbyProblem(rows[0]!.standbys, rows[0]!.name);
+  return problem && `${problem}: ${NAME_THE_STANDBYS}`;
 }

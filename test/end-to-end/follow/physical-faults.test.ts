@@ -8,7 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
 import { rounds } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   onOneMachine,
   PhysicalFollow,
@@ -106,6 +106,25 @@ test('following continues after a crash of the source has left an incomplete WAL
   await follow.assertEqual(source);
   const info = readFileSync(join(source.postgres.dataDir, 'pg_wal', segment)).readUInt16LE(2);
   assert.equal(info & XLP_FIRST_IS_OVERWRITE_CONTRECORD, XLP_FIRST_IS_OVERWRITE_CONTRECORD);
+});
+
+test('the stream ends while the source would treat it as a synchronous standby', async () => {
+  await using source = await FollowedSource.create();
+  await using follow = await PhysicalFollow.start(api, source.url(), 'synchronous');
+  await follow.catchUp(source);
+  const setStandbys = async (names: string): Promise<void> => {
+    await source.sql(`ALTER SYSTEM SET synchronous_standby_names = '${names}'`, 'postgres');
+    await source.sql('SELECT pg_reload_conf()', 'postgres');
+  };
+  await setStandbys('*');
+  await follow.until('the status names the setting', ({ error }) =>
+    /synchronous_standby_names is \*/.test(error ?? ''),
+  );
+  const hasEnded = async () => (await source.sql('SELECT active FROM pg_replication_slots')) === 'f';
+  await waitUntil(hasEnded, 'the stream has ended');
+  await setStandbys('');
+  await source.sql(CREATE);
+  await follow.catchUp(source);
 });
 
 test('a standby can be the source, can be promoted, and can fail over to a server without the slot', async () => {
