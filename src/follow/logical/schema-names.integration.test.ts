@@ -9,7 +9,9 @@ import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 let pair: EnginePair;
 
 before(async () => {
-  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) });
+  // A transaction that sets `synchronous_commit = on` stays invisible after its commit, until its wait is cancelled.
+  const settings = { synchronous_standby_names: 'absent', synchronous_commit: 'local' };
+  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17), settings });
 });
 after(() => pair?.[Symbol.asyncDispose]());
 
@@ -105,6 +107,39 @@ test('GRANT on a followed schema whose tables are being written causes no table 
     state.isWriting = false;
     await Promise.all(writers);
   }
+  await followed.settle();
+  await followed.assertSame();
+  assert.deepEqual([followed.log, followed.errors], [[], []]);
+});
+
+test('after GRANT on a schema, a commit that becomes visible before an earlier one causes no copy', async () => {
+  await using followed = await pair.database(
+    'reordered',
+    `CREATE SCHEMA app; ${keyed('app.t')}; INSERT INTO app.t VALUES (1, ''), (2, '')`,
+  );
+  const sessionsWhere = (condition: string): string =>
+    `FROM pg_stat_activity WHERE datname = 'reordered' AND ${condition}`;
+  const exists = (condition: string) => async () =>
+    (await followed.inSource(`SELECT count(*) ${sessionsWhere(condition)}`)) !== '0';
+  followed.start();
+  await followed.settle();
+  await followed.stop();
+  await followed.inSource(`GRANT USAGE ON SCHEMA app TO PUBLIC; UPDATE app.t SET v = 'first' WHERE id = 1`);
+  // The engine waits for the writers that it finds first, and then takes its snapshot.
+  const writer = await followed.connectSource();
+  await writer.query('BEGIN; LOCK app.t IN ROW EXCLUSIVE MODE');
+  followed.start();
+  await followed.until('it waits for the writer', exists(`state = 'idle' AND query ~ 'a prepared tr[a]nsaction'`));
+  const invisible = followed.inSource(`SET synchronous_commit = on; UPDATE app.t SET v = 'second' WHERE id = 2`);
+  await followed.until('the commit waits for a standby', exists(`wait_event = 'SyncRep'`));
+  await followed.inSource(`UPDATE app.t SET v = 'third' WHERE id = 1`);
+  await writer.query('ROLLBACK');
+  await followed.until(
+    'it retries or copies',
+    () => followed.log.length > 0 || /could not be compared yet/.test(String(followed.progress!.notes)),
+  );
+  await followed.inSource(`SELECT pg_cancel_backend(pid) ${sessionsWhere(`wait_event = 'SyncRep'`)}`);
+  await invisible;
   await followed.settle();
   await followed.assertSame();
   assert.deepEqual([followed.log, followed.errors], [[], []]);
