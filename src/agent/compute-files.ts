@@ -6,7 +6,7 @@
  * A compute may start during any `await`. The cleanup therefore checks a data directory and renames it in one
  * synchronous step, and deletes it only afterwards.
  */
-import { rmSync } from 'node:fs';
+import { mkdirSync, renameSync, rmSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
@@ -50,6 +50,21 @@ export class LocalComputeFiles implements ComputeFiles {
 
   discardWal(timelineId: string): Promise<void> {
     return this.#options.ownWal.abandon(timelineId);
+  }
+
+  moveCache(fromEndpointId: string, toEndpointId: string): void {
+    const { directory, ownWal, budget, isInUse, log } = this.#options;
+    const [from, to] = [join(directory.computesDir, fromEndpointId), join(directory.computesDir, toEndpointId)];
+    const mark = readCacheMark(from);
+    if (mark === undefined || isInUse(fromEndpointId) || isInUse(toEndpointId) || ownWal.isAheadIn(from)) return;
+    try {
+      mkdirSync(to, { recursive: true, mode: 0o700 });
+      // Move the marker file last. Without it, the data directory is unused, and a cleanup removes it.
+      for (const name of [mark.instance, CACHE_FILE]) renameSync(join(from, name), join(to, name));
+    } catch (error) {
+      log.warn({ endpoint: toEndpointId, err: error }, 'could not take over the cache of another endpoint');
+    }
+    budget.sizes.noteChange(toEndpointId);
   }
 
   async discardBases(timelineId: string): Promise<void> {

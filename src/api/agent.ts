@@ -106,6 +106,11 @@ export interface ComputeFiles {
    * endpoint whose compute is still stopping.
    */
   removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
+  /**
+   * Gives the kept cache of one stopped endpoint to another of the same timeline, whose next start is then warm. Absent
+   * in a cluster, where that start can be on another host.
+   */
+  moveCache?(fromEndpointId: string, toEndpointId: string): void;
   /** Removes the shared page caches of a timeline that is being deleted and has no descendants. */
   discardBases(timelineId: string): Promise<void>;
   /** Removes the shared page caches of all projects except those in `projectIds`. */

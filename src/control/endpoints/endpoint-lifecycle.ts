@@ -319,20 +319,23 @@ export class EndpointLifecycle {
     return this.remove(this.#records.get(projectId, endpointId));
   }
 
-  /** Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. */
-  remove(row: EndpointRow): EndpointChange & { readonly done: Promise<void> } {
+  /**
+   * Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. If the caller
+   * has stopped the compute (`isStopped`), the branch's next primary need not wait until its files are deleted.
+   */
+  remove(row: EndpointRow, { isStopped = false } = {}): EndpointChange & { readonly done: Promise<void> } {
     const { metadata, operations, now } = this.#context;
     const change = { deleted_at: now(), pending_state: 'idle' } as const;
     const operationId = metadata.transaction(() => {
       metadata.update('endpoints', row.id, change);
       return operations.begin('suspend_compute', refsOf(row));
     });
-    const done = this.finishDelete(operationId, row);
+    const done = this.finishDelete(operationId, row, isStopped);
     operations.inBackground(`removal of endpoint ${row.id}`, done);
     return { endpoint: { ...row, ...change }, operationIds: [operationId], done };
   }
 
-  finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow): Promise<void> {
+  finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow, isStopped = false): Promise<void> {
     const { operations, metadata } = this.#context;
     const done = operations.run(operationId, () => this.destroyCompute(id), {
       retry: true,
@@ -341,7 +344,7 @@ export class EndpointLifecycle {
     // Make the start of the branch's next primary wait until this endpoint's removal has ended, even in failure. The
     // error is ignored here, because the caller gets it through `done`.
     const ended = done.catch(() => {});
-    if (type === 'read_write') void this.#removals.run(branchId, () => ended);
+    if (type === 'read_write' && !isStopped) void this.#removals.run(branchId, () => ended);
     return done;
   }
 

@@ -245,9 +245,12 @@ export class Follows {
         updated_at: now(),
       });
       if (row.method === 'physical') return;
-      endpoints.lifecycle.remove(endpoints.records.writerOf(branch.id)!);
+      const writer = endpoints.records.writerOf(branch.id)!;
+      endpoints.lifecycle.remove(writer, { isStopped: true });
       const first = endpoints.records.ofBranch(branch.id).find((each) => replicaOf(each) === undefined);
-      if (first !== undefined) metadata.update('endpoints', first.id, { type: 'read_write', updated_at: now() });
+      if (first === undefined) return;
+      metadata.update('endpoints', first.id, { type: 'read_write', updated_at: now() });
+      context.computeFiles.moveCache?.(writer.id, first.id);
     };
     const endWrites = () => storage.endWrites(branch.timeline_id);
     return endpoints.catalogSync.restoreStopped([branch], endWrites, () => metadata.transaction(change));

@@ -68,6 +68,7 @@ export class Cutover implements Disposable {
       // Apply the changes that have piled up during the comparison.
       await this.#following.catchUp(this.#signal);
     }
+    await this.#checkpoint();
     this.#deadlineMs = Date.now() + timeoutMs;
     for (;;) {
       await onStep(STOP_THE_APPLICATION);
@@ -99,6 +100,7 @@ export class Cutover implements Disposable {
     await sequences.write(values);
     await state.commit();
     if (this.#comparison.pending.length > 0) await this.#compare();
+    await this.#checkpoint();
     await sleep(Math.max(0, this.#quietSinceMs + QUIET_MS - Date.now()), undefined, { signal: this.#signal });
     if (!(await this.#isStill(mark)) || this.#comparison.pending.length > 0) return false;
     // Any commit may have written a large object, even one that shows no change.
@@ -136,6 +138,14 @@ export class Cutover implements Disposable {
       'conflict',
       `the branch differs from the source: ${listed([...differences.values()])}. ${next}`,
     );
+  }
+
+  /**
+   * The branch's compute restarts before the application can write. An earlier checkpoint leaves less for its shutdown
+   * to write, and runs while the application is still up or the cutover has to wait anyway.
+   */
+  #checkpoint(): Promise<void> {
+    return this.#parts.target.run(['CHECKPOINT']);
   }
 
   async #hasSameLargeObjects(): Promise<boolean> {

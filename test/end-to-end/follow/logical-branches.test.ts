@@ -1,6 +1,8 @@
 /** Tests the children of a branch that follows by the logical method, with load and crashes. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { after, afterEach, before, test } from 'node:test';
 import type { Client } from 'pg';
@@ -138,4 +140,10 @@ test('a cutover copies a table without a key, and makes the branch writable', as
   const uri = await prod.connectionString('prod');
   assert.equal(await platform.psql(`${ORDER}; TABLE events; SELECT to_regnamespace('strata_follow')`, uri), 'last');
   assert.deepEqual(await source.replicationObjects(), []);
+  const log = readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8').split('\n');
+  assert.match(
+    log.findLast((line) => line.includes('"msg":"compute is up"'))!,
+    /"isKept":true/,
+    "the endpoint starts with the cache of the follow worker's compute",
+  );
 });
