@@ -232,7 +232,10 @@ function overTcp(directory: SafekeeperDirectory): SafekeeperDirectory {
   return {
     get current() {
       const { configuration, addresses } = directory.current;
-      const entries = Array.from(addresses, ([id, { socketPath: _, ...address }]) => [id, address] as const);
+      const entries = Array.from(addresses, ([id, address]) => {
+        const { socketPath: _, ...tcpAddress } = address;
+        return [id, tcpAddress] as const;
+      });
       return { configuration, addresses: new Map(entries) };
     },
     watch: (callback) => directory.watch(callback),
