@@ -13,7 +13,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   'pg-tools': ['base', 'postgres', 'api'],
   proposer: ['base', 'postgres', 'consensus', 'api'],
   compute: ['base', 'postgres', 'consensus', 'api', 'proposer'],
-  merge: ['base', 'postgres', 'api'],
+  merge: ['base', 'postgres', 'api', 'sharding'],
   masks: ['base', 'postgres', 'api', 'pg-tools', 'merge'],
   sharding: ['base', 'postgres', 'api'],
   follow: ['base', 'postgres', 'consensus', 'api', 'pg-tools', 'proposer', 'compute', 'merge'],
@@ -137,7 +137,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   follow: ['check', 'logical', 'physical', 'source'],
   library: ['.', 'broker'],
   masks: ['suggest', '.', 'rows', 'schema', 'plan', 'core', 'values'],
-  merge: ['.', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
+  merge: ['.', 'shards', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
   orchestration: ['.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],

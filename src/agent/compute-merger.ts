@@ -1,11 +1,20 @@
 /** Diff, merge and schema copy between the computes of this host. */
 import type { ComputeMerger, EndpointMerge, SchemaComparison } from '../api/agent.ts';
 import type { ClusterCatalog, ComputeSpec } from '../api/control.ts';
-import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison } from '../api/row-comparison.ts';
+import type {
+  ComparedRange,
+  ComparisonReader,
+  MergeEnd,
+  MergeOutcome,
+  RowComparison,
+  ShardChange,
+  ShardResult,
+} from '../api/row-comparison.ts';
 import type { DatabaseObjects } from '../api/v2/diffs.ts';
 import { StrataError } from '../base/errors.ts';
 import { WorkerLost } from '../base/process/worker-pool.ts';
 import { NO_PASSWORD, OWNER_GROUP } from '../compute/admin/admin.ts';
+import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { userPrivileges } from '../merge/core/user-privileges.ts';
 import { isCommitted } from '../postgres/joint-commit.ts';
 import type { LocalComputes } from './computes.ts';
@@ -31,10 +40,16 @@ export class LocalComputeMerger implements ComputeMerger {
     endpointId: string,
     comparison: RowComparison,
     reader: ComparisonReader,
+    ranges: readonly ComparedRange<string>[] = [],
   ): Promise<void> {
-    const [before, after] = await Promise.all([baseEndpointId, endpointId].map((id) => this.#compared(id)));
+    const both = ([first, second]: readonly [string, string]) =>
+      Promise.all([this.#compared(first), this.#compared(second)]);
+    const [sides, sentRanges] = await Promise.all([
+      both([baseEndpointId, endpointId]),
+      Promise.all(ranges.map(async (range) => ({ ...sent(range), computes: await both(range.computes) }))),
+    ]);
     await this.#workers.use((worker) =>
-      worker.compareRows([before!, after!], sent(comparison), readFindings(reader), reader.signal),
+      worker.compareRows(sides, sent(comparison), readFindings(reader), reader.signal, sentRanges),
     );
   }
 
@@ -77,6 +92,17 @@ export class LocalComputeMerger implements ComputeMerger {
       const hint = 'try again, and if memory ran out, cherry-pick fewer tables at a time';
       throw new StrataError('unavailable', `${error.message}, so nothing was merged: ${hint}`, { cause: error });
     }
+  }
+
+  /** Runs in this process, because the merge that waits for it may occupy the last worker. It reads no rows. */
+  async repeatMerge(endpointId: string, change: ShardChange, name: string | undefined): Promise<ShardResult> {
+    const { adminAddress, fence } = this.#computes.requireWriter(endpointId);
+    const { database, buckets } = fence!.spec;
+    const { repeatOnShard } = await import('../merge/shards/other-shard.ts');
+    const rights = userPrivileges(OWNER_GROUP, NO_PASSWORD);
+    return withAdminSession(adminAddress, database.name, (client) =>
+      repeatOnShard({ client, rights, buckets }, change, name),
+    );
   }
 
   async isCommitted(endpointId: string, xid: string): Promise<boolean> {

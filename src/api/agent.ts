@@ -23,7 +23,16 @@ import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { Extension } from './settings/extensions.ts';
 import type { HostCaches, HostMemory } from './settings/host-resources.ts';
 import type { PreloadLibrary } from './settings/preload-libraries.ts';
-import type { ComparisonReader, MergeEnd, MergeOutcome, RowComparison, RowMerge } from './row-comparison.ts';
+import type {
+  ComparedRange,
+  ComparisonReader,
+  MergeEnd,
+  MergeOutcome,
+  RowComparison,
+  RowMerge,
+  ShardChange,
+  ShardResult,
+} from './row-comparison.ts';
 import type { ComputeShards } from './shards/service.ts';
 import type { DatabaseObjects } from './v2/diffs.ts';
 import type { Recording } from './v2/rehearsal/recordings.ts';
@@ -181,12 +190,16 @@ export interface ComputeAdmin {
  * every compute that the call names.
  */
 export interface ComputeMerger {
-  /** Reports to `reader` how the rows of two running computes differ. */
+  /**
+   * Reports to `reader` how the rows of two running computes differ. If a database has several shards in either state,
+   * the two computes are the home shards, and `ranges` covers all buckets of that database in ascending order.
+   */
   compareRows(
     baseEndpointId: string,
     endpointId: string,
     comparison: RowComparison,
     reader: ComparisonReader,
+    ranges?: readonly ComparedRange<string>[],
   ): Promise<void>;
   /** Returns how the schemas of two running computes differ, object by object. */
   compareObjects(
@@ -199,6 +212,11 @@ export interface ComputeMerger {
    * database, and the computes of the merge base and the source branch. The outcomes are in the order of `merges`.
    */
   mergeRows(endpointId: string, merges: readonly EndpointMerge[], end: MergeEnd): Promise<readonly MergeOutcome[]>;
+  /**
+   * On a shard other than the home shard: repeats the schema change of a merge, and prepares it for the two-phase
+   * commit `name`. Rolls it back instead if there is no `name`, or if it causes conflicts.
+   */
+  repeatMerge(endpointId: string, change: ShardChange, name: string | undefined): Promise<ShardResult>;
   /** Returns whether a transaction of a running compute has committed. */
   isCommitted(endpointId: string, xid: string): Promise<boolean>;
   /**

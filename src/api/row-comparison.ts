@@ -6,6 +6,7 @@
 import type { Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { ChangedRows } from './pageserver.ts';
+import type { BucketRange } from './shards/layout.ts';
 
 export type Cells = readonly (string | null)[];
 
@@ -71,6 +72,19 @@ export function fileKey(databaseOid: number | string, relfilenode: number | stri
 
 /** Diffs and merges report large objects as rows of this table. */
 export const LARGE_OBJECTS = { schema: 'pg_catalog', name: 'pg_largeobject' } as const;
+
+/**
+ * A range of buckets of a sharded database that one shard owns in the first compared state, and one shard in the
+ * second. `Compute` identifies the computes of these two shards.
+ */
+export interface ComparedRange<Compute> extends BucketRange {
+  readonly database: string;
+  readonly computes: readonly [before: Compute, after: Compute];
+  /** The pages that differ between the two shards, or a string that explains why they are unknown. */
+  readonly changed: ChangedPages | string;
+  /** For each of the two states, true if the shard owns all buckets, or if the database is not sharded. */
+  readonly hasAllRows: readonly [before: boolean, after: boolean];
+}
 
 export interface RowComparison {
   /** The pages that changed since the compared branches diverged, or a string that explains why they are unknown. */
@@ -343,7 +357,55 @@ export interface RowMerge {
  */
 export const MERGE_WAIT_MS_MIN = 50;
 
+/** The schema change that a merge has made on the home shard, and that each other shard must repeat. */
+export type ShardChange = LabelsAndRoles | ShardSchemaChange;
+
+/** New enum labels and roles, which a merge commits before its other changes (`SchemaStep.alone`). */
+export interface LabelsAndRoles {
+  readonly kind: 'labels and roles';
+  /** The renames that `statements` assume. `reverse` reverts them before the commit. */
+  readonly renames: readonly string[];
+  readonly statements: readonly string[];
+  readonly reverse: readonly string[];
+}
+
+export interface ShardSchemaChange extends Pick<RowMerge, 'database' | 'isOneOfSeveral' | 'settled' | 'prefer'> {
+  readonly kind: 'schema';
+  readonly timeZone: string;
+  /** The statements that ran before the rows of migration tools were merged, and those that ran afterwards. */
+  readonly before: readonly string[];
+  readonly after: readonly string[];
+  readonly hasNewLabels: boolean;
+  /** The new stored schema, as the JSON argument of `strata_shards.publish`. */
+  readonly publication: string;
+  /** The rows of the reference tables that the merge wrote, as a batch in JSON (sharding/database/row-changes.ts). */
+  readonly referenceRows: string;
+  /** The home shard's checksums of the reference tables that the merge may have changed. */
+  readonly checksums: Readonly<Record<string, string>>;
+}
+
+export interface ShardResult extends Required<Pick<MergeOutcome, 'conflicts' | 'settledIds'>> {
+  /** The time on the shard's clock after it has prepared its transaction, in microseconds. */
+  readonly clockUs: number;
+}
+
+/** The shards of a merge's target other than the home shard, on which the merge itself runs. */
+export interface OtherShards {
+  /** The sharded database. */
+  readonly database: string;
+  readonly homeBuckets: BucketRange;
+  /**
+   * Makes the change on each shard, and prepares it for the two-phase commit `name`. It is rolled back on all of them
+   * if there is no `name`, or if a shard finds a conflict. The result has the latest of their clocks.
+   */
+  readonly prepare: (change: ShardChange, name: string | undefined) => Promise<ShardResult>;
+  /** Commits the prepared transactions. `clockUs` is the time on the home shard's clock after its own commit. */
+  readonly commit: (name: string, clockUs: number) => Promise<void>;
+}
+
 export interface MergeEnd {
+  /** Present if the target is a sharded branch. Only its schema is merged then. */
+  readonly shards?: OtherShards | undefined;
   /** If true, the merge is rolled back instead of committed. */
   readonly isPreview: boolean;
   /** The longest time that a client may wait for the merge's locks (merge/lock-yielding.ts). */

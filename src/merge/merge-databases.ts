@@ -1,9 +1,10 @@
 /** Merges the source's changes into the target's databases of the same names. All databases commit atomically. */
 import { type Client, DatabaseError } from 'pg';
-import type { MergeEnd, MergeOutcome, RowMerge } from '../api/row-comparison.ts';
+import type { MergeEnd, MergeOutcome, RowMerge, ShardResult } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import { commitTogether, endJointCommits, readXid } from '../postgres/joint-commit.ts';
 import { quoteName } from '../postgres/sql-text.ts';
+import { clockAfter } from '../sharding/clock.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './diff/compare-databases.ts';
 import { withLockYielding, type Watch } from './lock-yielding.ts';
@@ -11,8 +12,9 @@ import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
 import { LOCK_FAILURES } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';
-import { refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
+import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
 import { rejectUnmatchedRules } from './rows/rules.ts';
+import { prepareOthers } from './shards/home-shard.ts';
 import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
@@ -59,7 +61,7 @@ interface LiveTarget {
 async function tryMerge(
   ours: ComparedCluster,
   merges: readonly (DatabaseMerge & { readonly alone: DoneAlone })[],
-  { willCommit }: MergeEnd,
+  { willCommit, shards }: MergeEnd,
   live: LiveTarget | undefined,
 ): Promise<MergeOutcome[]> {
   const isPreview = live === undefined;
@@ -94,18 +96,22 @@ async function tryMerge(
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
-      const merging = await mergeRows(sides, { ...merge, isPreview }, ours.rights, alone);
+      const merging = await mergeRows(sides, { ...merge, isPreview, shards }, ours.rights, alone);
       const isAll = merge.pick === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
       const { tables, conflicts } = merging.outcome;
       const refreshed = isAll && conflicts.length === 0 ? await viewsToRefresh(sides, merge.comparison, merging) : [];
       const committed = await observer;
-      const warnings = await readWarnings({ merging: sides.ours, committed, tables, refreshed });
+      const isSharded = database === shards?.database;
+      const changes = { merging: sides.ours, committed, tables, refreshed: isSharded ? [] : refreshed };
+      const warnings = await readWarnings(changes);
       void committed.end();
       const shown = { ...merging.outcome, notes, ...(warnings.length > 0 && { warnings }) };
       merged.push({
         ...{ ...merging, client: sides.ours, outcome: shown },
-        refresh: isAll ? () => refreshViews(sides.ours, refreshed, merging) : undefined,
+        refresh: isAll
+          ? () => (isSharded ? notesOnShardedViews : refreshViews)(sides.ours, refreshed, merging)
+          : undefined,
       });
     }
     const idle = merged.filter(({ client }) => client !== undefined).map(({ idleRules }) => idleRules);
@@ -117,13 +123,17 @@ async function tryMerge(
     }
     const unused = optionalRules.filter((name) => idle.length > 0 && idle.every((names) => names?.includes(name)));
     if (unused.length > 0) merged[0] = { ...merged[0]!, outcome: { ...merged[0]!.outcome, unusedRules: unused } };
-    const isRejected = merged.some(({ outcome }) => outcome.conflicts.length > 0);
-    const notesOf = ({ outcome, repairNotes = [] }: Merged) => [...outcome.notes, ...(isRejected ? [] : repairNotes)];
-    if (isPreview || isRejected) {
+    const sharded = merged.find(({ shardChange }) => shardChange !== undefined);
+    const isRejected = (): boolean => merged.some(({ outcome }) => outcome.conflicts.length > 0);
+    const notesOf = ({ outcome, repairNotes = [] }: Merged) => [...outcome.notes, ...(isRejected() ? [] : repairNotes)];
+    const rollBack = async (): Promise<MergeOutcome[]> => {
       await Promise.all(merged.map(async ({ client }) => client?.query('ROLLBACK')));
       await live?.watch.end();
       return merged.map((each) => ({ ...each.outcome, notes: notesOf(each) }));
-    }
+    };
+    if (isPreview && sharded && !isRejected())
+      addResult(sharded, await shards!.prepare(sharded.shardChange!, undefined));
+    if (isPreview || isRejected()) return await rollBack();
     const completed: Merged[] = [];
     for (const each of merged) {
       const notes = [...notesOf(each), ...((await each.refresh?.()) ?? [])];
@@ -131,8 +141,13 @@ async function tryMerge(
       completed.push({ ...each, outcome: { ...each.outcome, notes } });
     }
     const waited = await live.watch.end();
+    // Prepare the other shards only now, when the merge can no longer yield its locks and start again.
+    const prepared = sharded && (await prepareOthers(sharded.client!, ours.rights, shards!, sharded.shardChange!));
+    if (sharded && prepared) addResult(sharded, prepared);
+    if (isRejected()) return await rollBack();
     const openOurs = (database = 'template1') => ours.open(database);
     const committed = await commit(completed, live.admin, openOurs, willCommit);
+    if (prepared) await shards!.commit(prepared.name, await clockAfter(live.admin));
     // Ignore errors: the next merge drops any of this merge's temporary roles that cannot be dropped yet.
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
@@ -153,6 +168,12 @@ async function tryMerge(
   }
 }
 
+/** Adds what the other shards have found to the outcome of the sharded database. */
+function addResult(sharded: Merged, { conflicts, settledIds }: ShardResult): void {
+  const { outcome } = sharded;
+  sharded.outcome = { ...outcome, conflicts, settledIds: [...(outcome.settledIds ?? []), ...settledIds] };
+}
+
 /** Converts an error from a deferred user trigger at the end of the merge into a `conflict`. */
 function refuseAtEnd(error: Error): never {
   if (!(error instanceof DatabaseError) || LOCK_FAILURES.has(error.code ?? '')) throw error;
@@ -162,8 +183,8 @@ function refuseAtEnd(error: Error): never {
 }
 
 /** The merge's result for one database. `client` is absent if the merge skips that database. */
-interface Merged extends Partial<OpenMerge> {
-  readonly outcome: MergeOutcome;
+interface Merged extends Partial<Omit<OpenMerge, 'outcome'>> {
+  outcome: MergeOutcome;
   /** The target's session, whose transaction is still open. */
   readonly client?: Client;
   readonly refresh?: (() => Promise<readonly string[]>) | undefined;
@@ -204,7 +225,9 @@ async function commit(
   willCommit: MergeEnd['willCommit'],
 ): Promise<MergeOutcome[]> {
   const xids = new Map<Client, string>();
-  for (const { client, outcome } of merged) {
+  // The first transaction decides the outcome for all databases. That of a sharded database must be the first, because
+  // its commit also decides for the other shards.
+  for (const { client, outcome } of merged.toSorted((a, b) => Number(!a.shardChange) - Number(!b.shardChange))) {
     if (client === undefined) continue;
     if (hasChanged(outcome)) xids.set(client, await readXid(client));
     else await client.query('COMMIT');

@@ -11,17 +11,18 @@
  * back.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { Client, DatabaseError } from 'pg';
+import type { Client } from 'pg';
 import { type Counterparts, fileKey, type MergedTable, type MergeEnd, type RowMerge } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { MergedSides, OpenMerge } from './core/open-merge.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
 import { type AlignedNames, alignNames, readNamed, type Renaming } from './diff/align-names.ts';
 import { type AlignedPartitions, alignPartitions } from './schema/align-partitions.ts';
-import { AS_REPLICA, COMPARING, isNamed, readDatabase } from './diff/compare-databases.ts';
+import { AS_REPLICA, isNamed, readDatabase } from './diff/compare-databases.ts';
 import { conflictMessage } from './core/conflict-messages.ts';
 import { Conflicts } from './core/conflicts.ts';
 import { Conversions } from './rows/altered/conversions.ts';
+import { MERGING, type Retry, runStatements, WAITING } from './rows/altered/run-statements.ts';
 import { findViolations, findViolationsInTables } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
@@ -30,40 +31,28 @@ import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './
 import { notesOnLostObjects } from './rows/unlinked-large-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
-import { mergeSchema, NO_STEP, ownedIn } from './schema/merge-schema.ts';
+import { mergeSchema, NO_STEP } from './schema/merge-schema.ts';
 import type { SchemaStep } from './schema/schema-step.ts';
-import { isTypeChange } from './schema/type-changes.ts';
+import { commitOnAllShards, HomeShard } from './shards/home-shard.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './rows/merge-sequences.ts';
-import { attempt, VIOLATIONS } from './core/attempt.ts';
-import { isGrant } from './core/granted-object.ts';
 import { DerivedData } from './derived/derived-data.ts';
 import { hasNewLabels } from './derived/changed-definitions.ts';
-import { namePendingLabels, withPendingLabels } from './schema/pending-labels.ts';
+import { addLabelsAndRoles, namePendingLabels } from './schema/pending-labels.ts';
 import { withColumnsBack } from './core/added-column-values.ts';
-import { withOwnersPath, type WithPath } from './core/owners-path.ts';
-import { checkRetyped, NO_CAST, type RetypedColumns } from './rows/retyped-columns.ts';
+import { checkRetyped, type RetypedColumns } from './rows/retyped-columns.ts';
 import { isSameSchema } from './diff/same-schema.ts';
 import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
-import { asPlatformWith, FUNCTION_REFUSED, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
+import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
 import { notesOnReplaced } from './diff/replaced-objects.ts';
 import { notesOnFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 import { verifySchema } from './verify/verify-schema.ts';
 
-const WAITING = `SET LOCAL lock_timeout = '10s'`;
-/**
- * Gives the merge a short deadlock timeout. In a deadlock with a client, the merge then detects it first, so Postgres
- * aborts the merge and not the client.
- */
-const SHORT_DEADLOCK_TIMEOUT = 'SET LOCAL deadlock_timeout = 10';
-const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${SHORT_DEADLOCK_TIMEOUT};
-  SET LOCAL check_function_bodies = off; ${COMPARING}`;
 /** Forces nested loop joins, so that a batch of rows is looked up by index whatever the table's statistics say. */
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
-const UNDEFINED_OBJECT = '42704';
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
 const BASE_UNSURE =
   'the merge base is older than some changes that both branches share: ' +
@@ -72,6 +61,9 @@ const BASE_UNSURE =
 const SCHEMA_ONLY =
   'the source is a schema-only branch or has masked data, so its rows are not merged, ' +
   'except in the tables of migration tools';
+const SHARDED =
+  'the target is sharded, so rows are not merged, except in the tables of migration tools: ' +
+  'a changed column type gets a plain cast, and each dropped table or column is a conflict';
 
 /**
  * The statements that a merge has already committed outside its main transaction (`SchemaStep.alone`), and the notes
@@ -82,7 +74,7 @@ export interface DoneAlone {
   readonly notes: string[];
 }
 
-type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview'>;
+type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview' | 'shards'>;
 
 export function mergeRows(
   sides: MergedSides,
@@ -157,6 +149,8 @@ class Merger {
     const databaseOids = [base.oid, theirs.oid] as const;
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     this.#scope = await findMergeScope(sides, this.#merge, databaseOids);
+    const isSharded = this.#merge.shards?.database === this.#merge.database;
+    const home = isSharded ? await HomeShard.begin(sides, this.#rights, this.#conflicts) : undefined;
     const roles = await Promise.all(clients.map(async (client) => this.#rights?.forAll(client)));
     this.#role = roles[2];
     const target = { client: this.#ours, role: this.#role };
@@ -177,6 +171,7 @@ class Merger {
       isAll && this.#isClean ? await readNumbered(sides, tablesBefore, [...this.#step.before, ...after]) : undefined;
     if (numbered !== undefined)
       this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
+    if (this.#isClean) await home?.beforeStatements(this.#statements(after), this.#merge.shards!.homeBuckets);
     if (this.#isClean) await this.#execute(this.#step.before, true);
     this.#step = { ...this.#step, before: this.#conversions.executed(this.#step.before) };
     const mayBeStale = this.#hasNewLabels || this.#statements([]).length > 0;
@@ -224,8 +219,9 @@ class Merger {
     const unmerged = this.#isClean
       ? await this.#unmerged?.notesAfter(statements, this.#conflicts)
       : this.#unmerged?.notesAfterConflict;
+    const published = this.#isClean ? await home?.publish(statements, rows.tables, sequences?.changed) : undefined;
     const outcome = {
-      statements,
+      statements: [...statements, ...(home?.declarations ?? [])],
       ...{ tables: rows.tables, remaining: rows.remaining, remembered: rows.remembered },
       counterparts: this.#isClean ? (known ?? (await readCounterparts?.())) : undefined,
       ...{ conflicts: this.#conflicts.all, settledIds: [...this.#conflicts.settledIds] },
@@ -235,7 +231,7 @@ class Merger {
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
         ...(unmerged ?? []),
         ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),
-        ...(this.#merge.isSchemaOnly === true ? [SCHEMA_ONLY] : []),
+        ...(this.#merge.isSchemaOnly === true ? [this.#merge.shards ? SHARDED : SCHEMA_ONLY] : []),
         ...this.#conflicts.notes,
         ...notesOnReplaced(this.#renames.replaced, rows.tables),
         ...(isAll ? notesOnSharedMigration(tablesBefore, tablesAfter, this.#own, this.#conflicts.notes) : []),
@@ -249,8 +245,20 @@ class Merger {
       idleRules: rows.idleRules,
       emptyViews: this.#step.emptyViews,
       staleRelations: this.#derived.staleRelations,
+      shardChange: published && { ...published, ...this.#repeatedOnShards(after), timeZone },
       complete: () => this.#complete(sequences?.statements ?? []),
     };
+  }
+
+  #repeatedOnShards(after: readonly string[]) {
+    const { database, isOneOfSeveral = false, settled, prefer } = this.#merge;
+    const before = [...this.#allRenames, ...this.#partitions.detached, ...this.#step.before];
+    const change = { kind: 'schema', before, after, hasNewLabels: this.#hasNewLabels } as const;
+    return { ...change, database, isOneOfSeveral, settled, prefer };
+  }
+
+  get #allRenames(): string[] {
+    return [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
   }
 
   #statements(after: readonly string[]): string[] {
@@ -293,17 +301,17 @@ class Merger {
    * first, and reverts them before it commits.
    */
   async #runAlone(statements: readonly string[]): Promise<OpenMerge> {
-    const renames = [...this.#renames.statements, ...this.#pendingLabels.map(({ statement }) => statement)];
+    const { shards, database } = this.#merge;
+    const renames = this.#allRenames;
     const reverse = [...this.#pendingLabels.map(({ reverse }) => reverse), ...this.#renames.reverse];
     this.#alone.notes.push(...this.#step.notes);
     let running = statements[0]!;
     try {
+      const change = { kind: 'labels and roles', renames, statements, reverse } as const;
+      const run = () => addLabelsAndRoles(this.#ours, change, (statement) => (running = statement));
       await this.#ours.query(['BEGIN', AS_REPLICA, WAITING].join('; '));
-      await withPendingLabels(this.#ours, async () => {
-        await this.#ours.query(renames.join('; '));
-        for (running of statements) await this.#ours.query(running);
-      });
-      await this.#ours.query([...reverse, 'COMMIT'].join('; '));
+      if (shards === undefined) await run().then(() => this.#ours.query('COMMIT'));
+      else await commitOnAllShards(this.#ours, { database, shards }, change, run);
       this.#alone.statements.push(...statements);
     } catch (error) {
       await this.#ours.query('ROLLBACK');
@@ -367,8 +375,9 @@ class Merger {
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean && !isSame) {
+      const assumesValues = this.#merge.shards !== undefined;
       this.#step = await mergeSchema(
-        { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1] },
+        { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1], assumesValues },
         this.#conflicts,
       );
     }
@@ -384,6 +393,9 @@ class Merger {
       const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
       this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));
       this.#retyped = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
+      // Never discard a column's values in a sharded target. The source's rows do not replace them, and the check has
+      // seen only the home shard.
+      if (this.#merge.shards !== undefined) this.#retyped = { ...this.#retyped, unwritten: new Map() };
     }
     return tables;
   }
@@ -393,54 +405,12 @@ class Merger {
    * failed statement is first retried with the fallback type conversions, and a failure that remains ends the run.
    */
   async #execute(statements: readonly string[], isFirstLast: boolean): Promise<void> {
-    await this.#role?.actAsMergeRoleWithoutFunctions();
-    for (const statement of statements) {
-      const error = await this.#attempt(statement);
-      if (error === undefined) continue;
-      const retry = (sql: string) => this.#attempt(sql);
-      const target = { client: this.#ours, role: this.#role, retyped: this.#retyped, attempt: retry };
-      if (isFirstLast && (await this.#conversions.retry({ statement, error }, target))) continue;
-      const about = ownedIn(statement);
-      const { code = '', message, detail, schema = about?.schema ?? '', table = about?.name ?? '' } = error;
-      const kind = VIOLATIONS[code] ?? (NO_CAST.test(code) && isTypeChange(statement) ? 'cast' : 'schema');
-      const cause = detail === undefined ? message : `${message}: ${detail}`;
-      const why =
-        kind === 'cast' ? conflictMessage('castFailed', cause, statement) : { message: `${cause}: ${statement}` };
-      // After an earlier statement caused a conflict, an error about a missing object is probably a consequence of it
-      // and is not reported.
-      if (code !== UNDEFINED_OBJECT || this.#isClean) {
-        this.#conflicts.add({ kind, schema, table, ...why });
-      }
-      if (isFirstLast) break;
-    }
-    await this.#role?.actAsMergeRole();
+    const target = { client: this.#ours, role: this.#role };
+    const retry: Retry = (failure, attempt) =>
+      this.#conversions.retry(failure, { ...target, retyped: this.#retyped, attempt });
+    const { withSecrets } = this.#step;
+    await runStatements({ ...target, conflicts: this.#conflicts, withSecrets }, statements, isFirstLast && retry);
     if (statements.length > 0) await this.#scope?.refresh();
-  }
-
-  /**
-   * Runs a schema statement with calls to user functions disallowed. If the statement fails because it needs such a
-   * function, it is run again as the owner of the table or domain that it changes.
-   */
-  async #attempt(statement: string): Promise<DatabaseError | undefined> {
-    if (isGrant(statement)) {
-      await this.#role?.actAsGrantor(statement);
-      const error = await this.#refusalOf(statement);
-      await this.#role?.actAsMergeRoleWithoutFunctions();
-      return error;
-    }
-    const error = await this.#refusalOf(statement);
-    const owned = error?.code === FUNCTION_REFUSED ? ownedIn(statement) : undefined;
-    if (owned === undefined) return error;
-    await this.#role?.actAsOwnerOf(owned);
-    const ownersError = await this.#refusalOf(statement, withOwnersPath(this.#ours, owned));
-    await this.#role?.actAsMergeRoleWithoutFunctions();
-    return ownersError;
-  }
-
-  /** Runs a statement in a savepoint. Returns its error, or undefined on success. */
-  #refusalOf(statement: string, withPath: WithPath = (work) => work()): Promise<DatabaseError | undefined> {
-    const text = this.#step.withSecrets.get(statement) ?? statement;
-    return attempt(this.#ours, () => withPath(() => this.#ours.query(text)));
   }
 
   /**

@@ -71,7 +71,8 @@ const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kin
       UNION ALL SELECT 'policy', oid::int8, quote_ident(polname), false FROM pg_policy WHERE polrelid = c.oid
     ) AS part (kind, id, name, "hasData")) AS parts
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_identify_object(c.tableoid, c.oid, 0)
-  WHERE c.oid = ANY ($1) AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S') ORDER BY identity`;
+  WHERE c.oid = ANY ($1) AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S')
+    AND NOT (nspname = 'strata_shards' AND nspowner = 10) ORDER BY identity`;
 
 /**
  * Describes the routines, types, schemas and similar objects that the merge has locked. It omits objects that belong to

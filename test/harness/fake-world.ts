@@ -414,6 +414,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return [{ name: 'shop', notes: [], objects }];
   }
 
+  repeatMerge(): never {
+    throw new Error('the fake computes cannot repeat a merge on a shard');
+  }
+
   async mergeRows(_endpointId: string, merges: readonly EndpointMerge[]): Promise<MergeOutcome[]> {
     const table = { schema: 'public', name: 'orders', inserted: 1, updated: 0, deleted: 0 };
     const listed = { key: ['id'], rows: [{ change: 'insert', after: { id: '1', note: null } } as const] };

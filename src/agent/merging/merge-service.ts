@@ -10,7 +10,7 @@ import { userPrivileges } from '../../merge/core/user-privileges.ts';
 import { type ComparedCluster, compareDatabases } from '../../merge/diff/compare-databases.ts';
 import { compareObjects } from '../../merge/diff/compare-objects.ts';
 import { mergeDatabases } from '../../merge/merge-databases.ts';
-import { type Finding, inBatches, received, type SentComparison } from './sent-comparison.ts';
+import { type Finding, inBatches, received, type SentComparison, type SentRange } from './sent-comparison.ts';
 
 /** A running compute, as it is described to a merge worker. */
 export interface SentCluster {
@@ -39,10 +39,16 @@ export const mergeService = {
     comparison: SentComparison,
     send: (findings: Finding[]) => Promise<void>,
     signal: AbortSignal | undefined,
-  ) =>
-    inBatches(send, signal, (reader) =>
-      compareDatabases(clusterOf(before), clusterOf(after), received(comparison), reader),
-    ),
+    sentRanges: readonly SentRange<SentCluster>[],
+  ) => {
+    const ranges = sentRanges.map(({ computes: [first, second], ...range }) => ({
+      ...received(range),
+      computes: [clusterOf(first), clusterOf(second)] as const,
+    }));
+    return inBatches(send, signal, (reader) =>
+      compareDatabases(clusterOf(before), clusterOf(after), received(comparison), reader, ranges),
+    );
+  },
 
   compareObjects: (
     [before, after]: readonly [SentCluster, SentCluster],

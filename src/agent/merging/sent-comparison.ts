@@ -2,12 +2,17 @@
  * Passes a row comparison to a worker process. The worker receives the lists of changed blocks with the request. It
  * calls back to get each table's changed rows, and sends its results in batches.
  */
-import type { ChangedPages, ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
+import type { ChangedPages, ComparedRange, ComparisonReader, RowComparison } from '../../api/row-comparison.ts';
 import type { Range } from '../../base/ranges.ts';
 
-export interface SentComparison extends Omit<RowComparison, 'changed'> {
+type WithPages = Pick<RowComparison, 'changed'>;
+interface SentPages {
   readonly changed: string | { readonly blocks: ReadonlyMap<string, readonly Range[]>; rows: ChangedPages['rows'] };
 }
+
+type Sent<T> = Omit<T, 'changed'> & SentPages;
+export type SentComparison = Sent<RowComparison>;
+export type SentRange<Compute> = Sent<ComparedRange<Compute>>;
 
 type ReaderMethod = Exclude<keyof ComparisonReader, 'signal'>;
 export type Finding = readonly [method: ReaderMethod, args: unknown[]];
@@ -15,13 +20,13 @@ export type Finding = readonly [method: ReaderMethod, args: unknown[]];
 const BATCH_FINDINGS = 500;
 const BATCH_CHARACTERS = 1024 * 1024;
 
-export function sent({ changed, ...rest }: RowComparison): SentComparison {
+export function sent<T extends WithPages>({ changed, ...rest }: T): Sent<T> {
   if (typeof changed === 'string') return { ...rest, changed };
   const blocks = new Map([...changed.files].map((file) => [file, changed.blocks(file)]));
   return { ...rest, changed: { blocks, rows: (file) => changed.rows(file) } };
 }
 
-export function received({ changed, ...rest }: SentComparison): RowComparison {
+export function received<T extends SentPages>({ changed, ...rest }: T): Omit<T, 'changed'> & WithPages {
   if (typeof changed === 'string') return { ...rest, changed };
   const { blocks, rows } = changed;
   return { ...rest, changed: { files: new Set(blocks.keys()), blocks: (file) => blocks.get(file) ?? [], rows } };

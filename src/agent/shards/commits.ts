@@ -7,6 +7,7 @@ import type { CatalogChange } from '../../api/control.ts';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { changeInTransaction } from '../../compute/admin/catalog-changes.ts';
 import { literal } from '../../postgres/sql-text.ts';
+import { clockAfter } from '../../sharding/clock.ts';
 import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 
 /**
@@ -63,19 +64,6 @@ export async function prepared(client: Client, olderThanMs: number): Promise<str
  */
 export async function flushCommits(client: Client): Promise<void> {
   await client.query(`SET LOCAL synchronous_commit = on; SELECT pg_logical_emit_message(true, 'strata', '')`);
-}
-
-/**
- * Waits until the Postgres server's clock is past `timeUs`, and returns its current time in microseconds. Each step of
- * a two-phase commit waits for the time of the previous step, so commit timestamps are in step order even if the hosts'
- * clocks differ.
- */
-export async function clockAfter(client: Client, timeUs = 0): Promise<number> {
-  const { rows } = await client.query<{ us: number }>(
-    `SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::float8 AS us FROM pg_sleep_until(to_timestamp($1))`,
-    [(timeUs + 1) / 1e6],
-  );
-  return rows[0]!.us;
 }
 
 async function beginChange(client: Client, change: CatalogChange): Promise<void> {

@@ -8,11 +8,12 @@ import type { ComputeShards, Drain, ReferenceCopies, ShardSteps, ShardUsage } fr
 import { StrataError } from '../../base/errors.ts';
 import type { ShardFence } from '../../compute/pgdata/shard-fence.ts';
 import { literal } from '../../postgres/sql-text.ts';
+import { clockAfter } from '../../sharding/clock.ts';
 import { DECISION_LOCK, GLOBAL_LOCK } from '../../sharding/database/global-transactions.ts';
 import { install, revisionOf, uninstall, upgrade } from '../../sharding/database/install.ts';
 import { firstFreeNumber } from '../../sharding/database/sequences.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
-import { clockAfter, commitChange, flushCommits, prepareChange, prepared } from './commits.ts';
+import { commitChange, flushCommits, prepareChange, prepared } from './commits.ts';
 import { pauseForTest } from './pauses.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
@@ -140,6 +141,7 @@ export class LocalComputeShards implements ComputeShards {
   }
 
   async finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void> {
+    await pauseForTest('finish');
     const client = await this.#shard(endpointId).session();
     if (afterUs !== undefined) await clockAfter(client, afterUs);
     await client

@@ -8,9 +8,10 @@ import { type Client, DatabaseError } from 'pg';
 import type { BucketRange } from '../../api/shards/layout.ts';
 import type { MovedRows, ShardSteps } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
+import { clockAfter } from '../../sharding/clock.ts';
 import { DECISION_LOCK } from '../../sharding/database/global-transactions.ts';
 import { DRAWN_SEQUENCES } from '../../sharding/database/sequences.ts';
-import { clockAfter, flushCommits, prepared } from './commits.ts';
+import { flushCommits, prepared } from './commits.ts';
 
 type Asynchronous<Steps extends Record<keyof Steps, (...args: never[]) => unknown>> = {
   [Name in keyof Steps]: (...args: Parameters<Steps[Name]>) => Promise<ReturnType<Steps[Name]>>;

@@ -202,6 +202,10 @@ const mergeOptions = exactObject(
      * merge.
      */
     undo: flag,
+    schema_only: described(
+      flag,
+      'Merge no rows. Required to merge into a sharded branch, unless the source is a schema-only branch.',
+    ),
     fast_forward: described(
       flag,
       'Replace the contents of this branch with those of the source, which restarts its computes. ' +

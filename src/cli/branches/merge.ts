@@ -36,6 +36,7 @@ interface MergeOptions extends SharedOptions {
   readonly rule: readonly string[];
   readonly undo: boolean;
   readonly fastForward: boolean;
+  readonly schemaOnly: boolean;
 }
 
 interface PickOptions extends SharedOptions {
@@ -117,11 +118,13 @@ export function mergeCommand(context: CliContext): Command {
   return withSharedOptions(command, 'all databases together')
     .option(...RULE_OPTION)
     .option('--fast-forward', 'replace the contents of a target branch that has no changes of its own', false)
+    .option('--schema-only', 'merge no rows into a sharded target branch', false)
     .option('--undo', 'undo the last merge, keeping the changes made since', false)
     .action(async (wanted: string, options: MergeOptions) => {
       const rules = Object.fromEntries(options.rule.map(parseRule));
       await merge(context, wanted, options, {
         rules,
+        ...(options.schemaOnly && { schema_only: true }),
         ...(options.undo ? { undo: true } : options.fastForward ? { fast_forward: true } : {}),
       });
     });

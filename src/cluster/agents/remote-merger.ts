@@ -9,6 +9,7 @@ import {
   received,
   sent,
   type SentComparison,
+  type SentRange,
 } from '../../agent/merging/sent-comparison.ts';
 import type { ComputeMerger, EndpointMerge } from '../../api/agent.ts';
 import type { MergeEnd } from '../../api/row-comparison.ts';
@@ -22,6 +23,7 @@ export type MergerService = ReturnType<typeof mergerService>;
 export function mergerService(merger: ComputeMerger) {
   return {
     compareObjects: merger.compareObjects.bind(merger),
+    repeatMerge: merger.repeatMerge.bind(merger),
     isCommitted: merger.isCommitted.bind(merger),
     copySchema: merger.copySchema.bind(merger),
     compareRows: (
@@ -29,8 +31,11 @@ export function mergerService(merger: ComputeMerger) {
       comparison: SentComparison,
       send: (findings: Finding[]) => Promise<void>,
       signal: AbortSignal | undefined,
+      ranges?: readonly SentRange<string>[],
     ): Promise<void> =>
-      inBatches(send, signal, (reader) => merger.compareRows(baseEndpointId, endpointId, received(comparison), reader)),
+      inBatches(send, signal, (reader) =>
+        merger.compareRows(baseEndpointId, endpointId, received(comparison), reader, ranges?.map(received)),
+      ),
     mergeRows: (endpointId: string, merges: readonly SentMerge[], end: MergeEnd) =>
       merger.mergeRows(
         endpointId,
@@ -53,9 +58,10 @@ export interface MergerPlaces {
 export function remoteMerger({ together, copySchema }: MergerPlaces): ComputeMerger {
   return {
     copySchema,
-    compareRows: async (baseEndpointId, endpointId, comparison, reader) => {
-      const { merger } = await together([baseEndpointId, endpointId]);
-      await merger.compareRows([baseEndpointId, endpointId], sent(comparison), readFindings(reader), reader.signal);
+    compareRows: async (baseEndpointId, endpointId, comparison, reader, ranges = []) => {
+      const sides = [baseEndpointId, endpointId] as const;
+      const { merger } = await together([...sides, ...ranges.flatMap(({ computes }) => computes)]);
+      await merger.compareRows(sides, sent(comparison), readFindings(reader), reader.signal, ranges.map(sent));
     },
     compareObjects: async (baseEndpointId, endpointId, comparison) => {
       const origins = typeof comparison.origin === 'object' ? [comparison.origin.endpointId] : [];
@@ -68,6 +74,7 @@ export function remoteMerger({ together, copySchema }: MergerPlaces): ComputeMer
       const all = merges.map((merge) => ({ ...merge, comparison: sent(merge.comparison) }));
       return merger.mergeRows(endpointId, all, end);
     },
+    repeatMerge: async (endpointId, ...args) => (await together([endpointId])).merger.repeatMerge(endpointId, ...args),
     isCommitted: async (endpointId, xid) => (await together([endpointId])).merger.isCommitted(endpointId, xid),
   };
 }

@@ -51,7 +51,7 @@ function CreateBranch(props: ActionProps) {
   const at = pointOf(props);
   // Disjoint sequences default to off for a branch of a past state, which is meant to reproduce that state exactly.
   const [wantsApart, setWantsApart] = useState(at === undefined);
-  // Disjoint sequences are only useful for merges, which sharded branches do not support.
+  // Disjoint sequences are only useful for merges of rows, which sharded branches do not support.
   const isSharded = useShards(project.id, branch.id).data?.database !== undefined;
   const isSchemaOnly = !useAccess().canOnBranch('branch.copy', branch);
   const isApart = wantsApart && !isSharded && !isSchemaOnly;

@@ -166,7 +166,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
             {momentMs === undefined ? 'Compare' : 'Compare with current'}
           </Link>
         )}
-        {momentMs === undefined && !isSharded && <MergeLink branch={branch} branches={branches} />}
+        {momentMs === undefined && <MergeLink branch={branch} branches={branches} />}
         {may('branch.manage') && branch.init_source !== 'masked' && !isFollowed && (
           <button type="button" onClick={() => setAction('restore')}>
             Restore…

@@ -14,6 +14,7 @@ import { formatMoment } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice, MomentField } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { useShards } from '../parts/sharding.ts';
 import { ChangedRows } from './changed-rows.tsx';
 import { ChangedTables } from './changed-tables.tsx';
 import { type Base, compareSchemas, compareTables, keyOf } from './comparison.ts';
@@ -108,9 +109,13 @@ function Comparison({ project, branch, branches, base, database, connectionStrin
     queryFn: ({ signal }) => compareSchemas(project.id, branch, base, database, signal),
     gcTime: 0,
   });
+  // Changed pages cannot be listed for a sharded branch.
+  const shards = useShards(project.id, branch.id);
+  const listsTables = !shards.isPending && shards.data?.database === undefined;
   const tables = useQuery({
     queryKey: ['compare tables', branch.id, keyOf(base)],
     queryFn: ({ signal }) => compareTables(project.id, branch, base, mayConnect, signal),
+    enabled: listsTables,
     gcTime: 0,
   });
   const Restore = BRANCH_ACTIONS.restore;
@@ -124,7 +129,7 @@ function Comparison({ project, branch, branches, base, database, connectionStrin
         <button
           type="button"
           disabled={schema.isFetching || tables.isFetching}
-          onClick={() => void Promise.all([schema.refetch(), tables.refetch()])}
+          onClick={() => void Promise.all([schema.refetch(), listsTables && tables.refetch()])}
         >
           Refresh
         </button>
@@ -145,7 +150,9 @@ function Comparison({ project, branch, branches, base, database, connectionStrin
         )}
       </div>
       <h2>Tables</h2>
-      <Command words={['branches', 'changes', branch.name, ...other, ...(at === undefined ? [] : ['--from', at])]} />
+      {listsTables && (
+        <Command words={['branches', 'changes', branch.name, ...other, ...(at === undefined ? [] : ['--from', at])]} />
+      )}
       {tables.error !== null && <Failure error={tables.error} />}
       {tables.isFetching && <Loading />}
       <div class="runs">

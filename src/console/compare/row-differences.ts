@@ -8,6 +8,8 @@ import { chooseStatements, type Wanted } from './patch-statements.ts';
 
 const SHOWN_ROWS = 100;
 const TEXT_OID = 25;
+/** Lets a transaction write the rows of several shard keys. An unsharded database ignores these settings. */
+const ON_ALL_SHARDS = ['SET LOCAL strata.scatter = on', 'SET LOCAL strata.multi_shard = on'];
 
 export async function compareRows(
   projectId: string,
@@ -74,6 +76,6 @@ export async function restoreRows(
   const statements = chooseStatements(await answer.text(), wanted);
   await runSql(
     connectionString,
-    statements.map((statement) => ({ query: statement })),
+    [...ON_ALL_SHARDS, ...statements].map((statement) => ({ query: statement })),
   );
 }

@@ -7,6 +7,8 @@ import { defaultTarget } from '../branches/merge-link.tsx';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { useShards } from '../parts/sharding.ts';
+import type { Review } from './merge-request.ts';
 import { MergeReview } from './merge-review.tsx';
 import { RequestForm } from './request-form.tsx';
 
@@ -72,11 +74,18 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
       ) : (
         // Reset the merge review when the source branch is restored, by including the time of its last restore in
         // `key`. The review holds LSNs of the source, which refer to other data after a restore.
-        <MergeReview
+        <DirectReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
           review={{ projectId: project.id, source, target, isUndo }}
         />
       )}
     </div>
   );
+}
+
+/** Reviews a merge that has no merge request. Only the schema is merged into a sharded target. */
+function DirectReview({ review }: { readonly review: Review }) {
+  const { data, error } = useShards(review.projectId, review.target.id);
+  if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
+  return <MergeReview review={data.database === undefined ? review : { ...review, isSchemaOnly: true }} />;
 }

@@ -14,6 +14,8 @@ export interface Review {
   readonly target: Branch;
   /** True if the user is reviewing an undo of the last merge of the source into the target. */
   readonly isUndo: boolean;
+  /** True if the target is sharded, so that only the schema is merged. */
+  readonly isSchemaOnly?: boolean;
   /** The merge request under review, if any. The merge is then applied by its approval. */
   readonly request?: MergeRequest;
 }
@@ -37,7 +39,7 @@ export interface SourceChange {
 }
 
 export function requestMerge(
-  { projectId, source, target, isUndo, request }: Review,
+  { projectId, source, target, isUndo, isSchemaOnly, request }: Review,
   { database, prefer, rules, isFastForward }: Choices,
   options: Pick<MergeOptions, 'preview' | 'resolve' | 'source_lsn'>,
 ): Promise<ReviewAnswer> {
@@ -48,7 +50,9 @@ export function requestMerge(
       body: { merge: { db_name: database, prefer, rules, rows: LISTED_ROWS, resolve, source_lsn } },
     });
   }
-  const chosen = isFastForward ? { fast_forward: true } : { db_name: database, prefer, rules };
+  const chosen = isFastForward
+    ? { fast_forward: true }
+    : { db_name: database, prefer, rules, schema_only: isSchemaOnly };
   const merge = { source_branch_id: source.id, undo: isUndo, rows: LISTED_ROWS, ...chosen, ...options };
   return api.request('POST /projects/:project/branches/:branch/merge', {
     project: projectId,
@@ -95,7 +99,7 @@ export async function findSourceChange(
 }
 
 export function commandOf(
-  { source, target, isUndo, request }: Review,
+  { source, target, isUndo, isSchemaOnly, request }: Review,
   { database, prefer, rules = {}, isFastForward }: Choices,
   { source_lsn: sourceLsn, review_id: reviewId }: ReviewAnswer,
 ): string[] {
@@ -111,6 +115,7 @@ export function commandOf(
   return [
     ...['branches', 'merge', source.name, '--into', target.name],
     ...(isUndo ? ['--undo'] : []),
+    ...(isSchemaOnly === true ? ['--schema-only'] : []),
     ...(isFastForward ? ['--fast-forward'] : chosen),
     ...['--source-lsn', sourceLsn],
   ];

@@ -184,9 +184,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
           onChange={(index) => open({ text: retained.history[Number(index)] ?? text })}
         />
       </div>
-      {/* Show no psql command for a past time on a sharded branch, because psql cannot connect to such a state.
-          This page reads it through a temporary branch instead. */}
-      {database !== undefined && (momentMs === undefined || target.shardedDatabase === undefined) && (
+      {database !== undefined && (
         <Command
           words={[
             ...['psql', branch.name, '--database', database.name],

@@ -211,11 +211,16 @@ export class Branches {
     return this.points.find(this.ready(projectId, branchId), at);
   }
 
+  /**
+   * Creates a branch. By default it starts at a consistent point of all shards of its parent. An internal branch that
+   * needs only the home shard, such as one for a schema diff, passes its own `findPoint`.
+   */
   async create(
     project: ProjectRow,
     options: BranchCreateOptions,
     endpointOptions: readonly EndpointOptions[],
     keptFor: string | null = null,
+    findPoint = (parent: BranchRow, at: PointOptions): Promise<CopyPoint> => this.shardCuts.find(parent, at),
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
     const { metadata, operations, now } = this.#context;
@@ -226,11 +231,9 @@ export class Branches {
     await this.#endpoints.catalogSync.look(asked.id);
     const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
-    // When creating a user's branch, find a consistent branch point in every shard of the parent. An internal branch,
-    // such as one for a schema diff, copies only the home shard, so it needs only that shard's branch point.
-    const point: CopyPoint = await (keptFor === null ? this.shardCuts : this.points).find(asked, at);
+    const point = await findPoint(asked, at);
     if (options.ids_apart === true && point.cut !== undefined) {
-      rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it only serves merges, so omit it');
+      rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it serves only merges of rows, so omit it');
     }
     const parent = this.#parentFor(asked, point.branch);
 

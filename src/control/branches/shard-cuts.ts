@@ -3,17 +3,19 @@
  * (docs/internals/sharding.md). This module writes nothing.
  */
 import { StrataError } from '../../base/errors.ts';
-import type { Lsn } from '../../postgres/lsn.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
+import { startLsnOf } from '../metadata/branch-versions.ts';
 import {
-  branchesWithLayouts,
+  branchOfShard,
   currentLayout,
   homeOf,
   lastLayout,
   type Layout,
   layoutAt,
+  layoutsOf,
   rejectSharded,
   servingShards,
   shardsGone,
@@ -85,28 +87,19 @@ export class ShardCuts {
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
     const layout = lastLayout(metadata, snapshot.timeline_id);
-    const points = servingShards(metadata, snapshot).map((source) => ({
-      source,
-      timelineId: source.timeline_id,
-      lsn: source.ancestor_lsn,
-    }));
+    const points = servingShards(metadata, snapshot).map(branchPointOf);
     return layout && { layout, timeUs: layout.sinceUs, points, isHead: true };
   }
 
-  /**
-   * Throws if the branch is sharded now, or was sharded at the given time. Checking only the present is not enough,
-   * because a restore might since have replaced sharded data with unsharded data.
-   */
-  async rejectShardedAt(
-    branch: BranchRow,
-    { timestamp }: PointOptions,
-    action: string,
-    nextStep: string,
-  ): Promise<void> {
+  /** Returns the point at which the branch's own history begins, with the branch point of each of its first shards. */
+  async atBeginning(branch: BranchRow): Promise<CopyPoint> {
     const { metadata } = this.#context;
-    rejectSharded(metadata, branch, action, nextStep);
-    if (timestamp === undefined || branchesWithLayouts(metadata, branch.project_id).length === 0) return;
-    rejectSharded(metadata, (await this.#points.find(branch, { timestamp })).keeper, action, nextStep);
+    const point = await this.#points.find(branch, { lsn: formatLsn(startLsnOf(branch)) });
+    const layout = layoutsOf(metadata, branch.timeline_id).at(-1);
+    if (layout === undefined || (layout.sourceTimelineId === null && layout.version === 1)) return point;
+    if (layout.sourceTimelineId === null) throw shardsGone(branch.created_at * 1000);
+    const points = layout.shards.slice(1).map((shard) => branchPointOf(branchOfShard(metadata, branch, shard)));
+    return { ...point, cut: { layout, timeUs: layout.sinceUs, points, isHead: false } };
   }
 
   /**
@@ -191,4 +184,8 @@ export class ShardCuts {
     const points = await Promise.all(layout.shards.slice(1).map(pointOf));
     return { ...point, cut: { layout, timeUs, points, isHead: false } };
   }
+}
+
+function branchPointOf(source: BranchRow): ShardPoint {
+  return { source, timelineId: source.timeline_id, lsn: source.ancestor_lsn };
 }

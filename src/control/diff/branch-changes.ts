@@ -16,6 +16,8 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectSharded } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
+const ROW_DIFF = 'compare its rows with "strata branches diff" instead';
+
 export interface BranchChanges {
   readonly branch: BranchRow;
   readonly fromLsn: Lsn;
@@ -34,7 +36,7 @@ export async function branchChanges(
   options: BranchChangesOptions,
 ): Promise<BranchChanges> {
   const branch = branches.ready(projectId, branchId);
-  rejectSharded(context.metadata, branch, 'list the changes of', 'compare the results of queries instead');
+  rejectSharded(context.metadata, branch, 'list the changed pages of', ROW_DIFF);
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
   const upgradedLsn = branches.points.lastUpgrade(branch)?.upgraded_lsn ?? 0;
@@ -77,7 +79,7 @@ async function windowOf(
       throw new StrataError('bad-request', `${given} and compare_to are mutually exclusive: specify only one`);
     }
     const other = branches.ready(branch.project_id, options.compare_to);
-    rejectSharded(context.metadata, other, 'list the changes since', 'compare the results of queries instead');
+    rejectSharded(context.metadata, other, 'list the changed pages since', ROW_DIFF);
     branches.points.rejectAcrossUpgrade(
       branch,
       other,

@@ -15,6 +15,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { changedPages } from './changed-pages.ts';
+import { changedInRange, shardRanges } from './shard-ranges.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
 /** The parts of the control plane that a comparison of two branches uses. */
@@ -47,6 +48,19 @@ export interface ComparedBranches {
   readonly sides: Pick<EndpointMerge, 'baseEndpointId' | 'theirEndpointId' | 'comparison'>;
 }
 
+/** Prepares a row diff for a user, which covers all shards of a sharded branch. */
+export async function withComparedRows<T>(
+  parts: DiffParts,
+  projectId: string,
+  { base, changed }: ComparedPoints,
+  use: (compared: Omit<ComparedBranches, 'sides'>) => Promise<T>,
+): Promise<T> {
+  const begin = base ?? beginningOf(parts.branches.ready(projectId, changed.branchId));
+  const points = { base: { ...begin, withShards: true }, changed: { ...changed, withShards: true } };
+  return withComparedBranches(parts, projectId, points, use);
+}
+
+/** Prepares the comparison of two states. It covers only their home shards, unless the points have `withShards`. */
 export async function withComparedBranches<T>(
   parts: DiffParts,
   projectId: string,
@@ -54,27 +68,26 @@ export async function withComparedBranches<T>(
   use: (compared: ComparedBranches) => Promise<T>,
 ): Promise<T> {
   const { metadata, merger, storage } = parts.context;
-  for (const point of [points.changed, points.base]) {
-    const branch = point && metadata.byId('branches', point.branchId);
-    if (branch?.project_id !== projectId) continue;
-    await parts.branches.shardCuts.rejectShardedAt(
-      branch,
-      point!,
-      'compare the rows of',
-      'compare the results of queries instead',
-    );
-  }
   return withPoints(parts, projectId, points, ([before, after]) => {
     parts.branches.points.rejectAcrossUpgrade(before, after, 'compare rows', 'compare the results of queries instead');
+    const shards = shardRanges(metadata, [before, after]);
     const changedBlocks = changedPages(storage, before, after);
     changedBlocks.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `changedBlocks` is awaited.
-    return withComputes(parts, [before, after], async ([baseId, id]) => {
+    return withComputes(parts, [before, after, ...shards.flatMap(({ computes }) => computes)], async (all) => {
+      const [baseId, id, ...shardIds] = all;
       const pages = await changedBlocks;
+      const ranges = await Promise.all(
+        shards.map(async (range, at) => ({
+          ...range,
+          computes: [shardIds[2 * at]!, shardIds[2 * at + 1]!] as const,
+          changed: await changedInRange(parts.context, range),
+        })),
+      );
       return use({
         baseLsn: before.ancestor_lsn,
         lsn: after.ancestor_lsn,
         sides: { baseEndpointId: baseId!, theirEndpointId: id!, comparison: pages },
-        read: (asked, reader) => merger.compareRows(baseId!, id!, { ...asked, ...pages }, reader),
+        read: (asked, reader) => merger.compareRows(baseId!, id!, { ...asked, ...pages }, reader, ranges),
       });
     });
   });
@@ -109,7 +122,7 @@ export function withComputes<T>(
 }
 
 export function beginningOf(branch: BranchRow): PointOfBranch {
-  if (branch.parent_id !== null) return { branchId: branch.id, lsn: formatLsn(startLsnOf(branch)) };
+  if (branch.parent_id !== null) return { branchId: branch.id, lsn: formatLsn(startLsnOf(branch)), isBeginning: true };
   throw new StrataError(
     'bad-request',
     `branch ${branch.name} has no parent to compare with: specify base_branch_id, base_lsn or base_timestamp`,

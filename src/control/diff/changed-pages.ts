@@ -55,14 +55,18 @@ const known = new WeakMap<BranchRow, WeakMap<BranchRow, Promise<WrittenSince>>>(
 export function changedPages(storage: Storage, before: BranchRow, after: BranchRow): Promise<WrittenSince> {
   const ofBefore = known.get(before) ?? new WeakMap<BranchRow, Promise<WrittenSince>>();
   known.set(before, ofBefore);
-  const found = ofBefore.get(after) ?? findChangedPages(storage, before, after);
+  const found = ofBefore.get(after) ?? findChangedPages(storage, [before, after].map(branchPointOf));
   ofBefore.set(after, found);
   found.catch(() => ofBefore.delete(after));
   return found;
 }
 
-async function findChangedPages(storage: Storage, before: BranchRow, after: BranchRow): Promise<WrittenSince> {
-  const points = [before, after].map((branch) => ({ timelineId: branch.timeline_id, lsn: branch.ancestor_lsn }));
+function branchPointOf(branch: BranchRow): BranchPoint {
+  return { timelineId: branch.timeline_id, lsn: branch.ancestor_lsn };
+}
+
+/** Returns the pages that differ between two points in history. */
+export async function findChangedPages(storage: Storage, points: readonly BranchPoint[]): Promise<WrittenSince> {
   const commonLsn = await storage.commonLsn(points[0]!, points[1]!);
   const changedPoints = points.filter(({ lsn }) => lsn !== commonLsn);
   const isBase = changedPoints.length < 2;

@@ -3,7 +3,7 @@ import type { Cells, ComparedTable, ComparisonReader, RowChange, SequenceChange 
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import { type ComparedPoints, type DiffParts, withComparedBranches } from './branch-rows.ts';
+import { type ComparedPoints, type DiffParts, withComparedRows } from './branch-rows.ts';
 
 /** Maximum number of differing rows shown per table. */
 export const SHOWN_ROWS_MAX = 1000;
@@ -26,7 +26,7 @@ export function readRowDifference(
   { database, table, shownRows, valueLength = Infinity, signal }: DifferenceAsked,
 ): Promise<RowDifference> {
   const databases = database === undefined ? undefined : [database];
-  return withComparedBranches(parts, projectId, points, async (compared) => {
+  return withComparedRows(parts, projectId, points, async (compared) => {
     const collected = new Collected(shownRows, valueLength, signal);
     await compared.read({ databases, table }, collected);
     return {

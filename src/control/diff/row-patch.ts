@@ -50,7 +50,7 @@ type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
  * script in chunks.
  */
 export async function writePatch(
-  compared: ComparedBranches,
+  compared: Pick<ComparedBranches, 'read'>,
   asked: { readonly database: string; readonly table?: string | undefined },
   write: (text: string) => Promise<void>,
 ): Promise<void> {

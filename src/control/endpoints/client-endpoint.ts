@@ -7,7 +7,12 @@ import { type EndpointRequest, isEndpointAddress, POOLER_SUFFIX } from '../../ap
 import { StrataError } from '../../base/errors.ts';
 import { type AllowedIps, assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
 import { chooseReplica } from './replicas.ts';
-import { IS_LISTED_ENDPOINT, IS_VISIBLE, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
+import {
+  IS_ADDRESSABLE_ENDPOINT,
+  IS_LISTED_ENDPOINT,
+  IS_VISIBLE,
+  IS_VISIBLE_ENDPOINT,
+} from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 import { rejectManaged } from '../metadata/managed-branches.ts';
@@ -16,7 +21,9 @@ const NEXT_STEP = '"strata connection-string BRANCH" prints the connection strin
 
 const visible = db.selectFrom('endpoints').selectAll().where(IS_VISIBLE_ENDPOINT);
 const listed = visible.where(IS_LISTED_ENDPOINT);
-const listedById = prepared((id: Parameter<string>) => listed.where('id', '=', id));
+const addressableById = prepared((id: Parameter<string>) =>
+  visible.where(IS_ADDRESSABLE_ENDPOINT).where('id', '=', id),
+);
 const listedByAddress = prepared((address: Parameter<string>) => listed.where('address', '=', address));
 const twoListed = prepared(() => listed.limit(lit(2)));
 const firstOfBranch = prepared((branchId: Parameter<string>) =>
@@ -58,7 +65,7 @@ function writerOf(metadata: Metadata, { id, branch_id: branchId }: EndpointRow):
 
 function namedEndpoint(metadata: Metadata, { endpointId, serverAddress }: EndpointRequest): EndpointRow | undefined {
   const id = endpointId?.endsWith(POOLER_SUFFIX) ? endpointId.slice(0, -POOLER_SUFFIX.length) : endpointId;
-  const byId = id === undefined ? undefined : (metadata.get(listedById(id)) ?? metadata.get(firstOfBranch(id)));
+  const byId = id === undefined ? undefined : (metadata.get(addressableById(id)) ?? metadata.get(firstOfBranch(id)));
   if (id !== undefined && byId === undefined) {
     throw new StrataError('not-found', `endpoint ${JSON.stringify(id)} does not exist: ${NEXT_STEP}`);
   }

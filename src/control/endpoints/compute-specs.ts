@@ -5,8 +5,8 @@ import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../metadata/query.ts';
-import { homeOf, servingShards } from '../metadata/shard-layouts.ts';
-import { type BranchRow, type EndpointRow, PAST_BRANCH, type ProjectRow } from '../metadata/metadata.ts';
+import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
+import { type BranchRow, type EndpointRow, type ProjectRow } from '../metadata/metadata.ts';
 import { adoptingOwnerOf, hasOutsidePages } from './adoption-notes.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
@@ -50,7 +50,8 @@ export class ComputeSpecs {
     refuseDisabled(endpoint);
     if (branch.follow_method !== null) assertMayStart(metadata, branch, endpoint.type);
     if (branch.state !== 'ready') throw new StrataError('unavailable', `branch ${branch.id} is still being created`);
-    if (endpoint.type === 'read_only' && branch.kept_for === PAST_BRANCH && !this.#catalog.isInSync(branch)) {
+    const isPointInTime = endpoint.type === 'read_only' && isPastCopy(metadata, branch);
+    if (isPointInTime && !this.#catalog.isInSync(branch)) {
       const nextStep = 'connect again, and see the platform log for the cause';
       throw new StrataError(
         'unavailable',
@@ -73,7 +74,7 @@ export class ComputeSpecs {
       ...(endpoint.type === 'read_only'
         ? { ...commonSpecOf(project, branch, endpointId), readOnly: true }
         : this.specOf(project, branch, endpointId)),
-      ...(endpoint.type === 'read_only' && branch.kept_for === PAST_BRANCH ? { isPointInTime: true } : {}),
+      ...(isPointInTime ? { isPointInTime } : {}),
       ...namesOf(endpoint),
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
@@ -107,16 +108,18 @@ export class ComputeSpecs {
    * endpoint, such as its address and settings.
    */
   specOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
-    const leavesFollow = branch.copies_subscriptions === 1 ? methodLeftBy(this.#context.metadata, branch) : undefined;
+    const { metadata } = this.#context;
+    const leavesFollow = branch.copies_subscriptions === 1 ? methodLeftBy(metadata, branch) : undefined;
+    const isIsolated = this.#isolated.has((homeOf(metadata, branch) ?? branch).id);
     return {
       ...commonSpecOf(project, branch, endpointId),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(leavesFollow && { leavesFollow }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
-      ...(branch.kept_for === PAST_BRANCH ? { hasNoClients: true } : {}),
+      ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),
       // A function that a refresh runs in a masked branch must not fetch original values from another server.
-      ...(this.#isolated.has(branch.id) || branch.init_source === 'masked' ? { isIsolated: true } : {}),
+      ...(isIsolated || branch.init_source === 'masked' ? { isIsolated: true } : {}),
       ...(this.#catalog.isInSync(branch)
         ? {}
         : { catalog: this.#catalog.spec(branch.id), ...this.#adoption(project, branch) }),

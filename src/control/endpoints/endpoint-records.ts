@@ -9,13 +9,8 @@ import { settingsJson } from '../core/settings-json.ts';
 import { newEndpointId } from '../core/ids.ts';
 import { IS_LISTED_ENDPOINT, IS_LIVE_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import {
-  type BranchRow,
-  type EndpointRow,
-  PAST_BRANCH,
-  type ProjectRow,
-  TEMPORARY_ENDPOINT,
-} from '../metadata/metadata.ts';
+import { type BranchRow, type EndpointRow, type ProjectRow, TEMPORARY_ENDPOINT } from '../metadata/metadata.ts';
+import { isPastCopy } from '../metadata/shard-layouts.ts';
 import { endpointForClient } from './client-endpoint.ts';
 import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
@@ -91,7 +86,9 @@ export class EndpointRecords {
    * diff or merge reads. past-branches.ts decides when such an endpoint stops.
    */
   hasClients({ branch_id: branchId, suspend_timeout_seconds: timeout }: EndpointRow): boolean {
-    return timeout !== NEVER_SUSPEND || this.#context.metadata.byId('branches', branchId)?.kept_for !== PAST_BRANCH;
+    const { metadata } = this.#context;
+    const branch = metadata.byId('branches', branchId);
+    return timeout !== NEVER_SUSPEND || branch === undefined || !isPastCopy(metadata, branch);
   }
 
   /** Returns the branch's endpoints, except temporary ones. */

@@ -1,7 +1,7 @@
 /**
  * Manages the endpoints of shards, and the shard configuration of their computes. While a sharded branch has any
  * endpoint, each of its shards has a read-write endpoint. While the branch has a read-only endpoint, each shard has a
- * read-only endpoint too.
+ * read-only endpoint too. The shards of an internal branch for a past state only mirror that branch's one endpoint.
  */
 import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -10,6 +10,7 @@ import { labelOf } from '../metadata/branch-labels.ts';
 import {
   currentLayout,
   homeOf,
+  isPastCopy,
   isShard,
   lastLayout,
   servingShards,
@@ -99,7 +100,7 @@ export class ShardEndpoints {
     metadata.transaction(() => {
       const project = metadata.byId('projects', home.project_id)!;
       for (const { shard, type } of missing) {
-        const model = modelOf(shard, type) ?? this.find(home.id, type);
+        const model = (isPastCopy(metadata, home) ? undefined : modelOf(shard, type)) ?? this.find(home.id, type);
         this.#records.create(project, shard, { ...(model && optionsOf(model)), type, name: shardNameOf(shard) });
       }
     });
@@ -134,7 +135,7 @@ export class ShardEndpoints {
 
   #neededTypes(home: BranchRow): EndpointType[] {
     const endpoints = this.#records.ofBranch(home.id);
-    if (endpoints.length === 0) return [];
+    if (endpoints.length === 0 || isPastCopy(this.#context.metadata, home)) return endpoints.map(({ type }) => type);
     return this.find(home.id, 'read_only') === undefined ? ['read_write'] : ['read_write', 'read_only'];
   }
 

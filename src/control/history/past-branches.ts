@@ -6,16 +6,18 @@
 import { formatLsn, parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
 import type { Branches } from '../branches/branches.ts';
+import type { CopyPoint, ShardCut } from '../branches/shard-cuts.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasSeparateBranches } from '../endpoints/isolation.ts';
 import type { Projects } from '../projects/projects.ts';
-import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import { type BranchRow, type Metadata, PAST_BRANCH } from '../metadata/metadata.ts';
+import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 
 const CACHE_TTL_MS = 60_000;
-/** Maximum number of internal branches that are cached for later diffs and merges. Each has a running Postgres. */
+/** Maximum number of internal branches that are cached for later diffs and merges. Each has running computes. */
 const CACHE_SIZE_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
@@ -45,6 +47,13 @@ export interface PointOfBranch extends PointOptions {
    * from that point.
    */
   readonly crossesRestriction?: true;
+  /**
+   * Set to copy all shards of a sharded branch, at one consistent point. Otherwise the internal branch is an unsharded
+   * copy of the home shard, which has the whole schema but only some of the rows.
+   */
+  readonly withShards?: boolean;
+  /** Set if `lsn` is the branch's own branch point. No other LSN identifies a state of all shards. */
+  readonly isBeginning?: true;
 }
 
 export interface PastBranchesParts {
@@ -130,20 +139,26 @@ export class PastBranches {
     return { ...point, timelineId: found.branch.timeline_id, lsn: formatLsn(found.lsn) };
   }
 
-  async #take(
-    projectId: string,
-    { branchId, lsn, timestamp, timelineId, isBeforeMerge, isWritten, isIsolated = false }: PointOfBranch,
-    hasNoSecrets: boolean,
-  ): Promise<BranchRow | undefined> {
+  /** Finds the point in the history of `branch` that `asked` describes, and the points of its shards if required. */
+  #find(branch: BranchRow, { lsn, timestamp, withShards, isBeginning }: PointOfBranch): Promise<CopyPoint> {
+    const { points, shardCuts } = this.#parts.branches;
+    if (withShards !== true) return points.find(branch, { lsn, timestamp });
+    return isBeginning === true ? shardCuts.atBeginning(branch) : shardCuts.find(branch, { lsn, timestamp });
+  }
+
+  async #take(projectId: string, asked: PointOfBranch, hasNoSecrets: boolean): Promise<BranchRow | undefined> {
     if (this.#retained.length === 0) return undefined;
+    const { branchId, lsn, timelineId, isBeforeMerge, isWritten, isIsolated = false } = asked;
+    const { context, branches } = this.#parts;
     const point =
       timelineId === undefined
-        ? await this.#parts.branches.point(projectId, branchId, { lsn, timestamp })
-        : { branch: { timeline_id: timelineId }, lsn: parseLsn(lsn!) };
+        ? await this.#find(branches.ready(projectId, branchId), asked)
+        : { branch: { timeline_id: timelineId }, lsn: parseLsn(lsn!), cut: undefined };
     const found = this.#retained.find(
       (each) =>
         each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
+        hasShardsOf(context.metadata, each.branch, point.cut) &&
         each.isBeforeMerge === (isBeforeMerge === true) &&
         // A cached internal branch that was used for writes is never reused for reads, because a rollback does not undo
         // sequence increments.
@@ -156,7 +171,8 @@ export class PastBranches {
     return found?.branch;
   }
 
-  async #create(projectId: string, { branchId, lsn, timestamp, timelineId }: PointOfBranch): Promise<BranchRow> {
+  async #create(projectId: string, point: PointOfBranch): Promise<BranchRow> {
+    const { branchId, lsn, timestamp, timelineId } = point;
     const { projects, branches } = this.#parts;
     const options = {
       parent_id: branchId,
@@ -166,7 +182,8 @@ export class PastBranches {
     const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
     if (timelineId !== undefined)
       return branches.createAt({ timelineId, lsn: parseLsn(lsn!) }, { kept_for: PAST_BRANCH }, endpoint);
-    return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH)).branch;
+    const findPoint = (parent: BranchRow) => this.#find(parent, point);
+    return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH, findPoint)).branch;
   }
 
   /**
@@ -176,4 +193,14 @@ export class PastBranches {
   #isThere({ id }: BranchRow): boolean {
     return this.#parts.context.metadata.byId('branches', id)?.deleted_at === null;
   }
+}
+
+/** Returns true if the shards of an internal branch have the buckets of `cut`, and begin at its points. */
+function hasShardsOf(metadata: Metadata, copy: BranchRow, cut: ShardCut | undefined): boolean {
+  const [own, wanted] = [currentLayout(metadata, copy), cut?.layout].map((layout) =>
+    (layout?.shards ?? []).map(({ end }) => end).join(),
+  );
+  const beginsAtCut = (shard: BranchRow, index: number): boolean =>
+    shard.ancestor_timeline_id === cut!.points[index]!.timelineId && shard.ancestor_lsn === cut!.points[index]!.lsn;
+  return own === wanted && servingShards(metadata, copy).every(beginsAtCut);
 }

@@ -5,6 +5,9 @@
  *
  * A temporary primary first writes a checkpoint and the current passwords to the branch. It stops before the standby is
  * used, and clients never reach it.
+ *
+ * The internal branch of a sharded branch has a copy of each shard, with its own standby. Such a standby starts when
+ * the router first needs it, after a temporary primary has ended the shard's prepared transactions.
  */
 import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { HistoryPoint } from '../../api/wake.ts';
@@ -16,7 +19,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { Projects } from '../projects/projects.ts';
 import { db, lit } from '../metadata/query.ts';
 import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../metadata/metadata.ts';
-import { homeOf } from '../metadata/shard-layouts.ts';
+import { isShard, servingShards } from '../metadata/shard-layouts.ts';
 
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;
@@ -60,14 +63,12 @@ export class PastEndpoints {
     point: HistoryPoint,
     lastId?: string,
   ): Promise<string> {
-    const { context, branches } = this.#parts;
-    const home = homeOf(context.metadata, context.metadata.byId('branches', branchId)!)!;
-    await branches.shardCuts.rejectShardedAt(
-      home,
-      point,
-      'connect to a past state of',
-      'create a branch at that time instead',
-    );
+    const { context } = this.#parts;
+    const branch = context.metadata.byId('branches', branchId)!;
+    if (isShard(branch)) {
+      const nextStep = 'use the pooled connection string of the branch';
+      throw new StrataError('bad-request', `cannot connect to a past state of only one shard: ${nextStep}`);
+    }
     // Clients share a point-in-time endpoint only if the branch's roles and passwords are still the same (`#keyOf`).
     // Refresh the stored roles first, so that this comparison uses current data.
     await this.#parts.endpoints.catalogSync.look(branchId);
@@ -123,7 +124,7 @@ export class PastEndpoints {
       PAST_BRANCH,
     );
     // Clients of a point-in-time endpoint authenticate with the branch's current passwords.
-    catalog.markPasswordsPending(branch.id);
+    for (const { id } of [branch, ...servingShards(context.metadata, branch)]) catalog.markPasswordsPending(id);
     return endpoints[0]!.id;
   }
 
@@ -134,7 +135,9 @@ export class PastEndpoints {
   removeIdle(): void {
     const { context, branches, endpoints } = this.#parts;
     for (const branch of this.#branches(context.now() - UNUSED_MS)) {
-      const its = endpoints.records.ofBranch(branch.id);
+      const its = [branch, ...servingShards(context.metadata, branch)].flatMap(({ id }) =>
+        endpoints.records.ofBranch(id),
+      );
       if (its.length > 0 && its.every((endpoint) => endpoints.lifecycle.isAsleep(endpoint))) branches.remove(branch);
     }
   }

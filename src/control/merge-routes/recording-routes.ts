@@ -10,7 +10,10 @@ export function registerRecordings(api: FastifyInstance, { branches, endpoints, 
     const branch = branches.ready(params.project, params.branch);
     if (currentLayout(context.metadata, branch) !== undefined) {
       const next = 'rehearse the migration on a branch without shards';
-      throw new StrataError('bad-request', `the sessions of a sharded branch cannot be recorded: ${next}`);
+      throw new StrataError(
+        'bad-request',
+        `cannot record a rehearsal on branch ${branch.name} because it is sharded: ${next}`,
+      );
     }
     if (endpoints.records.writerOf(branch.id) === undefined) {
       throw new StrataError('conflict', `branch ${branch.name} has no read-write endpoint: create one first`);

@@ -34,7 +34,8 @@ import { changeStatus } from './request-records.ts';
 import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
-import { rejectSharded } from '../metadata/shard-layouts.ts';
+import { checkShards, withOtherShards } from './sharded-merges.ts';
+import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
 
 /** The kinds of merge conflict that prove that the target branch has changes of its own. */
@@ -123,13 +124,8 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 
 async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { preview: isPreview = false, undo: isUndo = false } = options;
-  for (const [each, action] of [
-    [pair.source, 'merge from'],
-    [pair.branch, 'merge into'],
-  ] as const) {
-    rejectSharded(parts.context.metadata, each, action, 'apply the changes with SQL instead');
-    parts.branches.shardLocks.rejectBusy(each);
-  }
+  checkShards(parts, pair, options);
+  for (const each of [pair.source, pair.branch]) parts.branches.shardLocks.rejectBusy(each);
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
   const { points } = parts.branches;
   rejectMaskedRows(points, pair, options);
@@ -144,7 +140,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   const undone = isUndo ? undoableFastForward(parts.context.metadata, pair) : undefined;
   if (undone !== undefined) return wakes.together(() => undoFastForward(parts, pair, undone, options));
   if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
-  const mayFastForward = !isUndo && options.pick === undefined && options.isReviewed !== true;
+  const hasShards = hasShardHistory(parts.context.metadata, pair.branch.timeline_id);
+  const mayFastForward = !isUndo && !hasShards && options.pick === undefined && options.isReviewed !== true;
   const isPossible = async () => mayFastForward && wakes.together(() => canFastForward(parts, pair));
   const merged = await (isPreview ? merge : mergePreserving)(parts, pair, options).catch(async (error: unknown) => {
     throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
@@ -182,6 +179,12 @@ async function mergePreserving(parts: MergeParts, pair: MergedPair, options: Mer
   }
 }
 
+/** The branch that a merge writes, which is its target or a copy of it, and the endpoint of that branch's primary. */
+interface Target {
+  readonly written: BranchRow;
+  readonly endpointId: string;
+}
+
 /**
  * Runs or previews a merge. `willCommit` is called just before the commit; after that, the target may have changed even
  * if the merge throws.
@@ -195,6 +198,7 @@ async function merge(
   const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval } = options;
+  const isSharded = currentLayout(metadata, branch) !== undefined;
   const { names, isOneOfSeveral } = await mergedDatabases(parts, pair, options);
   const lsn = await storage.headLsn(branch.timeline_id);
   const undone = undo === true ? findUndoable(parts, pair, options.db_name) : undefined;
@@ -208,31 +212,31 @@ async function merge(
     ...{ prefer, pick, isOneOfSeveral, settled, isReviewed, listedRows: options.rows },
     ...rulesOf(options),
   };
-  const withCompute = <T>(written: BranchRow, use: (endpointId: string) => Promise<T>): Promise<T> =>
-    parts.endpoints.lifecycle.withCompute(written, ({ id }) => use(id));
+  const withCompute = <T>(written: BranchRow, use: (target: Target) => Promise<T>): Promise<T> =>
+    parts.endpoints.lifecycle.withCompute(written, ({ id }) => use({ written, endpointId: id }));
   // A merge preview runs the real merge, but on an internal copy of the target branch.
-  const withCopy = <T>(use: (endpointId: string) => Promise<T>, isUnchanged: (result: T) => boolean): Promise<T> =>
+  const withCopy = <T>(use: (target: Target) => Promise<T>, isUnchanged: (result: T) => boolean): Promise<T> =>
     parts.pastBranches.use(
       branch.project_id,
-      { branchId: branch.id, isWritten: true, isIsolated: branch.restricted === 1 },
+      { branchId: branch.id, isWritten: true, isIsolated: branch.restricted === 1, withShards: isSharded },
       (copy) => withCompute(copy, use),
       isUnchanged,
     );
-  const target: Holder<string, BranchMerge> = (hold) =>
+  const target: Holder<Target, BranchMerge> = (hold) =>
     isPreview ? withCopy(hold, ({ databases }) => isRolledBack(databases)) : withCompute(branch, hold);
   const others: Holder<readonly ComparedGroup[], BranchMerge> = (hold) =>
     withGroups(parts, branch.project_id, groups, hold);
-  return holdAll([target, others], async ([endpointId, compared]): Promise<BranchMerge> => {
+  return holdAll([target, others], async ([held, compared]): Promise<BranchMerge> => {
     const sourceLsn = compared[0]!.compared.lsn;
     await rejectStalePreview(parts, pair, options, { sourceLsn, lsn });
     const sequenceSteps =
-      undo === true || pick !== undefined
+      undo === true || pick !== undefined || isSharded
         ? undefined
-        : await sequenceStepsOf(parts, pair, isPreview ? undefined : endpointId);
+        : await sequenceStepsOf(parts, pair, isPreview ? undefined : held.endpointId);
     const merges = compared.flatMap(({ group, compared: { sides } }) =>
       group.map(({ database, history }) => ({
         ...{ ...common, ...sides, ...history, database, sequenceSteps },
-        isSchemaOnly: history.isSchemaOnly === true && pick === undefined,
+        isSchemaOnly: isSharded || (history.isSchemaOnly === true && pick === undefined),
       })),
     );
     const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
@@ -263,14 +267,18 @@ async function merge(
         noteStarted(metadata, xid, { ...record(all), commitsLsn });
       },
     };
-    const run = (some: typeof merges) => merger.mergeRows(endpointId, some, end);
+    const runOn = ({ written, endpointId }: Target, some: typeof merges, its: MergeEnd) =>
+      isSharded
+        ? withOtherShards(parts, written, (shards) => merger.mergeRows(endpointId, some, { ...its, shards }))
+        : merger.mergeRows(endpointId, some, its);
+    const run = (some: typeof merges) => runOn(held, some, end);
     const preview = async (some: typeof merges) => {
-      const rehearsed = await withCopy((id) => merger.mergeRows(id, some, { ...end, isPreview: true }), isRolledBack);
+      const rehearsed = await withCopy((copy) => runOn(copy, some, { ...end, isPreview: true }), isRolledBack);
       await verify(rehearsed);
       return rehearsed;
     };
-    const hasMaxWait = end.maxWaitMs !== undefined;
-    const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, hasMaxWait, preview, run));
+    const triesAnySchema = end.maxWaitMs !== undefined || isSharded;
+    const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, triesAnySchema, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
       const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
       metadata.transaction(() => {

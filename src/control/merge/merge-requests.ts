@@ -8,10 +8,10 @@ import { StrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { db } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-import { rejectSharded } from '../metadata/shard-layouts.ts';
 import { recordStarted } from './branch-merge.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { changeStatus, closureOf, type MergeRequestRow, unfinishedRequests } from './request-records.ts';
+import { checkShards } from './sharded-merges.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
 
 export const OPEN_REQUESTS_MAX = 50;
@@ -52,8 +52,7 @@ export class MergeRequests {
       throw new StrataError('bad-request', `branch ${branch.name} cannot be merged into itself`);
     }
     rejectMaskedRows(this.#parts.branches.points, { source, branch }, { source_branch_id: source.id });
-    rejectSharded(metadata, source, 'merge from', 'apply the changes with SQL instead');
-    rejectSharded(metadata, branch, 'merge into', 'apply the changes with SQL instead');
+    checkShards(this.#parts, { source, branch }, { source_branch_id: source.id, isReviewed: true });
     return metadata.transaction(() => {
       const all = this.list(projectId);
       const same = all.find(

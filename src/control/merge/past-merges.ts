@@ -8,6 +8,7 @@ import { isFastForward, reachedTimelines, UNKNOWN_LSN } from '../branches/merge-
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { db } from '../metadata/query.ts';
+import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 
 /** Returns the project's merges, newest first. Merges into deleted branches are omitted. */
@@ -53,6 +54,7 @@ export function pastMerges({ metadata, now }: ControlContext, project: ProjectRo
         ...(typeof undoneAt === 'number' && { undone_at: formatTimestampMs(undoneAt) }),
         can_undo:
           isLast &&
+          !hasShardHistory(metadata, into) &&
           source?.timeline_id === from &&
           branch.timeline_id === into &&
           mergedAt > oldestUndoableMs &&

@@ -1,10 +1,11 @@
 /**
- * Rehearses a merge on a copy of the target branch before it runs on the real target. There are three reasons:
+ * Rehearses a merge on a copy of the target branch before it runs on the real target. There are four reasons:
  *
  * - A merge checks its resulting schema before it commits, while clients wait for its locks. That check takes longer
  *   than a short `max_wait_ms` allows, so it is done on the copy instead.
  * - New enum labels are committed before the rest of a merge, and Postgres cannot drop them. If the rehearsal finds
  *   conflicts, the target stays unchanged.
+ * - A change that breaks the rules of a sharded target must be found before its labels and roles are committed.
  * - The approval of a merge request must not run anything on the target that differs from the review.
  */
 import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
@@ -15,17 +16,17 @@ const LABELS_FILE = 3501;
 
 /**
  * Runs and commits a merge; `merges` has one entry per database. The merge is first previewed on a copy of the target
- * branch if it might add enum labels. With `hasMaxWait`, the same is done if it might change the schema in any way.
+ * branch if it might add enum labels. With `triesAnySchema`, the same is done if it might change the schema in any way.
  * A reviewed merge is always previewed. Nothing is committed if that preview finds conflicts. `preview` and `commit`
  * each return one outcome per database.
  */
 export async function mergeAfterRehearsal<Merge extends RowMerge>(
   merges: Merge[],
-  hasMaxWait: boolean,
+  triesAnySchema: boolean,
   preview: (merges: Merge[]) => Promise<readonly MergeOutcome[]>,
   commit: (merges: Merge[]) => Promise<readonly MergeOutcome[]>,
 ): Promise<readonly MergeOutcome[]> {
-  const isNeeded = hasMaxWait ? mayChangeSchema : mayAddLabels;
+  const isNeeded = triesAnySchema ? mayChangeSchema : mayAddLabels;
   if (!merges.some((merge) => merge.isReviewed === true || isNeeded(merge))) return commit(merges);
   const rehearsed = await preview(merges);
   if (rehearsed.some(({ conflicts }) => conflicts.length > 0)) return rehearsed;

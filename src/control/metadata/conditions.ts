@@ -67,12 +67,28 @@ export const IS_VISIBLE_ENDPOINT: Condition = endpoints.and([
 ]);
 
 /**
- * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: the endpoint appears in users' lists, because it
- * does not belong to an internal branch for a past state.
+ * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: a connection can name the endpoint by its ID,
+ * because it does not belong to an internal branch for a past state. The shards of such a branch qualify, because the
+ * router connects to them by ID.
  */
-export const IS_LISTED_ENDPOINT: Condition = endpoints.not(
+export const IS_ADDRESSABLE_ENDPOINT: Condition = endpoints.not(
   endpoints.exists(branchOfEndpoint.where('branches.kept_for', '=', lit(PAST_BRANCH))),
 );
+
+const pastHomes = db
+  .selectFrom('branches as home')
+  .select(sql<string>`${lit(SHARD_OF)} || home.timeline_id`.as('holder'))
+  .where('home.timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
+  .where('home.kept_for', '=', lit(PAST_BRANCH));
+
+/**
+ * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: the endpoint appears in users' lists, because it
+ * belongs neither to an internal branch for a past state nor to a shard of one.
+ */
+export const IS_LISTED_ENDPOINT: Condition = endpoints.and([
+  IS_ADDRESSABLE_ENDPOINT,
+  endpoints.not(endpoints.exists(branchOfEndpoint.where('branches.kept_for', 'in', pastHomes))),
+]);
 
 /**
  * Condition on `operations`: the operation has neither finished nor failed. Matches the index `operations_unfinished`.

@@ -8,7 +8,7 @@
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
-import { type BranchRow, type Row, SHARD_OF, type Metadata } from './metadata.ts';
+import { type BranchRow, PAST_BRANCH, type Row, SHARD_OF, type Metadata } from './metadata.ts';
 
 export const HOME_SHARD = 's1';
 
@@ -108,13 +108,17 @@ export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
 }
 
-/** Returns the branches that are or were sharded, including snapshots and deleted branches. */
+/**
+ * Returns the branches that are or were sharded, including snapshots and deleted branches. Omits the internal branches
+ * of time travel connections, diffs and merges.
+ */
 export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
   return metadata.all(
     db
       .selectFrom('branches')
       .selectAll()
       .where('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
+      .where('kept_for', 'is distinct from', lit(PAST_BRANCH))
       .$if(projectId !== undefined, (query) => query.where('project_id', '=', projectId!)),
   );
 }
@@ -127,6 +131,14 @@ export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): bool
 /** Returns a shard's home branch. A branch that is not a shard is its own home. */
 export function homeOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
   return isShard(branch) ? metadata.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
+}
+
+/**
+ * Returns true for the internal branch of a time travel connection, a diff or a merge, and for each shard of such a
+ * branch.
+ */
+export function isPastCopy(metadata: Metadata, branch: BranchRow): boolean {
+  return homeOf(metadata, branch)?.kept_for === PAST_BRANCH;
 }
 
 /** Returns true if any retained layout includes the shard. */

@@ -14,7 +14,7 @@ import { readableLogLine, withoutPassword } from '../../base/log-line.ts';
 import type { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
 import { serve } from './serve.ts';
-import { PAST_BRANCH } from '../metadata/metadata.ts';
+import { isPastCopy } from '../metadata/shard-layouts.ts';
 
 const LINES_DEFAULT = 200;
 
@@ -27,7 +27,7 @@ export function registerLogs(api: FastifyInstance, { context: { metadata } }: Co
       // The log of a branch that may be a merge's internal copy also requires the right to read the project's rows. A
       // merge sends values from its target to the internal copies of its source and base, and their logs can quote
       // those values.
-      const mayBeInternal = branch.kept_for === PAST_BRANCH || branch.deleted_at !== null;
+      const mayBeInternal = isPastCopy(metadata, branch) || branch.deleted_at !== null;
       return !mayBeInternal || access.mayOnProject('rows.read', branch.project_id);
     });
   serve(api, 'GET /logs', async ({ access }) => ({ logs: await namesFor(access) }));

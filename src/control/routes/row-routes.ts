@@ -3,7 +3,7 @@ import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
-import { pointsOf, withComparedBranches } from '../diff/branch-rows.ts';
+import { pointsOf, withComparedRows } from '../diff/branch-rows.ts';
 import type { Control } from '../control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../diff/row-difference.ts';
 import { writePatch } from '../diff/row-patch.ts';
@@ -28,7 +28,7 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
           if (!text.write(piece)) await Promise.race([once(text, 'drain'), once(text, 'close')]);
         };
         await new Promise<void>((begun, failed) => {
-          withComparedBranches(control, project, points, async (compared) => {
+          withComparedRows(control, project, points, async (compared) => {
             begun();
             await writePatch(compared, { database, table }, write);
           }).then(

@@ -217,7 +217,7 @@ test("a backup pauses two-phase commits only if the branch's home shard is runni
   assert.deepEqual(await hold(first), [1, `hold ${first.homeId}`]);
 });
 
-test('a sharded branch rejects merges, LSN restores and other features that see only one shard', async () => {
+test('a sharded branch rejects merges of rows, LSN restores and other features that see only one shard', async () => {
   await using api = new Api();
   const shop = await shardedShop(api.world, 's1');
   const { path, branchId } = shop;
@@ -231,8 +231,11 @@ test('a sharded branch rejects merges, LSN restores and other features that see 
     ['POST', `${path}/snapshot?lsn=0/1500000`],
     ['POST', `${path}/merge`, { merge: { source_branch_id: dev } }],
     ['POST', `${path}/merge`, { merge: { source_branch_id: dev, fast_forward: true } }],
-    ['GET', `${path}/compare_rows?base_timestamp=${time}`],
-    ['GET', `${project}/branches/${dev}/compare_rows?format=sql&db_name=stratadb`],
+    ['POST', `${path}/merge`, { merge: { source_branch_id: dev, schema_only: true, undo: true } }],
+    ['POST', `${path}/merge`, { merge: { source_branch_id: dev, schema_only: true, max_wait_ms: 100 } }],
+    ['POST', `${path}/merge`, { merge: { source_branch_id: dev, cherry_pick: [{ table: 'orders' }] } }],
+    ['POST', `${path}/recording`],
+    ['GET', `${path}/compare_rows?base_lsn=0/1500000`],
     ['GET', `${path}/changes`],
     ['PATCH', `${path}/databases/stratadb`, { database: { name: 'other' } }],
     ['DELETE', `${path}/databases/stratadb`],
@@ -248,7 +251,7 @@ test('a sharded branch rejects merges, LSN restores and other features that see 
     endpointId: shop.homeId,
     clientAddress: '127.0.0.1',
     serverAddress: '127.0.0.1',
-    at: { timestamp: time },
+    at: { lsn: '0/1500000' },
   };
   await assert.rejects(
     api.world.control.wake(request, AbortSignal.timeout(5000)),

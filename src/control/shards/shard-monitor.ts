@@ -7,7 +7,7 @@ import { expressionBuilder } from 'kysely';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { IS_LIVE_ENDPOINT, IS_SHARD } from '../metadata/conditions.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
-import { currentLayout, homeOf, isShard, type Layout } from '../metadata/shard-layouts.ts';
+import { currentLayout, homeOf, isPastCopy, isShard, type Layout } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { Tables } from '../metadata/tables.ts';
 import { pruneDecisions } from './decisions.ts';
@@ -79,7 +79,8 @@ export class ShardMonitor {
     for (const id of this.#endedMoves.keys()) if (computes.running(id) === undefined) this.#endedMoves.delete(id);
     const work = metadata.all(awakeBranches()).flatMap((branch) => {
       const home = homeOf(metadata, branch);
-      if (home === undefined || this.#layoutOf(home, branch) === undefined) return [];
+      // The copy for a time travel connection, a diff or a merge preview is short-lived, and its layout never changes.
+      if (home === undefined || isPastCopy(metadata, home) || this.#layoutOf(home, branch) === undefined) return [];
       const writerId = endpoints.records.writerOf(branch.id)?.id;
       const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
       const finishPrepared = () => endpoints.lifecycle.shardStarts.finishPrepared(home, writerId!, ABANDONED_AFTER_MS);

@@ -1,6 +1,6 @@
 /** The sessions to a merge's base, source and target, and a merge whose transaction is still open. */
 import type { Client } from 'pg';
-import type { MergeOutcome } from '../../api/row-comparison.ts';
+import type { MergeOutcome, ShardSchemaChange } from '../../api/row-comparison.ts';
 
 export interface MergedSides {
   readonly base: Client;
@@ -21,6 +21,8 @@ export interface OpenMerge {
   readonly emptyViews: readonly string[];
   /** The OIDs of the target's relations whose contents, or the results of whose queries, may have changed. */
   readonly staleRelations: ReadonlyMap<number, StaleReason>;
+  /** What the other shards must repeat. Undefined unless the merge has changed a sharded database. */
+  readonly shardChange?: ShardSchemaChange | undefined;
   /** Runs the merge's last step before the commit. It advances sequences, which a rollback cannot undo. */
   complete(): Promise<void>;
 }

@@ -1,11 +1,18 @@
 /** Compares the rows and sequences of two clusters, database by database and table by table. */
 import type { Client } from 'pg';
-import { type ComparisonReader, fileKey, LARGE_OBJECTS, type RowComparison } from '../../api/row-comparison.ts';
+import {
+  type ComparedRange,
+  type ComparisonReader,
+  fileKey,
+  LARGE_OBJECTS,
+  type RowComparison,
+} from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { quoteName, unquoted } from '../../postgres/sql-text.ts';
-import { compareRows } from './compare-rows.ts';
+import { compareDividedRows } from './compare-rows.ts';
 import { changedSequences, fallingSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
+import { readBuckets, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readTables, type Table } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
@@ -35,11 +42,13 @@ export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text
   FROM pg_database WHERE datname = current_database()`;
 
+/** `ranges` are the ranges of buckets of a sharded database (`ComputeMerger.compareRows`). */
 export async function compareDatabases(
   before: ComparedCluster,
   after: ComparedCluster,
   comparison: RowComparison,
   reader: ComparisonReader,
+  ranges: readonly ComparedRange<ComparedCluster>[] = [],
 ): Promise<void> {
   const wanted = comparison.databases;
   const isWanted = (name: string): boolean => wanted === undefined || wanted.includes(name);
@@ -50,11 +59,12 @@ export async function compareDatabases(
   let isFound = comparison.table === undefined;
   for (const database of all) {
     reader.signal?.throwIfAborted();
+    const own = ranges.filter((range) => range.database === database);
     if (!after.databases.includes(database)) await reader.database(database, ['the database was dropped']);
     else if (!before.databases.includes(database)) await reader.database(database, ['the database is new']);
-    else if (comparison.table === undefined && isUntouched(database, before, after, comparison)) {
+    else if (comparison.table === undefined && own.length === 0 && isUntouched(database, before, after, comparison)) {
       await reader.database(database, []);
-    } else if (await compareDatabase(database, before, after, comparison, reader)) isFound = true;
+    } else if (await compareDatabase(database, [before, after], comparison, reader, own)) isFound = true;
   }
   if (!isFound) throw new StrataError('not-found', `table ${JSON.stringify(comparison.table)} does not exist`);
 }
@@ -80,13 +90,18 @@ function isUntouched(
  */
 async function compareDatabase(
   database: string,
-  before: ComparedCluster,
-  after: ComparedCluster,
+  [before, after]: readonly [ComparedCluster, ComparedCluster],
   comparison: RowComparison,
   reader: ComparisonReader,
+  ranges: readonly ComparedRange<ComparedCluster>[],
 ): Promise<boolean> {
-  const clients = await Promise.all([before, after].map((cluster) => cluster.open(database)));
+  const clusters = [before, after, ...ranges.slice(1).flatMap(({ computes }) => computes)];
+  const clients = await openAll(clusters, database);
   const [first, second] = clients as [Client, Client];
+  const sessions = ranges.map((range, at) => ({
+    ...range,
+    computes: [clients[2 * at]!, clients[2 * at + 1]!] as const,
+  }));
   // To cancel the comparison, close the sessions, which makes their running queries fail.
   const stop = (): void => clients.forEach((client) => void client.end());
   reader.signal?.addEventListener('abort', stop);
@@ -94,8 +109,10 @@ async function compareDatabase(
     const [{ oid: firstOid, encoding }, { oid: secondOid }] = await Promise.all([
       readDatabase(first),
       readDatabase(second),
+      ...clients.slice(2).map((client) => readDatabase(client)),
     ]);
-    await Promise.all([before.rights?.forReading(first), after.rights?.forReading(second)]);
+    const buckets = sessions[0] && (await readBuckets(sessions[0]));
+    await Promise.all(clusters.map(async ({ rights }, at) => rights?.forReading(clients[at]!)));
     if (encoding === 'SQL_ASCII') {
       await reader.database(database, ['cannot show rows because the database encoding is SQL_ASCII']);
       return false;
@@ -107,14 +124,17 @@ async function compareDatabase(
     ]);
     const options = { ...comparison, databaseOids: [firstOid, secondOid] as const };
     const { pairs, gone } = pairTables(tablesBefore, tablesAfter, options);
+    const shards = buckets && (await ShardPairs.of(sessions, buckets, options));
     const { table: asked } = comparison;
     const wanted = pairs.filter(({ table }) => asked === undefined || isNamed(table, asked));
     const notes = [...gone.map((table) => `${quoteName(table.schema, table.name)}: the table was dropped`), ...leftOut];
     await reader.database(database, asked === undefined ? notes : []);
     for (const pair of comparison.childrenFirst === true ? wanted.toReversed() : wanted) {
-      if (pair.before.parts.length + pair.after.parts.length === 0 && pair.table.notes.length === 0) continue;
-      await reader.table(pair.table);
-      for await (const changes of compareRows(first, second, pair)) {
+      const parts = shards?.divide(pair) ?? [{ clients: [first, second], pair }];
+      const hasCandidates = parts.some(({ pair }) => pair.before.parts.length + pair.after.parts.length > 0);
+      if (!hasCandidates && pair.table.notes.length === 0) continue;
+      await reader.table(parts.find(({ pair }) => pair.table.readWhole !== undefined)?.pair.table ?? pair.table);
+      for await (const changes of compareDividedRows(parts)) {
         for (const change of changes) await reader.change(change);
       }
     }
@@ -134,6 +154,17 @@ async function compareDatabase(
   } finally {
     reader.signal?.removeEventListener('abort', stop);
     await Promise.all(clients.map((client) => client.end()));
+  }
+}
+
+/** Opens a session on each cluster. If one fails, the others are closed. */
+async function openAll(clusters: readonly ComparedCluster[], database: string): Promise<Client[]> {
+  const opening = clusters.map((cluster) => cluster.open(database));
+  try {
+    return await Promise.all(opening);
+  } catch (error) {
+    await Promise.allSettled(opening.map(async (client) => (await client).end()));
+    throw error;
   }
 }
 

@@ -17,40 +17,61 @@ import { readCells } from '../core/tables.ts';
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
 
+/** A table's comparison, or the part of it that two shards hold, with the sessions to its two databases. */
+export interface PairInSessions {
+  readonly clients: readonly [first: Client, second: Client];
+  readonly pair: TablePair;
+}
+
+/** The candidate rows of a table in one session. `rows` is a subquery from `rowsOf()`. */
+interface Source {
+  readonly client: Client;
+  readonly side: Side;
+  readonly rows: string;
+  readonly isWhole: boolean;
+}
+
 /**
  * Compares a table in two databases, and yields the row changes in batches. Both sessions must be in a transaction,
  * with the same settings for printing values (compare-databases.ts).
  */
-export async function* compareRows(
-  first: Client,
-  second: Client,
-  pair: TablePair,
-): AsyncGenerator<readonly RowChange[]> {
+export function compareRows(first: Client, second: Client, pair: TablePair): AsyncGenerator<readonly RowChange[]> {
+  return compareDividedRows([{ clients: [first, second], pair }]);
+}
+
+/** Like `compareRows`, for a table whose rows are divided among shards. Each part needs its own two sessions. */
+export async function* compareDividedRows(parts: readonly PairInSessions[]): AsyncGenerator<readonly RowChange[]> {
+  const { pair } = parts[0]!;
   if (pair.table.columns.length === 0) return;
-  const [scansBefore, scansAfter] = await Promise.all([scansOf(pair.before), scansOf(pair.after)]);
-  await Promise.all([prefetch(first, scansBefore.blocks), prefetch(second, scansAfter.blocks)]);
-  const isWhole = scansBefore.isWhole || scansAfter.isWhole;
+  const scan = async (client: Client, side: Side) => {
+    const scans = await scansOf(side);
+    await prefetch(client, scans.blocks);
+    return { client, side, scans };
+  };
+  const scanned = await Promise.all([
+    Promise.all(parts.map(({ clients, pair }) => scan(clients[0], pair.before))),
+    Promise.all(parts.map(({ clients, pair }) => scan(clients[1], pair.after))),
+  ]);
+  const isWhole = scanned.flat().some(({ scans }) => scans.isWhole);
   // Rows are compared in the order of their key's hash. An integer key can be used directly in place of a hash, except
   // in a full table scan. That scan groups rows by hash to compute checksums, so it needs evenly distributed values.
   const isKeyHash = pair.isKeyInteger && !isWhole;
-  const [before, after] = [rowsOf(pair.before, scansBefore, isKeyHash), rowsOf(pair.after, scansAfter, isKeyHash)];
+  const [before, after] = scanned.map((sources) =>
+    sources.map(({ scans, ...source }) => ({ ...source, isWhole, rows: rowsOf(source.side, scans, isKeyHash) })),
+  ) as [Source[], Source[]];
   let where = '';
   // To read fewer rows in a full table scan, first compare a checksum for each group of rows, and then read only the
   // groups that differ. A scan of only the changed row positions skips this step, because most of its rows differ
   // anyway.
   if (isWhole) {
-    const [sumsBefore, sumsAfter] = await Promise.all([
-      sumsOf(first, pair.before, before),
-      sumsOf(second, pair.after, after),
-    ]);
-    const parts = [...new Set([...sumsBefore.keys(), ...sumsAfter.keys()])].filter(
-      (part) => sumsBefore.get(part) !== sumsAfter.get(part),
+    const [sumsBefore, sumsAfter] = await Promise.all([sumsOf(before), sumsOf(after)]);
+    const groups = [...new Set([...sumsBefore.keys(), ...sumsAfter.keys()])].filter(
+      (group) => sumsBefore.get(group) !== sumsAfter.get(group),
     );
-    if (parts.length === 0) return;
-    where = `WHERE " hash" & ${PARTS_MASK} = ANY ('{${parts.join()}}')`;
+    if (groups.length === 0) return;
+    where = `WHERE " hash" & ${PARTS_MASK} = ANY ('{${groups.join()}}')`;
   }
-  const lefts = new HashedRows(first, `${before} ${where}`, pair.before, isWhole);
-  const rights = new HashedRows(second, `${after} ${where}`, pair.after, isWhole);
+  const [lefts, rights] = [inHashOrder(before, where), inHashOrder(after, where)];
   const keyAt = pair.table.key.map((name) => pair.table.columns.indexOf(name));
   try {
     for (;;) {
@@ -118,11 +139,43 @@ function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): s
     FROM (${texts.length === 0 ? nothing : texts.join(' UNION ALL ')}) AS scanned) AS rows`;
 }
 
-/** Groups a table's rows by key hash, and returns each group's row count and sum of row hashes. */
-async function sumsOf(client: Client, { columns }: Side, rows: string): Promise<Map<string, string>> {
-  const row = `hashtextextended(ROW(${columns.join(', ')})::text COLLATE "C", 0)`;
-  const text = `SELECT (" hash" & ${PARTS_MASK})::text, count(*) || ' ' || sum(${row}) FROM ${rows} GROUP BY 1`;
-  return new Map((await client.query<[string, string]>({ text, rowMode: 'array' })).rows);
+/**
+ * Groups a table's rows by key hash, and returns a checksum of each group. It is the sum of the row hashes, with the
+ * row count in its high bits.
+ */
+async function sumsOf(sources: readonly Source[]): Promise<Map<string, bigint>> {
+  const sums = new Map<string, bigint>();
+  const add = async ({ client, side: { columns }, rows }: Source): Promise<void> => {
+    const row = `hashtextextended(ROW(${columns.join(', ')})::text COLLATE "C", 0)`;
+    const checksum = `count(*) * ${2n ** 128n} + sum(${row})`;
+    const text = `SELECT (" hash" & ${PARTS_MASK})::text, (${checksum})::text FROM ${rows} GROUP BY 1`;
+    for (const [group, sum] of (await client.query<[string, string]>({ text, rowMode: 'array' })).rows) {
+      sums.set(group, (sums.get(group) ?? 0n) + BigInt(sum));
+    }
+  };
+  await Promise.all(sources.map(add));
+  return sums;
+}
+
+/** Reads the rows of all sources that satisfy `where` as one sequence, ordered by the hash of their key. */
+function inHashOrder(sources: readonly Source[], where: string): Pick<HashedRows, keyof HashedRows> {
+  const all = sources.map(
+    ({ client, rows, side, isWhole }) => new HashedRows(client, `${rows} ${where}`, side, isWhole),
+  );
+  if (all.length === 1) return all[0]!;
+  return {
+    get isFilled() {
+      return all.every(({ isFilled }) => isFilled);
+    },
+    get hash() {
+      let least: bigint | undefined;
+      for (const { hash } of all) if (hash !== undefined && (least === undefined || hash < least)) least = hash;
+      return least;
+    },
+    fill: async () => void (await Promise.all(all.map((each) => each.fill()))),
+    close: async () => void (await Promise.all(all.map((each) => each.close()))),
+    take: (hash) => all.flatMap((each) => each.take(hash)),
+  };
 }
 
 /**

@@ -1,5 +1,5 @@
 /** Extracts a database's schema as pg-delta facts. A fact is a unit such as a table, a column's default or a grant. */
-import type { Fact, StableId } from '@supabase/pg-delta/core';
+import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
 import { isOpenInMapping, type Secrets } from './secrets.ts';
@@ -42,6 +42,7 @@ const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication
   WHERE to_jsonb(p) ->> 'puballsequences' = 'true'`;
 
 const FIRST_NORMAL_OID = 16384;
+const SHARD_SCHEMA = 'strata_shards';
 
 /** Patches for pg-delta's catalog queries, as pairs of original text and replacement. */
 const QUERY_PATCHES: readonly (readonly [string, string])[] = [
@@ -94,7 +95,16 @@ export async function readFacts(
     import('@supabase/pg-delta/core'),
     import('@supabase/pg-delta/extract'),
   ]);
-  const { factBase, diagnostics } = await extract(poolOf(client));
+  const { factBase: extracted, diagnostics } = await extract(poolOf(client));
+  const own = (await hasShardSchema(client)) ? factsOfShardSchema(extracted, encodeId) : new Set<string>();
+  const isUsers = (id: StableId): boolean => !own.has(encodeId(id));
+  const factBase =
+    own.size === 0
+      ? extracted
+      : buildFactBase(
+          extracted.facts().filter(({ id }) => isUsers(id)),
+          extracted.edges.filter(({ from, to }) => isUsers(from) && isUsers(to)),
+        );
   if (!factBase.facts().some(({ id }) => ['server', 'fdw', 'publication'].includes(id.kind)))
     return { factBase, diagnostics };
   const facts = new Map(factBase.facts().map((fact) => [encodeId(fact.id), fact]));
@@ -120,6 +130,25 @@ export async function readFacts(
     facts.set(encodeId(id), { ...fact, payload: { ...fact.payload, options: hidden } });
   }
   return { factBase: buildFactBase([...facts.values()], [...factBase.edges]), diagnostics };
+}
+
+async function hasShardSchema(client: Client): Promise<boolean> {
+  const text = `SELECT FROM pg_catalog.pg_namespace WHERE nspname = '${SHARD_SCHEMA}' AND nspowner = 10`;
+  return (await client.query(text)).rowCount === 1;
+}
+
+/** Returns the encoded IDs of the schema that Strata installs in a sharded database, and of everything in it. */
+function factsOfShardSchema(all: FactBase, encodeId: (id: StableId) => string): Set<string> {
+  const found = new Set<string>();
+  const add = ({ id }: Fact): void => {
+    found.add(encodeId(id));
+    for (const child of all.childrenOf(id)) add(child);
+  };
+  for (const fact of all.facts()) {
+    const { id } = fact;
+    if (id.kind === 'schema' ? id.name === SHARD_SCHEMA : 'schema' in id && id.schema === SHARD_SCHEMA) add(fact);
+  }
+  return found;
 }
 
 /** Returns true if a user mapping's option is not secret. For other objects, pg-delta decides that. */

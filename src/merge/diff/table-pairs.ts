@@ -11,7 +11,7 @@ export interface ReadPart {
    * Returns the positions of the rows that can differ, and their file's `fileKey()`. Undefined if any row can differ.
    */
   readonly changed: (() => Promise<ChangedRows & { readonly file: string }>) | undefined;
-  /** A WHERE clause for the rows to compare. */
+  /** A WHERE clause for the rows to compare. An alias for the table can precede it. */
   readonly filter: string | undefined;
 }
 

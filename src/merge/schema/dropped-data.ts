@@ -21,6 +21,7 @@ interface Compared {
   readonly base: Client;
   readonly ours: Client;
   readonly role: MergeRole | undefined;
+  readonly assumesValues?: boolean;
 }
 
 /** Selects a table and all tables that inherit from it. */
@@ -90,10 +91,12 @@ async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> 
  * Returns true if the target has inserted or updated values in the column since the merge base, or in any column of the
  * table if `column` is omitted.
  */
-async function hasNewValues({ base, ours, role }: Compared, of: Name, column?: string): Promise<boolean> {
+async function hasNewValues(clients: Compared, of: Name, column?: string): Promise<boolean> {
+  const { base, ours, role, assumesValues } = clients;
   await role?.actAsOwnerOf(of);
   const [[before], [now]] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
   if (now === undefined || (column !== undefined && withoutOthers(now, column) === undefined)) return false;
+  if (assumesValues === true) return true;
   // Lock the table, so that no client writes to it between the check for new values and the merge's DROP.
   await lockTables(ours, [ownRows(now)], 'SHARE');
   const pairOf = (was: Table | undefined, is: Table) =>

@@ -6,6 +6,7 @@
  * transaction renames it. If the merge fails, the next merge finds the label by that temporary name.
  */
 import type { Client } from 'pg';
+import type { LabelsAndRoles } from '../../api/row-comparison.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells } from '../core/tables.ts';
 import type { Renaming } from '../diff/align-names.ts';
@@ -45,11 +46,27 @@ export async function namePendingLabels({ theirs, ours }: MergedSides): Promise<
   return done;
 }
 
+/** Creates new enum labels and roles in the open transaction. `onStatement` is called before each of them. */
+export async function addLabelsAndRoles(
+  client: Client,
+  { renames, statements, reverse }: LabelsAndRoles,
+  onStatement?: (statement: string) => void,
+): Promise<void> {
+  await withPendingLabels(client, async () => {
+    await client.query(renames.join('; '));
+    for (const statement of statements) {
+      onStatement?.(statement);
+      await client.query(statement);
+    }
+  });
+  await client.query(reverse.join('; '));
+}
+
 /**
  * Runs `work`, which renames and adds enum labels, and ensures that its renames can be reverted. An added label that
  * has taken the old name of a renamed label would prevent that, so it gets a temporary name afterwards.
  */
-export async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
+async function withPendingLabels(client: Client, work: () => Promise<unknown>): Promise<void> {
   const before = new Map((await readCells(client, LABELS)).map(([oid, place]) => [oid, place]));
   await work();
   const taken = new Set(before.values());

@@ -49,6 +49,12 @@ export async function viewsToRefresh(
   return readers.sorted(objects).map(({ schema, name }) => quoteName(schema!, name!));
 }
 
+/** Returns only notes, for a sharded database. There, only the router can refresh a view from all shards. */
+export async function notesOnShardedViews(ours: Client, views: readonly string[], open: OpenMerge): Promise<string[]> {
+  const notes = views.map((view) => `${view} needs a refresh: a merge refreshes no view of a sharded database`);
+  return [...notes, ...(await refreshViews(ours, [], open))];
+}
+
 /** Refreshes the views, and resolves to notes on the views that still need a refresh. */
 export async function refreshViews(
   ours: Client,

@@ -15,6 +15,8 @@ export interface SchemaSides {
   readonly baseTables: readonly Table[];
   /** The tables of the merge's source. */
   readonly tables: readonly Table[];
+  /** True if each table and column of the target counts as having new values, because other shards may have some. */
+  readonly assumesValues?: boolean;
 }
 
 /** The planned schema changes. Each string is a separate statement. */

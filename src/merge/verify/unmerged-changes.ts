@@ -31,6 +31,8 @@ interface Compared {
 }
 
 const LISTED_MAX = 100;
+/** Matches the description of an object that Strata installs in a sharded database. */
+const OF_SHARDS = /\bstrata_shards\b/;
 
 const CHANGE_OR_KEEP =
   'make the same change in the target branch and rebuild the indexes and columns that use it, ' +
@@ -98,6 +100,7 @@ interface Note {
 function notesOn({ rule, base, theirs, ours }: Compared, result: CatalogValues, done: readonly string[] = []): Note[] {
   const isWhole = rule.aspect === undefined;
   return [...new Set([...base.keys(), ...theirs.keys(), ...ours.keys()])].sort().flatMap((object) => {
+    if (OF_SHARDS.test(object)) return [];
     const [was, there, here, now] = [base, theirs, ours, result].map((values) => values.get(object));
     const subject = isWhole ? object : `the ${rule.aspect} of ${object}`;
     if (there === was) {

@@ -23,6 +23,8 @@ export class Shards {
   readonly database: ShardedDatabase;
   readonly home: Link;
   readonly isReadOnly: boolean;
+  /** True for a time travel connection, whose shards all show the same point in time and never change. */
+  readonly isPointInTime: boolean;
   /**
    * The session state that the client's last transaction left behind, as reported by the shard that ended that
    * transaction.
@@ -51,6 +53,7 @@ export class Shards {
     this.#owner = owner;
     this.parameters = session.home.reported!;
     this.isReadOnly = this.parameters.get('in_hot_standby') === 'on';
+    this.isPointInTime = session.home.request.at !== undefined;
     this.home = new Link(database.layout[0]!.name, true, owner, () => Promise.resolve(session.home));
     session.home.add(this.home, stream);
   }

@@ -1,11 +1,13 @@
 /** Tests a sharded branch on a cluster with three agents and two proxies. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
+import type { RowDifference } from '../../../src/api/v2/diffs.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { unlessAll } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { Ledger, LEDGER_DECLARATION, LEDGER_SCHEMA, TENANTS } from '../shards/accounts.ts';
+import { mark } from '../shards/twin-projects.ts';
 
 void describe("a sharded branch works across a cluster's hosts and proxies", { skip: unlessAll || noMinio }, () => {
   let cluster: TestCluster;
@@ -88,6 +90,29 @@ void describe("a sharded branch works across a cluster's hosts and proxies", { s
     const url = Object.assign(new URL(urls[1]!), { username: 'ann', password: role.password }).href;
     for (const tenant of TENANTS)
       assert.equal(await cluster.sql(url, `SELECT count(*) FROM accounts WHERE tenant_id = ${tenant}`), '1');
+  });
+
+  test('a time travel connection, a row diff and a merge of the schema cover the shards of all hosts', async () => {
+    const branchPath = path.replace(/\/shards$/, '');
+    const { branch } = await cluster.api<{ branch: { id: string } }>('POST', branchPath.replace(/\/[^/]+$/, ''), {
+      branch: { init_source: 'schema-only' },
+      endpoints: [{ type: 'read_write' }],
+    });
+    const endpointOptions = (options: string): string =>
+      Object.assign(new URL(urls[0]!), { search: `options=${encodeURIComponent(options)}` }).href;
+    const time = await mark();
+    const everywhere = 'SET strata.scatter = on; SET strata.multi_shard = on';
+    await cluster.sql(urls[0]!, `${everywhere}; DELETE FROM notes`);
+    const past = endpointOptions(
+      `${new URL(urls[0]!).searchParams.get('options') ?? ''} neon_timestamp:${time}`.trim(),
+    );
+    assert.equal(await cluster.sql(past, `${everywhere}; SELECT count(*) FROM notes`), String(TENANTS.length));
+    const { databases } = await cluster.api<RowDifference>('GET', `${branchPath}/compare_rows?base_timestamp=${time}`);
+    const deleted = databases[0]!.tables.map(({ name, deleted_rows: count }) => [name, count]);
+    assert.deepEqual(deleted, [['notes', TENANTS.length]]);
+    await cluster.sql(endpointOptions(`endpoint=${branch.id}`), 'ALTER TABLE accounts ADD stars int DEFAULT 1');
+    await cluster.api('POST', `${branchPath}/merge`, { merge: { source_branch_id: branch.id } });
+    assert.equal(await cluster.sql(urls[1]!, `${everywhere}; SELECT sum(stars) FROM accounts`), String(TENANTS.length));
   });
 
   test('routing and two-phase commits continue while the control plane is down', async () => {

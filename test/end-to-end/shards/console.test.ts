@@ -91,18 +91,19 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
     await shows('row', '78');
   });
 
-  test('the console explains why a sharded child branch cannot be compared or merged', async () => {
+  test('the console compares the rows of a sharded child branch, and previews the merge of its schema', async () => {
     await goTo('Branches');
     await button('New branch').click();
     await page.getByRole('dialog').getByLabel('Name').fill('dev');
     await button('Create branch').click();
     await page.getByRole('region', { name: 'Branch dev' }).getByText('2 shards').waitFor();
     await link('Compare').click();
-    await shows('alert', 'because it is sharded');
+    await button('Compare rows').click();
+    await page.getByText('No row differences.').waitFor();
     await page.getByText('No schema differences.').waitFor();
     await saveScreenshot(page, 'Shards compare');
     await link('Merge into main…').click();
-    await shows('alert', /merge.*because it is sharded/);
+    await page.getByText(/the target is sharded, so rows are not merged/i).waitFor();
     await saveScreenshot(page, 'Shards merge');
   });
 

@@ -192,12 +192,10 @@ test('a snapshot of all shards survives a crash, and can replace its branch', as
   assert.equal(await notesOf(mainUri), `${retained}y`);
 });
 
-test('a sharded branch allows a schema-only copy, but no export or point-in-time read', async () => {
+test('a sharded branch allows a schema-only copy, but no export and no branch at an LSN', async () => {
   const rejects = (...args: string[]) => assert.rejects(platform.cli(args), /because it is (or was )?sharded/);
   await rejects('export', '--pgdata', `${platform.dataDir}/exported`);
   await rejects('branches', 'create', '--name', 'past', '--at', '0/1A00000');
-  const past = (await platform.cli(['connection-string', '--at', await mark()])).stdout.trim();
-  await assert.rejects(platform.psql('SELECT 1', past), /because it is sharded/);
   const id = await createBranch({ init_source: 'schema-only' });
   assert.deepEqual(
     [await shardsOf(id), await platform.psql('SELECT count(*) FROM orders', await uriOf(id))],

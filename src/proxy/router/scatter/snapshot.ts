@@ -29,6 +29,7 @@ const POLL_MS = 2;
 const WAIT_MS_MAX = 8_000;
 
 export async function takeSnapshot(shards: Shards, transaction: Transaction, schemaId: number): Promise<void> {
+  if (shards.isPointInTime) return;
   const { home } = shards;
   const refuse = (what: string) => new Rejection('ST-S017', `with strata.consistent_reads, ${what}`);
   if (shards.isReadOnly) throw refuse('a read replica cannot read several shards: use the primary');
