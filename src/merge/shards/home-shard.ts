@@ -182,10 +182,11 @@ export class HomeShard {
 
   /** Runs `work` as the superuser. If it throws a `Rejection`, adds a conflict and resolves to undefined. */
   #underRules<T>(work: () => Promise<T>): Promise<T | undefined> {
-    return asPlatformWith(this.#rights, [this.#client], () => work().catch((error) => void this.#reject(error)));
+    const reject = (error: unknown) => this.#reject(error);
+    return asPlatformWith(this.#rights, [this.#client], () => work().catch(reject));
   }
 
-  #reject(error: unknown, statement?: string): void {
+  #reject(error: unknown, statement?: string): undefined {
     if (!(error instanceof Rejection)) throw error;
     const about = statement === undefined ? undefined : ownedIn(statement);
     const message = `${error.code}: ${error.message}${statement === undefined ? '' : `: ${statement}`}`;
