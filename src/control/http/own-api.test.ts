@@ -115,7 +115,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   for (const each of ['masked_branches', `branches/${masked.id}/masks`]) await api.ok(200, 'GET', `${project}/${each}`);
 
   await api.ok(200, 'POST', `${branch}/shards`, { key: 'tenant_id' });
-  await api.refused(400, ['sharded branch'], 'POST', `${branch}/recording`);
+  await api.refused(400, ['it is sharded'], 'POST', `${branch}/recording`);
   for (const step of ['s1/split', 'cleanup', 's2/undo']) await api.ok(200, 'POST', `${branch}/shards/${step}`);
   for (const method of ['GET', 'DELETE'] as const) await api.ok(200, method, `${branch}/shards`);
 
