@@ -9,7 +9,7 @@ import type { Client } from 'pg';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { checkShards } from './check.ts';
 import { resolveKey } from './keys.ts';
-import { STATEMENT_BYTES_MAX } from './parse.ts';
+import { grammarMajor, STATEMENT_BYTES_MAX } from './parse.ts';
 import { REJECTIONS } from './rejection.ts';
 import { routeText } from './route.ts';
 import { readCatalog } from './schema/catalog.ts';
@@ -192,11 +192,11 @@ test('a function that the user has declared safe may run in a statement with a s
   );
 });
 
-test('an operator whose function is not declared shard-safe makes the planner reject SQL', async () => {
+test('the shard check rejects only the statements that use an operator with an unconfirmed function', async () => {
   await client.query(`
     CREATE FUNCTION beats(int, int) RETURNS boolean LANGUAGE sql AS 'SELECT count(*) > $1 FROM orders';
     CREATE OPERATOR >>> (LEFTARG = int, RIGHTARG = int, FUNCTION = beats)`);
-  await assertVerdicts({ 'SELECT 1 >>> 2': 'ST-S009' });
+  await assertVerdicts({ 'SELECT 1 >>> 2': 'ST-S009', 'SELECT 1 > 2': 'any' });
   await client.query('DROP FUNCTION beats CASCADE');
 });
 
@@ -257,23 +257,19 @@ test('a routing error points to the table or view in the SQL text that caused it
 });
 
 test('a syntax error reports its position, or the view whose definition cannot be parsed', async () => {
-  const { statements } = await checkShards(client, DECLARATION, [
-    "SELECT 'é😀' FROM FROM",
-    'REPACK orders',
-    'SELECT (',
-  ]);
+  const { statements } = await checkShards(client, DECLARATION, ["SELECT 'é😀' FROM FROM", 'REPAK orders', 'SELECT (']);
   assert.deepEqual(
     statements.map(({ rejection }) => rejection!.position),
     [18, 1, 9],
   );
 
   const catalog = await readCatalog(client);
-  const query = 'SELECT lag(total) IGNORE NULLS OVER () FROM public.orders';
+  const query = 'SELECT lag(total) FUTURE NULLS OVER () FROM public.orders';
   const relations = catalog.relations.map((each) => (each.name === 'big' ? { ...each, query } : each));
   assert.deepEqual(routeText(new ShardedSchema({ ...catalog, relations }, DECLARATION), { sql: 'TABLE big' }), {
     route: 'rejected',
     code: 'ST-S011',
-    message: 'view public.big uses syntax that Postgres 18 does not have: syntax error at or near "NULLS"',
+    message: `view public.big uses syntax that Postgres ${grammarMajor()} does not have: syntax error at or near "NULLS"`,
     location: 6,
   });
 });

@@ -1,15 +1,12 @@
 /** Reports which statements of an application could run on shards, and why the others could not. */
-import type { Node } from 'libpg-query';
 import type { Client } from 'pg';
 import type { Declaration } from '../api/shards/layout.ts';
 import { StrataError } from '../base/errors.ts';
-import { resolveKey } from './keys.ts';
-import { loadParser, parseStatements } from './parse.ts';
-import { type Plan, planStatement } from './plan/plan.ts';
-import { SessionUsage } from './plan/usage.ts';
+import { type KeySource, resolveKey } from './keys.ts';
+import { loadParser } from './parse.ts';
+import type { Plan } from './plan/plan.ts';
 import { Rejection, type RejectionCode } from './rejection.ts';
-import { RETRIED } from './route.ts';
-import { planScatter } from './scatter/scatter.ts';
+import { findRoute, onlyRejection, type Route, routeText } from './route.ts';
 import { OWN_QUERY, readCatalog, type RoleCatalog } from './schema/catalog.ts';
 import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './schema/declaration.ts';
 import { roleCatalogQuery, withRole } from './schema/role-catalog.ts';
@@ -66,7 +63,8 @@ export async function checkShards(
   const schema = withRole(declared, rows[0]![0], declared.catalog.searchPath!);
   const counted = queries.length > 0 ? queries.map((query) => ({ query, calls: 1 })) : await liveStatements(client);
   await loadParser();
-  const statements = counted.map((each) => ({ ...each, ...verdictOf(each.query, schema) }));
+  const statements: CheckedStatement[] = [];
+  for (const each of counted) statements.push({ ...each, ...(await verdictOf(each.query, schema)) });
   const callsExcept = (...routes: Verdict['route'][]): number =>
     statements.reduce((sum, { route, calls }) => (routes.includes(route) ? sum : sum + calls), 0);
   const routable = callsExcept('session', 'rejected', 'shard_if_equal');
@@ -88,64 +86,45 @@ export async function checkShards(
   };
 }
 
-/** Makes the same attempts as the router (proxy/router/commands.ts). */
-function verdictOf(query: string, schema: ShardedSchema): Verdict {
-  const statement = attempt(() => {
-    const statements = parseStatements(parsable(query));
-    if (statements.length !== 1) throw new Rejection('ST-S013', `expected one statement, found ${statements.length}`);
-    return statements[0]!;
-  });
-  if (statement instanceof Rejection) return rejected(query, statement);
-  const first = attempt(() => routeOf(planStatement(statement, schema), schema));
-  if (first instanceof Rejection ? !RETRIED.has(first.code) : first !== 'shard_if_equal')
-    return first instanceof Rejection ? rejected(query, first) : { route: first };
-  const route =
-    first instanceof Rejection ? attempt(() => routeOf(planStatement(statement, schema, SessionUsage), schema)) : first;
-  if (route === 'shard') return { route };
-  const settings = attempt(() => settingsFor(statement, schema));
-  if (!(settings instanceof Rejection) && settings?.length === 0) return { route: 'shard' };
-  const needs = settings instanceof Rejection || settings === undefined ? {} : { settings };
-  if (route === 'shard_if_equal' || !(first instanceof Rejection)) return { route: 'shard_if_equal', ...needs };
-  // If the statement would be rejected even with the scatter settings on, also report that reason, which the user must
-  // fix.
-  if (settings instanceof Rejection)
-    return rejected(
-      query,
-      first,
-      settings.code === first.code ? undefined : `Also with strata.scatter, ${settings.message}.`,
-    );
-  return {
-    ...rejected(
-      query,
-      first,
-      settings && `It runs on several shards with ${settings.map((name) => `${name} = on`).join(' and ')}.`,
-    ),
-    ...needs,
-  };
-}
+/** Routes a statement as the router does, first with the default settings and then with those for several shards. */
+async function verdictOf(query: string, schema: ShardedSchema): Promise<Verdict> {
+  const sql = parsable(query);
+  const state = { needsEqualKeys: false };
+  const routeWith = (isOn: boolean): Promise<Route | Rejection> =>
+    findRoute({
+      verdict: (attempt) => routeText(schema, { sql, ...(attempt && { attempt }) }),
+      accept: (route) => {
+        if (route.route === 'several')
+          throw new Rejection('ST-S013', `expected one statement, found ${route.ranges.length}`);
+        if (route.route !== 'shard' || keyCount(route.key, schema) <= 1) return;
+        state.needsEqualKeys = true;
+        throw new Rejection('ST-S002', 'the statement can have several keys');
+      },
+      settings: async () => ({ scatter: isOn, multiShard: isOn }),
+    }).catch(onlyRejection);
 
-function routeOf(plan: Plan, schema: ShardedSchema): Verdict['route'] {
-  if (plan.route !== 'shard') return plan.route;
-  const constants = plan.key.filter((source) => 'constant' in source);
-  const values = plan.key.length - constants.length + (resolveKey(schema.keyType, constants, []) === undefined ? 0 : 1);
-  return values > 1 ? 'shard_if_equal' : 'shard';
-}
-
-/** Returns the settings that the statement needs to run on several shards, or undefined if they do not help. */
-function settingsFor(statement: Node, schema: ShardedSchema): string[] | undefined {
-  const verdict = planScatter(statement, schema);
-  if (verdict.route !== 'scatter') return undefined;
-  if (verdict.plan.isOneRow === true) return [];
-  return verdict.plan.writes ? ['strata.scatter', 'strata.multi_shard'] : ['strata.scatter'];
-}
-
-function attempt<Result>(work: () => Result): Result | Rejection {
-  try {
-    return work();
-  } catch (error) {
-    if (error instanceof Rejection) return error;
-    throw error;
+  const plain = await routeWith(false);
+  // Without settings, the only plan with steps is that of an INSERT of one row, which runs on one shard.
+  if (!(plain instanceof Rejection))
+    return { route: plain.route === 'scatter' ? 'shard' : (plain.route as Plan['route']) };
+  const scattered = await routeWith(true);
+  if (scattered instanceof Rejection) {
+    if (state.needsEqualKeys) return { route: 'shard_if_equal' };
+    // If the settings would not help, also report the reason for that, which the user must fix.
+    const hint = scattered.code === plain.code ? undefined : `Also with strata.scatter, ${scattered.message}.`;
+    return rejected(query, plain, hint);
   }
+  const writes = scattered.route === 'scatter' && scattered.plan.writes;
+  const settings = writes ? ['strata.scatter', 'strata.multi_shard'] : ['strata.scatter'];
+  if (state.needsEqualKeys) return { route: 'shard_if_equal', settings };
+  const hint = `It runs on several shards with ${settings.map((name) => `${name} = on`).join(' and ')}.`;
+  return { ...rejected(query, plain, hint), settings };
+}
+
+/** Returns how many different values the sources of a shard key can have. Throws a Rejection if constants differ. */
+function keyCount(sources: readonly KeySource[], { keyType }: ShardedSchema): number {
+  const constants = sources.filter((source) => 'constant' in source);
+  return sources.length - constants.length + (resolveKey(keyType, constants, []) === undefined ? 0 : 1);
 }
 
 function rejected(query: string, rejection: Rejection, hint = rejection.hint): Verdict {

@@ -1,16 +1,23 @@
 /** Parses SQL with Postgres' own grammar (libpg-query), within limits that bound the time and the stack. */
+import { setFlagsFromString } from 'node:v8';
 import { loadModule, type Node, parseSync, SqlError } from 'libpg-query';
 import { Rejection } from './rejection.ts';
 
-/** The major version of Postgres whose grammar the parser has. */
-export const GRAMMAR_MAJOR = 18;
 export const STATEMENT_BYTES_MAX = 1024 * 1024;
 /** Maximum nesting depth of a parse tree, which bounds the planner's recursion. */
 const DEPTH_MAX = 1000;
 
 /** Loads the parser. It must finish before the first call of `parseStatements`. */
 export async function loadParser(): Promise<void> {
+  // Keep V8 from optimizing WebAssembly. Its optimizer needs about 500 MiB for the function that holds the grammar, and
+  // does not make parsing measurably faster.
+  setFlagsFromString('--no-wasm-dynamic-tiering --no-wasm-tier-up');
   await loadModule();
+}
+
+/** Returns the major version of Postgres whose grammar the parser has. */
+export function grammarMajor(): number {
+  return Math.floor(parseSync('SELECT').version! / 10_000);
 }
 
 export function parseStatements(sql: string, sizeBytesMax = STATEMENT_BYTES_MAX): Node[] {

@@ -22,7 +22,7 @@ export const REJECTIONS = {
   'ST-S010': 'Write the key as a decimal integer, a UUID or a string, according to the type of the key.',
   'ST-S011': 'Use plain SELECT, INSERT, UPDATE, DELETE and DDL statements on the tables themselves.',
   'ST-S012': 'Split the statement, or pass its data as parameters.',
-  'ST-S013': 'Correct the statement. A sharded database does not support syntax that is new in Postgres 19.',
+  'ST-S013': 'Correct the statement.',
   'ST-S014': 'Get generated values with INSERT ... RETURNING.',
   'ST-S015': 'Keep the shard key of each table, and include it in unique indexes and foreign keys.',
   'ST-S016': 'Use one transaction for each key, or SET strata.multi_shard = on to commit in two phases.',

@@ -2,7 +2,7 @@
 import { formatCount, formatTable } from '../../base/format.ts';
 import type { CheckedStatement, ShardCheck } from '../../sharding/check.ts';
 
-const ROUTES: Readonly<Record<CheckedStatement['route'], string>> = {
+const ROUTES: Readonly<Record<CheckedStatement['route'] | 'scatter', string>> = {
   shard: 'the shard of its key',
   any: 'any shard',
   home: 'the home shard',
@@ -11,6 +11,7 @@ const ROUTES: Readonly<Record<CheckedStatement['route'], string>> = {
   all: 'all shards (schema and maintenance)',
   session: 'the shard of its transaction (not counted)',
   shard_if_equal: 'one shard, only if its key values are equal',
+  scatter: 'several shards, only with settings',
   rejected: 'rejected',
 };
 const LISTED_MAX = 20;
@@ -21,7 +22,14 @@ const QUERY_LENGTH_MAX = 200;
  * router supports.
  */
 export function checkText(check: ShardCheck, listsAll: boolean): string {
-  const { tables, problems, statements, calls, routable_calls: routable } = check;
+  const {
+    tables,
+    problems,
+    statements,
+    calls,
+    routable_calls: routable,
+    routable_calls_with_settings: withSettings,
+  } = check;
   const classes = [...Map.groupBy(tables, (table) => table.class)].map(([name, { length }]) => `${length} ${name}`);
   const sections = [`Tables: ${classes.join(', ')}`];
   if (problems.length > 0) {
@@ -32,15 +40,23 @@ export function checkText(check: ShardCheck, listsAll: boolean): string {
     return [...sections, 'No statements are recorded. Run your application, and check again.'].join('\n\n');
   }
   const rows = Object.entries(ROUTES).flatMap(([route, description]) => {
-    const some = statements.filter((statement) => statement.route === route);
+    const some = statements.filter(
+      (each) => (each.route === 'rejected' && each.settings ? 'scatter' : each.route) === route,
+    );
     const sum = some.reduce((total, statement) => total + statement.calls, 0);
     return some.length === 0 ? [] : [[description, String(some.length), String(sum)]];
   });
   sections.push(formatTable(['ROUTE', 'STATEMENTS', 'CALLS'], rows));
   // Round the percentage down, so that it shows 100% only if the shard router supports every call.
-  if (calls > 0)
-    sections.push(`Routable: ${routable} of ${calls} calls (${Math.floor((1000 * routable) / calls) / 10}%)`);
-  const others = statements.filter(({ route }) => listsAll || route === 'rejected' || route === 'shard_if_equal');
+  const share = (count: number): string => `${count} of ${calls} calls (${Math.floor((1000 * count) / calls) / 10}%)`;
+  const settings = [...new Set(statements.flatMap((statement) => statement.settings ?? []))].join(' and ');
+  const shares = [`Routable with the default settings: ${share(routable)}`];
+  if (withSettings > routable) shares.push(`Routable with ${settings} on: ${share(withSettings)}`);
+  if (calls > 0) sections.push(shares.join('\n'));
+  // List first the statements that no setting can make routable.
+  const others = statements
+    .filter(({ route }) => listsAll || route === 'rejected' || route === 'shard_if_equal')
+    .toSorted((a, b) => (listsAll ? 0 : Number('settings' in a) - Number('settings' in b)));
   sections.push(...others.slice(0, LISTED_MAX).map(statementText));
   if (others.length > LISTED_MAX) sections.push(`${others.length - LISTED_MAX} more: --output json lists all.`);
   return sections.join('\n\n');

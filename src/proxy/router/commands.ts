@@ -8,7 +8,7 @@ import { type KeySource, resolveKey } from '../../sharding/keys.ts';
 import { findLiterals } from '../../sharding/literals.ts';
 import { booleanOf } from '../../sharding/plan/session.ts';
 import { Rejection } from '../../sharding/rejection.ts';
-import { RETRIED, type Verdict } from '../../sharding/route.ts';
+import { findRoute, type Route, type Verdict } from '../../sharding/route.ts';
 import type { ScatterPlan } from '../../sharding/scatter/steps.ts';
 import type { RoleCatalog } from '../../sharding/schema/catalog.ts';
 import { roleCatalogQuery } from '../../sharding/schema/role-catalog.ts';
@@ -23,8 +23,6 @@ import type { Judged, RoutingSchema } from './routing-schema.ts';
 import type { ResultPortal } from './scatter/results.ts';
 import type { Shards } from './shards.ts';
 import { nameAt, type Step } from './steps.ts';
-
-export type Route = Exclude<Verdict, { route: 'ambiguous' | 'rejected' }>;
 
 /** One statement to execute: a simple Query or a portal. */
 export interface Command {
@@ -192,7 +190,7 @@ export class Commands {
       // A shard key may depend on the role's policies and column defaults, which cannot be reread while the statement
       // runs. So a statement routed by such a key never counts as valid under the new schema.
       const { role, searchPath: path } = roleSchema.schema.catalog;
-      if (before.route === 'shard') return false;
+      if (before.route === 'shard' || !isDeepStrictEqual(policiesOf(schema), policiesOf(roleSchema))) return false;
       return isDeepStrictEqual(await schema.withRole(role!, path!).verdict(text, { attempt: 'scatter' }), before);
     }
     const verdict = await schema.verdict(text, { searchPath });
@@ -212,9 +210,9 @@ export class Commands {
     throw new Rejection('ST-S002', 'the session has named another shard key since the cursor was opened');
   }
 
-  /** Plans a query of the router for several shards. Returns undefined if it uses no sharded table. */
-  async scatterPlanOf(sql: string): Promise<ScatterPlan | undefined> {
-    const verdict = await (await this.#roleSchema()).verdict(Buffer.from(sql), { attempt: 'scatter' });
+  /** Plans a statement for several shards. Returns undefined if it uses no sharded table. */
+  async scatterPlanOf(sql: Buffer, attempt: 'scatter' | 'lazy'): Promise<ScatterPlan | undefined> {
+    const verdict = await (await this.#roleSchema()).verdict(sql, { attempt });
     if (verdict.route === 'rejected') throw new Rejection(verdict.code, verdict.message);
     if (verdict.route !== 'scatter') return undefined;
     await this.#checkText();
@@ -290,57 +288,28 @@ export class Commands {
   async #judge(command: Command): Promise<void> {
     const { schema, bound, text } = command;
     command.roleSchema = command.key = undefined;
-    try {
-      let verdict = await schema.verdict(text);
-      if (verdict.route === 'ambiguous') {
+    const verdict = await findRoute({
+      verdict: async (attempt) => {
+        if (attempt !== undefined) return (command.roleSchema ??= await this.#roleSchema()).verdict(text, { attempt });
+        const found = await schema.verdict(text);
+        if (found.route !== 'ambiguous') return found;
         command.searchPath = (await this.settings()).searchPath;
-        verdict = await schema.verdict(text, { searchPath: command.searchPath });
-      }
-      await this.#accept(command, verdict);
-      if (bound === undefined || command.searchPath !== undefined) return;
-      const known = { schema, verdict, types: command.types };
-      if (bound.statement !== undefined) prepared.set(bound.statement, known);
-      else if (bound.definition.length <= FOREGROUND_BYTES_MAX) schema.parsed.set(textOf(bound), known);
-    } catch (error) {
-      if (!(error instanceof Rejection) || !RETRIED.has(error.code)) throw error;
-      await this.#judgeForRole(command, error);
-    }
+        return schema.verdict(text, { searchPath: command.searchPath });
+      },
+      accept: (route) => this.#accept(command, route),
+      settings: () => this.settings(),
+    });
+    if (bound === undefined || (command.searchPath ?? command.roleSchema) !== undefined) return;
+    const known = { schema, verdict, types: command.types };
+    if (bound.statement !== undefined) prepared.set(bound.statement, known);
+    else if (bound.definition.length <= FOREGROUND_BYTES_MAX) schema.parsed.set(textOf(bound), known);
   }
 
-  /**
-   * Routes a statement whose text alone has led to `rejection`. It first looks for a key that the session knows, and
-   * then plans the statement for several shards.
-   */
-  async #judgeForRole(command: Command, rejection: Rejection): Promise<void> {
-    const schema = (command.roleSchema = await this.#roleSchema());
-    const keyed = await schema.verdict(command.text, { attempt: 'session' });
-    try {
-      if (keyed.route === 'shard') return await this.#accept(command, keyed);
-    } catch (error) {
-      if (!(error instanceof Rejection)) throw error;
-    }
-    const { scatter, multiShard } = await this.settings();
-    if (!scatter && rejection.code !== 'ST-S003') throw rejection;
-    const verdict = await schema.verdict(command.text, { attempt: 'scatter' });
-    if (verdict.route === 'scatter') {
-      const { isOneRow, writes, steps } = verdict.plan;
-      if (isOneRow !== true && !scatter) throw rejection;
-      if (isOneRow !== true && writes && !multiShard)
-        throw new Rejection('ST-S016', 'the statement can write or lock rows of several keys');
-      if (steps.length > 1 || (writes && !this.isUtf8)) await this.#checkText();
-    } else if (
-      !scatter ||
-      !(verdict.route === 'rejected' || verdict.route === 'any' || (verdict.route === 'home' && !verdict.writes))
-    ) {
-      throw rejection;
-    }
-    await this.#accept(command, verdict);
-  }
-
-  /** Sets the command's route and shard key from the planner's verdict. Throws a Rejection if it cannot be routed. */
-  async #accept(command: Command, verdict: Verdict): Promise<void> {
-    if (verdict.route === 'rejected') throw new Rejection(verdict.code, verdict.message, verdict.location);
-    command.verdict = verdict as Route;
+  /** Sets the command's route and shard key. Throws a Rejection if its values or settings do not allow that route. */
+  async #accept(command: Command, verdict: Route): Promise<void> {
+    if (verdict.route === 'scatter' && (verdict.plan.steps.length > 1 || (verdict.plan.writes && !this.isUtf8)))
+      await this.#checkText();
+    command.verdict = verdict;
     if (verdict.route !== 'shard') return;
     if (command.bound !== undefined) command.types = await this.#types(command, verdict.key);
     command.key = await this.#keyOf(command, verdict);
@@ -415,6 +384,10 @@ export class Commands {
       schema.parameterTypes.set(text, (await this.#session.ask((link) => describe(link, { definition }))).parameterOids)
     );
   }
+}
+
+function policiesOf({ schema }: RoutingSchema): string[] {
+  return schema.catalog.relations.flatMap(({ policies }) => policies);
 }
 
 function textOf({ definition }: NonNullable<Command['bound']>): string {

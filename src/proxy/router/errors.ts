@@ -1,7 +1,7 @@
 /** Errors that the router can raise while it runs a client's statement, and their encoding for the client. */
 import { StrataError } from '../../base/errors.ts';
 import { cstring, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
-import { GRAMMAR_MAJOR } from '../../sharding/parse.ts';
+import { grammarMajor } from '../../sharding/parse.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import { countRejection } from './router-metrics.ts';
@@ -75,7 +75,7 @@ function encodeRejection(
   serverMajor: number,
 ): Buffer {
   countRejection(code);
-  const mayBeNewSyntax = serverMajor > GRAMMAR_MAJOR && message.startsWith('syntax error');
+  const mayBeNewSyntax = message.startsWith('syntax error') && serverMajor > grammarMajor();
   // For a syntax error or an unknown relation, use the SQLSTATE that Postgres would use, because applications test for
   // it.
   const response =
@@ -84,7 +84,9 @@ function encodeRejection(
           severity: 'ERROR',
           code: message.startsWith('relation ') ? '42P01' : '42601',
           message,
-          ...(mayBeNewSyntax && { hint }),
+          ...(mayBeNewSyntax && {
+            hint: `${hint} A sharded database does not support syntax that is new in Postgres ${serverMajor}.`,
+          }),
         })
       : encodeErrorResponse({ severity: 'ERROR', code: '0A000', message: `${code}: ${message}`, hint });
   if (text === undefined || location === undefined || location < 0) return response;
@@ -97,4 +99,9 @@ function shifted(response: Buffer, offset: number): Buffer {
     .toString('latin1', 5)
     .replace(/\0P(\d+)\0/, (_, position) => `\0P${Number(position) + offset}\0`);
   return encodeMessage('E', Buffer.from(fields, 'latin1'));
+}
+
+/** Returns true for an error of Postgres on a shard whose ErrorResponse message matches `pattern`. */
+export function isShardError(error: unknown, pattern: RegExp): boolean {
+  return error instanceof ShardError && pattern.test(error.response.toString('latin1'));
 }

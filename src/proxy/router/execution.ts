@@ -8,12 +8,13 @@ import { CopySplitter } from '../../sharding/copy/splitter.ts';
 import type { AllShardsPlan } from '../../sharding/plan/definitions.ts';
 import type { SessionPlan } from '../../sharding/plan/session.ts';
 import { Rejection } from '../../sharding/rejection.ts';
+import type { Route } from '../../sharding/route.ts';
 import type { ScatterPlan } from '../../sharding/scatter/steps.ts';
 import type { ClientStatements } from '../pool/client-statements.ts';
 import { FROM_CLIENT, FROM_SERVER, NO_DATA, STATEMENT } from '../pool/messages.ts';
 import { SessionError } from '../pool/session-error.ts';
 import { accessOf, accessOfKey, NO_KEY } from './access.ts';
-import { type Command, Commands, type Route, type Session } from './commands.ts';
+import { type Command, Commands, type Session } from './commands.ts';
 import { runCopyIn } from './copy-in.ts';
 import { asUntouched } from './errors.ts';
 import { GlobalTransaction } from './global-transaction.ts';
@@ -370,7 +371,7 @@ export class Execution implements Session {
     } else if ('refreshes' in verdict) {
       await this.#forwardUntilExecute(step, link);
       const forward = () => link.forward(step.messages.slice(-1), this.#out);
-      await refresh(this.#host(transaction, command), this.commands, command, verdict.refreshes!, forward);
+      await refresh(this.#host(transaction, command), command, verdict.refreshes!, forward);
     } else if ('callsProcedure' in verdict) {
       await runProcedure(link, () => link.forward(step.messages, this.#out));
     } else if ('readsData' in verdict && verdict.readsData === true) {
@@ -447,6 +448,7 @@ export class Execution implements Session {
       shards: this.#shards,
       out: this.#out,
       held: transaction.held,
+      planOf: (sql, attempt) => this.commands.scatterPlanOf(sql, attempt),
       join: (buckets) => transaction.joinAll(command.schema.id, buckets),
       joinKey: async (key) => {
         await this.#allowKey(transaction, key);

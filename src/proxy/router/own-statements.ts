@@ -6,6 +6,7 @@ import { cstring, encodeMessage } from '../../postgres/wire.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import type { MessageSplitter } from '../pool/message-splitter.ts';
 import { encodeClose, encodeDescribe, FROM_SERVER } from '../pool/messages.ts';
+import { decodeRows } from '../pool/protocol/data-rows.ts';
 import type { Description } from '../pool/protocol/description.ts';
 import { encodeForShim, REPORT } from '../pool/session/channel.ts';
 import { NAME_PREFIX } from '../pool/statements.ts';
@@ -90,7 +91,7 @@ export async function closePortals(link: Link, names: readonly string[]): Promis
 export async function selectRows(link: Link, statement: OwnStatement | string): Promise<(string | null)[][]> {
   const rows = new HeldRows();
   await run(link, typeof statement === 'string' ? ownStatement(statement) : statement, rows);
-  return decodeRows(Buffer.concat(rows.pieces));
+  return decodeRows(rows.messages);
 }
 
 /** Returns the one JSON value of a query. It is transferred in UTF-8, whatever the client's encoding. */
@@ -131,7 +132,7 @@ export async function callWithJson(link: Link, request: Buffer): Promise<Buffer>
   const parameters = { encoded: Buffer.concat([head, request]), resultFormats: ALL_BINARY };
   const rows = new HeldRows();
   await run(link, { definition: CALL, parameters, isPrivileged: true }, rows);
-  return Buffer.concat(rows.pieces).subarray(FIRST_VALUE_AT);
+  return rows.messages.subarray(FIRST_VALUE_AT);
 }
 
 /**
@@ -154,7 +155,8 @@ export async function onEach<Item, Result>(
  * limit.
  */
 export class HeldRows implements Sink {
-  readonly #pieces: Uint8Array<ArrayBuffer>[] = [];
+  #buffer = Buffer.alloc(0);
+  #length = 0;
   readonly #budget: { bytes: number };
 
   constructor(budget = { bytes: 0 }) {
@@ -162,8 +164,15 @@ export class HeldRows implements Sink {
   }
 
   receive({ type, bytes }: MessageSplitter): void {
-    if (type === FROM_SERVER.dataRow && (this.#budget.bytes += bytes.length) <= HELD_BYTES_MAX)
-      this.#pieces.push(new Uint8Array(bytes));
+    if (type !== FROM_SERVER.dataRow || (this.#budget.bytes += bytes.length) > HELD_BYTES_MAX) return;
+    const length = this.#length + bytes.length;
+    if (length > this.#buffer.length) {
+      const larger = Buffer.allocUnsafe(Math.min(2 * length, HELD_BYTES_MAX));
+      this.#buffer.copy(larger, 0, 0, this.#length);
+      this.#buffer = larger;
+    }
+    this.#buffer.set(bytes, this.#length);
+    this.#length = length;
   }
 
   /** False if rows were dropped because of the memory limit. */
@@ -175,8 +184,8 @@ export class HeldRows implements Sink {
    * The collected DataRow messages, as copies that share no memory with the socket's buffers. Throws a Rejection if
    * they exceed the memory limit.
    */
-  get pieces(): Uint8Array<ArrayBuffer>[] {
-    if (this.isComplete) return this.#pieces;
+  get messages(): Buffer {
+    if (this.isComplete) return this.#buffer.subarray(0, this.#length);
     throw new Rejection('ST-S012', `the router would have to hold more than ${HELD_BYTES_MAX / 2 ** 20} MiB of rows`);
   }
 }
@@ -201,20 +210,4 @@ function sendExecute(link: Link, portal: string, limit: number): void {
 
 function encodeClosePortal(name: string): Buffer {
   return encodeMessage('C', 'P', cstring(name));
-}
-
-/** Decodes DataRow messages in text format. */
-function decodeRows(bytes: Buffer): (string | null)[][] {
-  const rows: (string | null)[][] = [];
-  for (let at = 0; at < bytes.length;) {
-    const row = Array.from<string | null>({ length: bytes.readUInt16BE(at + 5) });
-    at += 7;
-    for (let column = 0; column < row.length; column++) {
-      const length = bytes.readInt32BE(at);
-      at += 4;
-      row[column] = length < 0 ? null : bytes.toString('utf8', at, (at += length));
-    }
-    rows.push(row);
-  }
-  return rows;
 }

@@ -1,8 +1,9 @@
 /** Tracks which shard has each of a client's portals and cursors. Postgres has one namespace for both. */
+import type { Route } from '../../sharding/route.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { FROM_CLIENT, STATEMENT } from '../pool/messages.ts';
-import type { Command, Route } from './commands.ts';
+import type { Command } from './commands.ts';
 import type { Link } from './link.ts';
 import { ownStatement, run } from './own-statements.ts';
 import type { Step } from './steps.ts';

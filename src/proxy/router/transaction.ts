@@ -150,9 +150,17 @@ export class Transaction {
    * buckets cannot move meanwhile. `first` runs before the transaction's settings and savepoints are replayed.
    */
   async restartAt(link: Link, first: OwnStatement | undefined): Promise<void> {
-    await run(link, RESTART);
-    await this.#admit(link, { ...link.entry!, schemaId: Math.max(0, link.entry!.schemaId) });
+    await this.rollBackAt(link);
     for (const statement of [...(first ? [first] : []), ...this.#repeated!]) await run(link, statement);
+  }
+
+  /** Does the first half of `restartAt`, which runs none of the client's queries. */
+  async rollBackAt(link: Link): Promise<void> {
+    const hasFailed = link.server?.hasFailedTransaction === true;
+    await run(link, RESTART);
+    // An error has reset the isolation level and the other options of BEGIN. Within a block, BEGIN only sets them.
+    if (hasFailed) await run(link, ownStatement(this.#begin!.subarray(5, -1)));
+    await this.#admit(link, { ...link.entry!, schemaId: Math.max(0, link.entry!.schemaId) });
   }
 
   /**

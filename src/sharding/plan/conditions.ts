@@ -5,7 +5,7 @@ import type { Node } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
 import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
-import { findColumn, type Scope } from './scope.ts';
+import { columnOf, type Scope } from './scope.ts';
 
 /**
  * A condition `column IN (values)`. It fixes the column to a single value if all the values are equal, as they are in
@@ -63,7 +63,7 @@ export function applyEquality(left: Slot | undefined, right: Slot | undefined, f
  */
 export function slotOf(expression: Node | undefined, scope: Scope): Slot | undefined {
   if (expression === undefined) return undefined;
-  if ('ColumnRef' in expression) return findColumn(scope, names(expression.ColumnRef.fields))?.slot;
+  if ('ColumnRef' in expression) return columnOf(expression, scope)?.slot;
   if ('ParamRef' in expression) return new Slot(undefined, { parameter: expression.ParamRef.number ?? 0 });
   if ('A_Const' in expression) {
     const { ival, fval, sval } = expression.A_Const;

@@ -56,7 +56,8 @@ const DEFINITION: AllShardsPlan = { route: 'all', isSeparate: false, changesSche
 /** Plans a DDL or maintenance statement. Returns undefined for any other statement. */
 export function planDefinition(statement: Node, schema: ShardedSchema): AllShardsPlan | undefined {
   const kind = Object.keys(statement)[0]!;
-  if (/^(?:Vacuum|Reindex|Cluster)Stmt$/.test(kind)) return { ...DEFINITION, isSeparate: true, changesSchema: false };
+  if (/^(?:Vacuum|Reindex|Cluster|Repack)Stmt$/.test(kind))
+    return { ...DEFINITION, isSeparate: true, changesSchema: false };
   if (kind === 'LockStmt') return { ...DEFINITION, changesSchema: false, needsBlock: true };
   if ('CallStmt' in statement) return planDeclare(statement.CallStmt);
   if ('CreateTableAsStmt' in statement && statement.CreateTableAsStmt.objtype === 'OBJECT_MATVIEW') {

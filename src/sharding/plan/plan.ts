@@ -14,11 +14,12 @@ import type { Relation } from '../schema/catalog.ts';
 import { isOpaque, qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Slot } from './bindings.ts';
 import { type AllShardsPlan, planDefinition } from './definitions.ts';
+import { implicitRoutinesOf } from './implicit-calls.ts';
 import { unbound } from './queries.ts';
 import { NO_FROM } from './scope.ts';
 import { planSession, type SessionPlan } from './session.ts';
 import { Statements, unsupported } from './statements.ts';
-import { SessionUsage, Usage } from './usage.ts';
+import { SessionUsage, unconfirmed, Usage } from './usage.ts';
 
 /** The routing decision for a statement, as plain serializable data. */
 export type Plan = {
@@ -112,6 +113,8 @@ export function planStatement(statement: Node, schema: ShardedSchema, Analysis =
 
 function routeOf(usage: Usage, statement: Node): Plan {
   const { keys, sharded, home, writtenReference, confirmed, setsConfig } = usage;
+  const implicit = implicitRoutinesOf(statement, usage).find((routine) => usage.schema.needsConfirmation(routine));
+  if (implicit !== undefined) throw unconfirmed(implicit, undefined);
   const locksRows = contains(statement, 'lockingClause');
   if (setsConfig !== undefined) {
     // A statement that calls `set_config` is repeated on every shard of the transaction, so that their settings agree.

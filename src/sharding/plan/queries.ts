@@ -8,7 +8,7 @@
  */
 import type { CommonTableExpr, JoinExpr, Node, RangeVar, SelectStmt, WithClause } from 'libpg-query';
 import { KEY_TYPES } from '../keys.ts';
-import { contains, GRAMMAR_MAJOR, names, parseStatements } from '../parse.ts';
+import { contains, grammarMajor, names, parseStatements } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import type { Policy, Relation } from '../schema/catalog.ts';
 import { qualifiedName } from '../schema/declaration.ts';
@@ -298,7 +298,9 @@ export class Queries {
   #definition<T>(owner: Relation, sql: string, location: number | undefined, analyze: (select: SelectStmt) => T): T {
     const before = this.#within;
     this.#within = { location };
-    const result = analyze(parseDefinition(owner, sql, location));
+    const definition = parseDefinition(owner, sql, location);
+    this.#usage.definitions.push(definition);
+    const result = analyze(definition);
     this.#within = before;
     return result;
   }
@@ -351,7 +353,7 @@ function parseDefinition(owner: Relation, sql: string, location: number | undefi
   } catch (error) {
     if (!(error instanceof Rejection) || error.code !== 'ST-S013') throw error;
     const what = `${owner.query === null ? 'a policy of table' : 'view'} ${qualifiedName(owner)}`;
-    const message = `${what} uses syntax that Postgres ${GRAMMAR_MAJOR} does not have: ${error.message}`;
+    const message = `${what} uses syntax that Postgres ${grammarMajor()} does not have: ${error.message}`;
     throw new Rejection('ST-S011', message, location);
   }
 }

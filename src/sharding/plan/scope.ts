@@ -3,7 +3,7 @@
  * names of most expressions. A name that could refer to such a column is left unresolved, so that a condition is never
  * attributed to the wrong column.
  */
-import type { Alias, CommonTableExpr } from 'libpg-query';
+import type { Alias, CommonTableExpr, Node } from 'libpg-query';
 import { names } from '../parse.ts';
 import { Slot } from './bindings.ts';
 
@@ -132,4 +132,9 @@ export function findColumn(scope: Scope | undefined, fields: readonly string[]):
   const column = columns.find(({ name }) => name === fields.at(-1));
   if (column !== undefined || isQualified || columns.some(({ name }) => name === undefined)) return column;
   return findColumn(scope.parent, fields);
+}
+
+/** Returns the column to which an expression refers, if it is only a column reference. */
+export function columnOf(node: Node | undefined, scope: Scope): Column | undefined {
+  return node !== undefined && 'ColumnRef' in node ? findColumn(scope, names(node.ColumnRef.fields)) : undefined;
 }

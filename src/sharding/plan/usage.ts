@@ -2,7 +2,7 @@
  * Collects the tables and functions that a statement uses. Also collects the shard key columns, which the statement
  * must restrict to one value in order to run on a single shard.
  */
-import type { FuncCall, Node } from 'libpg-query';
+import type { FuncCall, Node, SelectStmt } from 'libpg-query';
 import { unquoted } from '../../postgres/sql-text.ts';
 import { expressionSql } from '../deparse.ts';
 import { names, nodesOf } from '../parse.ts';
@@ -91,13 +91,16 @@ export class Usage {
   callsVolatile = false;
   /** True if the statement reads the statement timestamp, which differs between shards. */
   readsStatementTime = false;
+  /** The tables that the statement reads or writes. */
+  readonly tables = new Set<Relation>();
+  /** The definitions of the views and policies that the statement uses. */
+  readonly definitions: SelectStmt[] = [];
   readonly schema: ShardedSchema;
   #expansions = 0;
   #nodes = 0;
 
   constructor(schema: ShardedSchema) {
     this.schema = schema;
-    if (schema.implicitRoutine !== undefined) throw unconfirmed(schema.implicitRoutine, undefined);
   }
 
   /** Counts one FROM item against `EXPANSIONS_MAX`. */
@@ -136,6 +139,7 @@ export class Usage {
     const tableClass = this.schema.classOf(table);
     const use = { what: `table ${qualifiedName(table)}`, location };
     if (tableClass.kind === 'undeclared') throw new Rejection('ST-S008', `${use.what} is not declared`, location);
+    this.tables.add(table);
     this.usesUserTables ||= !table.isSystem;
     if (tableClass.kind === 'sharded') this.sharded ??= use;
     if (tableClass.kind === 'unsharded') this.home ??= use;
@@ -243,6 +247,6 @@ export class SessionUsage extends Usage {
   }
 }
 
-function unconfirmed(routine: Routine, location: number | undefined): Rejection {
+export function unconfirmed(routine: Routine, location: number | undefined): Rejection {
   return new Rejection('ST-S009', `function ${qualifiedName(routine)} may use rows of any key`, location);
 }

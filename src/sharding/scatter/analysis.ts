@@ -35,13 +35,24 @@ const OF_CATALOG = /(?:to_)?reg(?:class|type|proc|role|namespace)\w*|\w+_descrip
 const OF_SHARD = new RegExp(`^(?:${OF_SERVER.source}|${OF_CATALOG.source})$`);
 const OID_ALIAS = /^reg(?:class|collation|namespace|oper|operator|proc|procedure|role|type)$/;
 const SYSTEM_COLUMN = /^(?:ctid|tableoid|[xc]m(?:in|ax))$/;
+const WRITES = ['InsertStmt', 'UpdateStmt', 'DeleteStmt', 'lockingClause'];
 const IGNORES_ORDER = /^(?:count|sum|avg|min|max|every|bool_(?:and|or)|bit_(?:and|or|xor))$/;
 
-/** Leaves out the policies of the tables whose row security does not apply to the session's role. */
+/** Uses only the row security policies that apply to the session's role. */
 export class RoleUsage extends Usage {
+  readonly #isRead: boolean;
+
+  /** `isRead` is true if the statement neither writes nor locks rows, so that only the policies for SELECT apply. */
+  constructor(schema: ShardedSchema, isRead = false) {
+    super(schema);
+    this.#isRead = isRead;
+  }
+
   override policiesOf(table: Relation): readonly string[] {
-    const { hasRowSecurity, policies } = this.schema.forRole(table);
-    return hasRowSecurity === true && policies === undefined ? [] : table.policies;
+    const { hasRowSecurity, policies = [], checks = [] } = this.schema.forRole(table);
+    if (hasRowSecurity !== true) return table.policies;
+    const filters = policies.filter(({ command }) => !this.#isRead || command === 'r' || command === '*');
+    return [...filters.map(({ condition }) => condition), ...(this.#isRead ? [] : checks)];
   }
 }
 
@@ -52,7 +63,6 @@ export class Analysis extends RoleUsage {
   physical: Use | undefined;
   /** True if an aggregate might belong to another query level than the one in which it is written. */
   hasHiddenAggregate = false;
-  readonly tables = new Set<Relation>();
   readonly written: Relation[] = [];
   readonly usedColumns = new Set<Column>();
   readonly scopes = new Map<object, Scope>();
@@ -67,7 +77,7 @@ export class Analysis extends RoleUsage {
 
   /** `outer` has the names that a subquery can see. */
   constructor(schema: ShardedSchema, statement: Node, outer?: Scope) {
-    super(schema);
+    super(schema, !nodesOf(statement).some((node) => WRITES.some((name) => name in node)));
     this.#outer = outer;
     this.#isInsert = 'InsertStmt' in statement;
     // Only one shard evaluates each row of INSERT ... VALUES.
@@ -114,11 +124,6 @@ export class Analysis extends RoleUsage {
   binds(slot: Slot): boolean {
     const implied = slot.implied();
     return this.keys.every((key) => key.kind === 'assigned' || implied.has(key.slot));
-  }
-
-  override read(table: Relation, location: number | undefined): TableClass {
-    this.tables.add(table);
-    return super.read(table, location);
   }
 
   override write(table: Relation, location: number | undefined, onlyInserts: boolean): TableClass {

@@ -13,7 +13,8 @@ import type { Relation } from '../schema/catalog.ts';
 import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Analysis, type Anchor, RoleUsage } from './analysis.ts';
 import { withDependentColumns } from './groups.ts';
-import { allOf, ownRows, policyCanFail } from './guards.ts';
+import { allOf, canFail, ownRows, policyCanFail } from './guards.ts';
+import { checkLocks, lockingSteps, locksWithLimit, stepsBeforeLock } from './locks.ts';
 import { split } from './split.ts';
 import {
   columnRef,
@@ -55,8 +56,12 @@ export class Gathering {
   /** For each column of a table that is fetched with a filter, the number of the step that returns its values. */
   readonly #fetched = new Map<Column, number>();
 
-  constructor(schema: ShardedSchema) {
+  readonly #isLazy: boolean;
+
+  /** With `isLazy`, steps on the shards evaluate no expression that can fail, unless they lock rows. */
+  constructor(schema: ShardedSchema, isLazy: boolean) {
     this.schema = schema;
+    this.#isLazy = isLazy;
   }
 
   /** Adds a step that runs a query on the home shard, unless an earlier step has its rows. Returns its number. */
@@ -87,12 +92,18 @@ export class Gathering {
     if (canRunAt(site, analysis)) return select;
     // In a set operation, a literal takes its type from the other side. In a step of its own, it would be text.
     const isSeparable = analysis.isClosed && !(isBranch && select.targetList?.some(isUntyped) === true);
-    if (isSeparable && site === 'shards') return selectInput(this.add(this.select(select, 'home')));
-    const combined = isSeparable ? this.#split(select, analysis) : undefined;
+    checkLocks(select, analysis);
+    if (isSeparable && site === 'shards') {
+      const rewritten = this.select(select, 'home');
+      const staysInPlace = this.#isLazy && new Analysis(this.schema, { SelectStmt: rewritten }).isPortable;
+      return staysInPlace ? rewritten : selectInput(this.add(rewritten));
+    }
+    const isEager = !this.#isLazy || select.lockingClause !== undefined;
+    const combined = isSeparable && isEager ? this.#split(select, analysis) : undefined;
     if (combined !== undefined) return combined;
 
     const scope = this.#scope(select, outer);
-    const whereClause = this.#withInputs(select.whereClause, scope);
+    const whereClause = isEager ? this.#withInputs(select.whereClause, scope) : undefined;
     if (whereClause !== undefined) return this.select({ ...select, whereClause }, site, outer, isBranch);
     if (select.lockingClause !== undefined)
       throw notScatterable('row locks in a query that one shard cannot run alone');
@@ -129,17 +140,22 @@ export class Gathering {
   }
 
   #split(select: SelectStmt, analysis: Analysis): SelectStmt | undefined {
-    const halves = split(select, analysis, this.steps.length);
+    const first = this.steps.length;
+    const halves = split(select, analysis, first + stepsBeforeLock(select));
     if (halves === undefined) return undefined;
-    const { anchor, part, combined, isAggregated } = halves;
-    const sql = templateOf({ SelectStmt: ownRows(part, anchor) });
-    this.steps.push({ sql, ...this.onShards(anchor, analysis), isAggregated });
+    const { anchor, part, columnCount, combined, isAggregated } = halves;
+    const onShards = (each: SelectStmt): Step => ({
+      sql: templateOf({ SelectStmt: ownRows(each, anchor) }),
+      ...this.onShards(anchor, analysis),
+      isAggregated,
+    });
+    this.steps.push(...(locksWithLimit(select) ? lockingSteps(part, columnCount!, first, onShards) : [onShards(part)]));
     return combined;
   }
 
   #scope({ withClause, fromClause }: Level, outer?: Scope): Scope {
     const parent = cteScope(ctesOf(withClause), outer);
-    return { from: new Statements(new RoleUsage(this.schema)).queries.from(fromClause, parent), parent };
+    return { from: new Statements(new RoleUsage(this.schema, true)).queries.from(fromClause, parent), parent };
   }
 
   /**
@@ -208,7 +224,7 @@ export class Gathering {
       const isRepeatable = ({ isPortable, callsVolatile }: Analysis): boolean => isPortable && !callsVolatile;
       pending.set(
         leaf,
-        conditions.filter((condition) => isRepeatable(analyze(condition))),
+        conditions.filter((condition) => isRepeatable(analyze(condition)) && !(this.#isLazy && canFail(condition))),
       );
     }
     const filtersOf = (leaf: Leaf): Node[] => [
@@ -236,7 +252,8 @@ export class Gathering {
     const needed = selectNeeded(leaf, relation, clauses, returningClause?.exprs ?? clauses.targetList ?? []);
     const select = { ...needed, ...(filters.length > 0 && { whereClause: allOf(filters) }) };
     const analysis = new Analysis(this.schema, { SelectStmt: select });
-    const rows = analysis.sharded === undefined ? select : this.#split(select, analysis);
+    const isExpanded = this.#isLazy && relation.query !== null;
+    const rows = analysis.sharded === undefined ? select : isExpanded ? undefined : this.#split(select, analysis);
     if (rows === undefined) {
       const subquery = { SelectStmt: this.select(this.#definition(relation, analysis), site) };
       return { RangeSubselect: { subquery, alias: leaf.table.alias ?? { aliasname: leaf.name } } };

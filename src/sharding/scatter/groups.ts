@@ -6,7 +6,7 @@ import type { FuncCall, Node, SelectStmt, SortBy } from 'libpg-query';
 import { expression, meaning, selectOf } from '../deparse.ts';
 import { contains, names, nodesOf, replaced } from '../parse.ts';
 import { conjuncts } from '../plan/conditions.ts';
-import { type Column, findColumn, type Scope } from '../plan/scope.ts';
+import { type Column, columnOf, type Scope } from '../plan/scope.ts';
 import type { ShardedSchema } from '../schema/declaration.ts';
 import { isAggregate } from './analysis.ts';
 import { allOf } from './guards.ts';
@@ -219,8 +219,4 @@ class Partials {
 
 function reference(index: number): Node {
   return columnRef('m', `c${index}`);
-}
-
-function columnOf(node: Node | undefined, scope: Scope): Column | undefined {
-  return node !== undefined && 'ColumnRef' in node ? findColumn(scope, names(node.ColumnRef.fields)) : undefined;
 }

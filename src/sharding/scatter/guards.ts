@@ -47,7 +47,11 @@ export function allOf(conditions: readonly Node[]): Node {
  * other shards, because Postgres evaluates policies before the query's condition that filters those rows out.
  */
 export function policyCanFail(policy: string): boolean {
-  const condition = parseExpression(policy);
+  return canFail(parseExpression(policy));
+}
+
+/** Returns true if a condition could raise an error for some row. */
+export function canFail(condition: Node): boolean {
   return !isDeepStrictEqual(guarded(condition), condition);
 }
 

@@ -97,9 +97,12 @@ async function scatter({ steps }: ScatterPlan, shards: readonly Shard[], paramet
       types.push(...columns.map(() => TEXT_ARRAY));
       values.push(...columns.map((_, column) => arrayText(rows.map((row) => row[column] ?? null))));
     }
-    const sqlAt = ({ buckets }: Shard): string => render(step, { inputs, buckets, keyType: 'integer' });
-    const own = isOnShards(step) ? shards : shards.slice(0, 1);
-    const parts = await Promise.all(own.map((shard) => run(shard.client, sqlAt(shard), { types, values })));
+    const sqlAt = ({ buckets }: Shard, taken = 0): string =>
+      render(step, { inputs, buckets, taken, keyType: 'integer' });
+    const parts: Result[] = [];
+    for (const shard of isOnShards(step) ? shards : shards.slice(0, 1))
+      parts.push(await run(shard.client, sqlAt(shard, parts.flatMap(({ rows }) => rows).length), { types, values }));
+    if (step.findsConflict === true) assert.deepEqual(parts[0]!.rows, []);
     const { columns } = parts[0]!;
     results.push({ columns, rows: parts.flatMap(({ rows }) => rows) });
     if (step === steps.at(-1)) break;
@@ -152,8 +155,8 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
   }
   const whole = layouts[0]![0]!.client;
 
-  const planOf = (text: string): ScatterPlan =>
-    (JSON.parse(JSON.stringify(planScatter(parseStatements(text)[0]!, schema))) as ScatterRoute).plan;
+  const planOf = (text: string, isLazy = false): ScatterPlan =>
+    (JSON.parse(JSON.stringify(planScatter(parseStatements(text)[0]!, schema, isLazy))) as ScatterRoute).plan;
   /**
    * Asserts that a scatter read gives the same result or error in every shard layout as on an unsharded Postgres.
    * Returns false if the unsharded Postgres rejects the statement.
@@ -170,7 +173,19 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
     const expected = await run(whole, text, parameters).then(comparable, errorCode);
     // The router has Postgres describe the statement first, which reports the errors of its analysis.
     if (typeof expected === 'string' && expected.startsWith('SQLSTATE 42')) return false;
-    const results = layouts.map(async (shards) => scatter(plan, shards, parameters).then(comparable, errorCode));
+    const lazily = (shards: readonly Shard[]): Promise<Result> => scatter(planOf(text, true), shards, parameters);
+    const results = layouts.map((shards, index) =>
+      scatter(plan, shards, parameters)
+        // The lazy plan must be right for every statement that can have one, so one layout always uses it.
+        .then(
+          (result) => (plan.mayFailEarly && index === 1 ? lazily(shards) : result),
+          (error: unknown) =>
+            plan.mayFailEarly && error instanceof DatabaseError && /^2[12]/.test(error.code!)
+              ? lazily(shards)
+              : Promise.reject(error as Error),
+        )
+        .then(comparable, errorCode),
+    );
     for (const actual of await Promise.all(results)) assert.deepEqual({ text, is: actual }, { text, is: expected });
     return typeof expected !== 'string';
   };
@@ -245,6 +260,8 @@ test(`a scatter read returns the same result as a single Postgres (seed ${SEED})
     assert.ok(await compare('SELECT count(*), avg(id) FROM guarded'));
     assert.ok(await compare('SELECT * FROM guarded ORDER BY id LIMIT 4'));
     assert.ok(!(await compare('SELECT count(*) FROM a')));
+    assert.ok(await compare('SELECT count(*) FROM typed a JOIN typed b USING (email)'));
+    assert.throws(() => planOf('INSERT INTO typed VALUES (1), (2)'), /function public.confirmed/);
     for (const table of ['linked', 'top_guarded']) assert.throws(() => planOf(`TABLE ${table}`), { code: 'ST-S017' });
   });
 });

@@ -9,7 +9,7 @@ export const DECLARATION = {
   sharded: [],
   reference: ['r'],
   unsharded: ['u'],
-  functions: ['confirmed'],
+  functions: ['confirmed', 'add_up', 'is_filled', 'is_alike', 'rank_of'],
 };
 
 export const SCHEMA = `
@@ -33,18 +33,35 @@ export const SCHEMA = `
   INSERT INTO r VALUES (1, 'a'), (2, 'B'), (2, 'c'), (9, 'D'), (NULL, NULL);
   CREATE VIEW of_a AS SELECT k, id FROM a;
   CREATE VIEW of_r AS SELECT x, count(*) AS total FROM r GROUP BY x;
+  CREATE VIEW ratios AS SELECT k, id, x, id / x AS ratio FROM a;
   CREATE VIEW some_r AS SELECT x FROM r WHERE random() < 0.5;
   CREATE FUNCTION confirmed(int) RETURNS int STABLE RETURN 1;
   CREATE FUNCTION initcap(int) RETURNS int IMMUTABLE RETURN 1;
   CREATE AGGREGATE total(int) (sfunc = int4pl, stype = int);
+  CREATE FUNCTION add_up(int, int) RETURNS int STABLE RETURN $1 + $2;
+  CREATE AGGREGATE stable_total(int) (sfunc = add_up, stype = int);
+  CREATE OPERATOR <+> (leftarg = int, rightarg = int, function = add_up);
+  CREATE VIEW added AS SELECT k, id <+> 1 AS id FROM a;
+  CREATE FUNCTION is_filled(text) RETURNS boolean STABLE RETURN $1 <> '';
+  CREATE DOMAIN email AS text CHECK (is_filled(VALUE));
+  CREATE TYPE grade AS ENUM ('low', 'high');
+  CREATE FUNCTION rank_of(grade) RETURNS int STABLE RETURN 1;
+  CREATE CAST (grade AS int) WITH FUNCTION rank_of AS IMPLICIT;
+  CREATE TYPE pair AS (one int, other int);
+  CREATE FUNCTION is_alike(pair, pair) RETURNS boolean STABLE RETURN true;
+  CREATE OPERATOR = (leftarg = pair, rightarg = pair, function = is_alike);
+  CREATE TABLE typed (k int NOT NULL, email email, level grade, levels grade[], place pair);
   ALTER TABLE guarded ENABLE ROW LEVEL SECURITY;
   ALTER TABLE linked ENABLE ROW LEVEL SECURITY;
   ALTER TABLE timed ENABLE ROW LEVEL SECURITY;
   CREATE POLICY own ON guarded USING (id > 20 * current_setting('app.rest')::int);
+  ALTER TABLE typed ENABLE ROW LEVEL SECURITY;
+  CREATE POLICY other_role ON typed TO pg_monitor USING (confirmed(k) = 1);
+  CREATE POLICY other_command ON typed FOR INSERT WITH CHECK (confirmed(k) = 1);
   CREATE POLICY own ON linked USING (id IN (SELECT id FROM a));
   CREATE POLICY own ON timed USING (at < now());
   CREATE VIEW top_guarded AS SELECT * FROM guarded ORDER BY id LIMIT 5;
-  GRANT SELECT ON guarded, top_guarded TO reader`;
+  GRANT SELECT ON guarded, top_guarded, typed TO reader`;
 
 /** Returns SQL that inserts the test rows whose key `k` satisfies `condition`. */
 export function rowsSql(condition: string, firstId: number): string {

@@ -3,12 +3,15 @@ import type { DeclareCursorStmt, Node, SelectStmt } from 'libpg-query';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { expression, query } from '../deparse.ts';
 import { contains, names, nodesOf, replaced } from '../parse.ts';
+import { implicitRoutinesOf } from '../plan/implicit-calls.ts';
 import { CURSOR, type Plan, planStatement } from '../plan/plan.ts';
+import { unconfirmed } from '../plan/usage.ts';
 import { Rejection } from '../rejection.ts';
-import { isOpaque, qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
+import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Analysis, RoleUsage } from './analysis.ts';
 import { analyzeCopy } from './copy.ts';
 import { ctesOf, Gathering } from './gather.ts';
+import { canFail } from './guards.ts';
 import { mark, notScatterable, type ScatterPlan, selectedInput, selectInput, type Step, templateOf } from './steps.ts';
 import { isOneRow, planWrite } from './writes.ts';
 
@@ -22,8 +25,11 @@ export interface ScatterRoute {
 /**
  * Throws a `Rejection` if the statement cannot run on several shards. Returns an ordinary plan if it uses no sharded
  * table, once the policies that do not apply to the role are left out.
+ *
+ * With `isLazy`, the shards only filter tables, and the rest of the statement is evaluated in one piece. That moves
+ * more rows, but Postgres then skips the same expressions as on one server.
  */
-export function planScatter(statement: Node, schema: ShardedSchema): ScatterRoute | Plan {
+export function planScatter(statement: Node, schema: ShardedSchema, isLazy = false): ScatterRoute | Plan {
   if ('ExplainStmt' in statement) throw notScatterable('EXPLAIN');
   const copy =
     'CopyStmt' in statement && !statement.CopyStmt.is_from ? analyzeCopy(statement.CopyStmt, schema) : undefined;
@@ -37,42 +43,55 @@ export function planScatter(statement: Node, schema: ShardedSchema): ScatterRout
   const writes = analysis.writes || contains(original, 'lockingClause');
   if (writes && (cursor ?? copy)) throw notScatterable('row locks or writes in a cursor or in COPY');
 
-  const gathering = new Gathering(schema);
+  const gathering = new Gathering(schema, isLazy);
   const body = isAlone ? original : withOneTime(withoutSchemas(original), gathering);
   const { steps } = gathering;
-  if (!('SelectStmt' in body)) {
-    const step = planWrite(body, gathering);
-    return { route: 'scatter', plan: { steps: [...steps, step], writes, isOneRow: isAlone } };
-  }
+  const routeTo = (last: Step, rest?: Partial<ScatterPlan>): ScatterRoute => {
+    const mayFailEarly = !isLazy && steps.length > 0 && hasSkippableParts(original, analysis);
+    return { route: 'scatter', plan: { steps: [...steps, last], writes, mayFailEarly, ...rest } };
+  };
+  if (!('SelectStmt' in body)) return routeTo(planWrite(body, gathering), { isOneRow: isAlone });
   const select = { SelectStmt: planSelect(body.SelectStmt, gathering) };
-  if (cursor !== undefined) return planCursor(cursor, select, steps);
+  if (cursor !== undefined) {
+    const { portalname: name, options = 0 } = cursor;
+    const route =
+      (options & CURSOR.hold) === 0
+        ? routeTo({ sql: templateOf({ DeclareCursorStmt: { ...cursor, query: select } }) })
+        : routeTo(heldCursor(cursor, select), { heldCursor: name! });
+    return { ...route, declares: name! };
+  }
   // If the home shard would only return the rows of the last step, the shards send them straight to the client.
   const sql = templateOf(select);
-  const isDirect = selectedInput(sql) === steps.length - 1;
+  const isDirect = selectedInput(sql) === steps.length - 1 && !hidesCondition(body.SelectStmt, analysis);
   const last: Step = isDirect ? steps.pop()! : { sql };
-  if (copy === undefined) return { route: 'scatter', plan: { steps: [...steps, last], writes } };
+  if (copy === undefined) return routeTo(last);
   const copying = { ...last, sql: ['COPY (', ...last.sql, `) TO STDOUT${copy.options}`] };
-  return { route: 'scatter', plan: { steps: [...steps, copying], writes, copy: { hasHeader: copy.hasHeader } } };
+  return routeTo(copying, { copy: { hasHeader: copy.hasHeader } });
+}
+
+/** Returns true if the statement has a subquery, a view or groups, of which Postgres might compute only a part. */
+function hasSkippableParts(statement: Node, { definitions }: Analysis): boolean {
+  const clauses: unknown = Object.values(statement);
+  return definitions.length > 0 || ['SelectStmt', 'havingClause'].some((name) => contains(clauses, name));
+}
+
+/**
+ * Returns true if the ownership check around a condition (guards.ts) could keep Postgres from pushing that condition
+ * into a grouped subquery. The rows then must not go straight to the client, so that the statement can start again.
+ */
+function hidesCondition({ fromClause, withClause, whereClause }: SelectStmt, { definitions }: Analysis): boolean {
+  return (
+    whereClause !== undefined && canFail(whereClause) && contains([fromClause, withClause, definitions], 'groupClause')
+  );
 }
 
 /**
  * A cursor WITH HOLD is filled at the commit, when its inputs may be gone. So it keeps its rows in a CTE, which the
  * router fills at once by scrolling through it.
  */
-function planCursor(cursor: DeclareCursorStmt, select: Node, steps: readonly Step[]): ScatterRoute {
-  const { portalname: name, options = 0 } = cursor;
-  const route = { route: 'scatter', declares: name! } as const;
-  if ((options & CURSOR.hold) === 0)
-    return {
-      ...route,
-      plan: {
-        steps: [...steps, { sql: templateOf({ DeclareCursorStmt: { ...cursor, query: select } }) }],
-        writes: false,
-      },
-    };
+function heldCursor({ portalname: name, options = 0 }: DeclareCursorStmt, select: Node): Step {
   const declare = `DECLARE ${quoteName(name!)}${options & CURSOR.binary ? ' BINARY' : ''} SCROLL CURSOR WITH HOLD`;
-  const sql = [`${declare} FOR WITH result AS MATERIALIZED (`, ...templateOf(select), ') TABLE result'];
-  return { ...route, plan: { steps: [...steps, { sql }], writes: false, heldCursor: name! } };
+  return { sql: [`${declare} FOR WITH result AS MATERIALIZED (`, ...templateOf(select), ') TABLE result'] };
 }
 
 /**
@@ -104,29 +123,10 @@ function check(statement: Node, analysis: Analysis): void {
   if (obstacle !== undefined) throw notScatterable(obstacle.what, obstacle.location);
   if (written.length > 1) throw notScatterable('more than one INSERT, UPDATE or DELETE');
   if (written.length === 0 && analysis.writes) throw notScatterable('writing large objects');
-  const implicit = schema.catalog.implicitRoutines.map((oid) => schema.routine(oid)).find(isOpaque);
-  if (implicit !== undefined && !readsOnlyColumns(statement, analysis)) {
-    throw notScatterable(`function ${qualifiedName(implicit)}, which an operator, cast or domain may call`);
-  }
-}
-
-/**
- * Returns true if the query only selects plain columns, as pg_dump does. Such a query evaluates no operator, cast or
- * domain.
- */
-function readsOnlyColumns(statement: Node, analysis: Analysis): boolean {
-  if (!('SelectStmt' in statement)) return false;
-  const {
-    targetList = [],
-    fromClause: [item, ...joined] = [],
-    limitOption: _,
-    op: __,
-    ...others
-  } = statement.SelectStmt;
-  if (Object.keys(others).length > 0 || item === undefined || joined.length > 0 || !('RangeVar' in item)) return false;
-  const table = analysis.schema.findRelation(item.RangeVar.schemaname, item.RangeVar.relname!)!;
-  const isColumn = (target: Node): boolean => 'ResTarget' in target && 'ColumnRef' in target.ResTarget.val!;
-  return table.query === null && analysis.policiesOf(table).length === 0 && targetList.every(isColumn);
+  const [implicit] = implicitRoutinesOf(statement, analysis);
+  if (implicit === undefined) return;
+  if (schema.needsConfirmation(implicit)) throw unconfirmed(implicit, undefined);
+  throw notScatterable(`function ${qualifiedName(implicit)}, which an aggregate, operator, cast or domain may call`);
 }
 
 /**

@@ -4,17 +4,19 @@
  */
 import type { Node, SelectStmt, SortBy, WindowDef } from 'libpg-query';
 import { expression, meaning, query, selectOf } from '../deparse.ts';
-import { contains, names, nodesOf } from '../parse.ts';
-import { findColumn, type Scope } from '../plan/scope.ts';
+import { contains, nodesOf } from '../parse.ts';
+import { columnOf, type Scope } from '../plan/scope.ts';
 import { type Analysis, type Anchor, isAggregate } from './analysis.ts';
 import { groupValue, splitGroups } from './groups.ts';
 import { findOutput, type Output, outputsOf, positionOf, targetsOf } from './outputs.ts';
-import { columnRef, inputItem, notScatterable, selectInput } from './steps.ts';
+import { columnRef, inputItem, selectInput } from './steps.ts';
 
 export interface Split {
   readonly anchor: Anchor;
   /** The query for the shards, which does not yet select their own rows. */
   readonly part: SelectStmt;
+  /** The number of columns of `part`, if the rows of the shards are sorted or limited together. */
+  readonly columnCount?: number;
   readonly combined: SelectStmt;
   readonly isAggregated: boolean;
 }
@@ -43,8 +45,7 @@ export function combinesRows({ distinctClause, sortClause, limitCount, limitOffs
 /** Returns true if no group and no window of the SELECT has rows with different values of the anchor. */
 export function staysWithinKey(select: SelectStmt, { column }: Anchor, analysis: Analysis): boolean {
   const scope: Scope = analysis.scopes.get(select)!;
-  const isAnchor = (node: Node | undefined): boolean =>
-    node !== undefined && 'ColumnRef' in node && findColumn(scope, names(node.ColumnRef.fields))?.slot === column.slot;
+  const isAnchor = (node: Node | undefined): boolean => columnOf(node, scope)?.slot === column.slot;
   const windows = (select.windowClause ?? []).map((node) => (node as { WindowDef: WindowDef }).WindowDef);
   const isPartitioned = (window: WindowDef | undefined, depth = 0): boolean =>
     window !== undefined &&
@@ -80,7 +81,7 @@ function splitRows(
   select: SelectStmt,
   outputs: readonly Output[],
   step: number,
-): Pick<Split, 'part' | 'combined'> | undefined {
+): Pick<Split, 'part' | 'columnCount' | 'combined'> | undefined {
   const { sortClause, distinctClause, limitCount, limitOffset, limitOption, lockingClause, ...clauses } = select;
   const values = outputs.map(({ value }) => value);
   const texts = values.map((value) => JSON.stringify(meaning(value)));
@@ -104,13 +105,6 @@ function splitRows(
     ...(distinctIndexes && { distinctClause: distinctIndexes.map(refer) }),
   });
   const isLimited = limitCount !== undefined && limitOption === 'LIMIT_OPTION_COUNT';
-  // Reject SKIP LOCKED with LIMIT. Each shard would lock up to LIMIT rows, and other sessions would skip even those
-  // that the statement does not return.
-  if (
-    limitCount !== undefined &&
-    lockingClause?.some((node) => 'LockingClause' in node && node.LockingClause.waitPolicy === 'LockWaitSkip') === true
-  )
-    throw notScatterable('SKIP LOCKED with LIMIT');
   const extra = values.slice(outputs.length).map((value) => ({ ResTarget: { val: value! } }));
   const part = selectOf({
     ...clauses,
@@ -137,7 +131,7 @@ function splitRows(
     ...(limitOffset && { limitOffset }),
     limitOption: limitOption!,
   });
-  return { part, combined };
+  return { part, columnCount: values.length, combined };
 }
 
 /** Each shard's LIMIT is NULL (no limit) if the query's limit is NULL, or if LIMIT + OFFSET could overflow. */

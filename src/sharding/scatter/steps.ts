@@ -19,6 +19,11 @@ export interface ScatterPlan {
   readonly steps: readonly Step[];
   /** True if the statement writes or locks rows. */
   readonly writes: boolean;
+  /**
+   * True if a step could fail on a value that one Postgres would not compute, for example in a subquery within CASE.
+   * After such an error, the router runs the statement's lazy plan instead (scatter.ts).
+   */
+  readonly mayFailEarly: boolean;
   /** True for an INSERT of one row that uses no other sharded or unsharded rows. It has only one key. */
   readonly isOneRow?: boolean;
   /** The name of the cursor WITH HOLD that the last step declares. */
@@ -41,6 +46,8 @@ export interface Step {
   readonly isAggregated?: boolean;
   /** True if the result has an extra last column with the row's place in the whole result. */
   readonly isNumbered?: boolean;
+  /** True if the step returns rows only if a concurrent change has made an earlier step lock the wrong rows. */
+  readonly findsConflict?: boolean;
 }
 
 export interface Values {
@@ -57,6 +64,8 @@ export type Template = readonly (string | Place)[];
 type Place =
   /** The condition that the shard owns the row, the rows of an INSERT, or the key of such a row. */
   | { readonly kind: 'owned' | 'rows' | 'key' }
+  /** A number that identifies the shard, or the number of rows that the step has returned on earlier shards. */
+  | { readonly kind: 'shard' | 'taken' }
   | { readonly kind: 'input'; readonly step: number }
   /** The type of a partial sum. */
   | { readonly kind: 'sum'; readonly step: number; readonly column: number };
@@ -82,6 +91,8 @@ export interface Filling {
   readonly buckets?: BucketRange | undefined;
   /** The rows of an INSERT, by their index. */
   readonly rows?: readonly { readonly index: number; readonly key: string | null }[] | undefined;
+  /** The number of rows that the step has returned on earlier shards. */
+  readonly taken?: number;
   readonly keyType: KeyType;
 }
 
@@ -162,13 +173,17 @@ export function inputsOf(...templates: readonly Template[]): Set<number> {
 
 /** Builds the SQL of a step, or of one of its other templates. */
 export function render(step: Step, filling: Filling, template = step.sql, key = ''): string {
-  const { inputs, buckets, rows, keyType } = filling;
+  const { inputs, buckets, rows, taken = 0, keyType } = filling;
   const fill = (place: Place): string => {
     switch (place.kind) {
       case 'input':
         return inputSql(inputs[place.step]!);
       case 'key':
         return key;
+      case 'shard':
+        return String(buckets?.first ?? 0);
+      case 'taken':
+        return String(taken);
       case 'owned':
         // A shard may still have outdated rows of other buckets. A NULL key counts as bucket 0, so that one shard
         // reports it. Postgres assumes that a function accepts a third of the rows, but a range only 0.5 %.

@@ -6,7 +6,7 @@ import type { JoinExpr, Node, RangeVar, SelectStmt } from 'libpg-query';
 import { selectOf } from '../deparse.ts';
 import { contains, names, nodesOf } from '../parse.ts';
 import { conjuncts, equalities } from '../plan/conditions.ts';
-import { type Column, findColumn, type NamedRows, NO_FROM, type Scope } from '../plan/scope.ts';
+import { type Column, columnOf, type NamedRows, NO_FROM, type Scope } from '../plan/scope.ts';
 import type { Relation } from '../schema/catalog.ts';
 import { columnRef } from './steps.ts';
 
@@ -86,16 +86,14 @@ function leafOf(table: RangeVar, filters: readonly Filter[], scope: Scope | unde
   const conditions: Node[] = [];
   const joins: [Column, Column][] = [];
   for (const { condition, scope: visible } of filters) {
-    const columnOf = (node: Node) =>
-      'ColumnRef' in node ? findColumn(visible, names(node.ColumnRef.fields)) : undefined;
-    const isOwn = (node: Node): boolean => rows.columns.includes(columnOf(node)!);
+    const isOwn = (node: Node): boolean => rows.columns.includes(columnOf(node, visible)!);
     const references = nodesOf(condition).filter(
       (node) => 'ColumnRef' in node && names(node.ColumnRef.fields).join() !== '*',
     );
     if (references.length > 0 && references.every(isOwn) && !contains(condition, 'RangeVar'))
       conditions.push(condition);
     for (const pair of equalities(condition)) {
-      const [own, other] = (isOwn(pair[0]) ? pair : pair.toReversed()).map(columnOf);
+      const [own, other] = (isOwn(pair[0]) ? pair : pair.toReversed()).map((node) => columnOf(node, visible));
       const isComparable = own?.slot !== undefined && own.slot.type === other?.slot?.type;
       if (isComparable && rows.columns.includes(own) && !rows.columns.includes(other!)) joins.push([own, other!]);
     }

@@ -95,14 +95,28 @@ export interface Routine {
 export interface RoleCatalog {
   /** The names of all aggregate functions. */
   readonly aggregates: readonly string[];
+  readonly implicitCalls: readonly ImplicitCall[];
   /** What applies to the role for each relation, by the relation's qualified name. */
   readonly relations: Readonly<Record<string, RoleRelation>>;
+}
+
+/** A user function that is not IMMUTABLE, and that an aggregate, an operator, a cast or a domain calls. */
+export interface ImplicitCall {
+  readonly schema: string;
+  readonly name: string;
+  /**
+   * A statement can cause the call only if it has a name from each of these lists. A name is that of a function, an
+   * operator or a type, `table.column`, `table.*` for a whole row, or `::` for any explicit cast.
+   */
+  readonly needs: readonly (readonly string[])[];
 }
 
 export interface RoleRelation {
   readonly hasRowSecurity?: boolean;
   /** The policies that filter rows for the role. Absent if row security does not apply to it. */
   readonly policies?: readonly Policy[];
+  /** The conditions that those and other policies of the role put on new rows. */
+  readonly checks?: readonly string[];
   /** The SQL expression that Postgres evaluates if an INSERT omits the shard key. */
   readonly keyDefault?: string;
   /** True if a trigger fires once for a whole INSERT, UPDATE or DELETE, or sees all its rows. */

@@ -27,12 +27,6 @@ export class ShardedSchema {
   readonly catalog: Catalog;
   readonly declaration: Declaration;
   readonly keyType: KeyType;
-  /**
-   * A function that statements can call implicitly, for example through an operator, and that the user has not declared
-   * safe for sharding. While there is such a function, the planner rejects statements, because any of them might call
-   * it.
-   */
-  readonly implicitRoutine: Routine | undefined;
   readonly #relations: ReadonlyMap<number, Relation>;
   readonly #routines: ReadonlyMap<number, Routine>;
   readonly #relationsByName: ReadonlyMap<string, Relation[]>;
@@ -64,9 +58,6 @@ export class ShardedSchema {
       for (const { oid } of this.#named(catalog.routines, name, 'function')) this.#confirmed.add(oid);
     }
     this.keyType = this.#checkKeys(keyType);
-    this.implicitRoutine = catalog.implicitRoutines
-      .map((oid) => this.routine(oid))
-      .find((routine) => this.needsConfirmation(routine));
   }
 
   relation(oid: number): Relation {

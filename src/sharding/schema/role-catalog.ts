@@ -5,7 +5,12 @@
  */
 import { literal } from '../../postgres/sql-text.ts';
 import { OWN_QUERY, type RoleCatalog } from './catalog.ts';
-import { qualifiedName, ShardedSchema } from './declaration.ts';
+import { isOpaque, qualifiedName, ShardedSchema } from './declaration.ts';
+import { IMPLICIT_CALLS } from './implicit-calls.ts';
+
+const POLICIES_OF_ROLE = `pg_catalog.pg_policy WHERE polrelid = c.oid AND EXISTS (
+  SELECT FROM pg_catalog.unnest(polroles) AS r
+  WHERE CASE r WHEN 0 THEN true ELSE pg_catalog.pg_has_role(r, 'USAGE') END)`;
 
 /** A query whose one value is the RoleCatalog, as JSON. */
 export function roleCatalogQuery(schema: ShardedSchema): string {
@@ -13,17 +18,19 @@ export function roleCatalogQuery(schema: ShardedSchema): string {
     const tableClass = schema.classOf(table);
     return tableClass.kind === 'sharded' ? [[qualifiedName(table), tableClass.key]] : [];
   });
+  const hasImplicitCalls = schema.catalog.implicitRoutines.some((oid) => isOpaque(schema.routine(oid)));
   return `SELECT ${OWN_QUERY} pg_catalog.json_strip_nulls(pg_catalog.json_build_object(
     'aggregates', ARRAY(SELECT DISTINCT proname FROM pg_catalog.pg_proc WHERE prokind = 'a'),
+    'implicitCalls', ${hasImplicitCalls ? `ARRAY(${IMPLICIT_CALLS})` : `'[]'::pg_catalog.json`},
     'relations', coalesce(pg_catalog.json_object_agg(name, pg_catalog.json_build_object(
       'hasRowSecurity', relrowsecurity,
       'policies', CASE WHEN pg_catalog.row_security_active(c.oid) THEN ARRAY(
         SELECT pg_catalog.json_build_object(
           'command', polcmd, 'isPermissive', polpermissive, 'condition', pg_catalog.pg_get_expr(polqual, polrelid))
-        FROM pg_catalog.pg_policy WHERE polrelid = c.oid AND polqual IS NOT NULL AND EXISTS (
-          SELECT FROM pg_catalog.unnest(polroles) AS r
-          WHERE CASE r WHEN 0 THEN true ELSE pg_catalog.pg_has_role(r, 'USAGE') END)
-        ORDER BY polname) END,
+        FROM ${POLICIES_OF_ROLE} AND polqual IS NOT NULL ORDER BY polname) END,
+      'checks', CASE WHEN pg_catalog.row_security_active(c.oid) THEN ARRAY(
+        SELECT pg_catalog.pg_get_expr(polwithcheck, polrelid)
+        FROM ${POLICIES_OF_ROLE} AND polwithcheck IS NOT NULL) END,
       'keyDefault', (
         SELECT CASE attidentity WHEN '' THEN pg_catalog.pg_get_expr(adbin, adrelid) ELSE (
           SELECT pg_catalog.format('pg_catalog.nextval(%L)', objid::pg_catalog.regclass) FROM pg_catalog.pg_depend

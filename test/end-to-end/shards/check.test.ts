@@ -52,7 +52,10 @@ test('shards check reports the share of routable statements, and why others are 
     stdout,
     /^Tables: 2 sharded, 1 reference\n\n1 problem in the schema:\n {2}public\.orders: index orders_pkey/,
   );
-  assert.match(stdout, /Routable: 6 of 8 calls \(75%\)/);
+  assert.match(
+    stdout,
+    /Routable with the default settings: 6 of 8 calls \(75%\)\nRoutable with strata.scatter.* on: [78] of 8/,
+  );
   assert.match(
     stdout,
     /2 calls: SELECT \* FROM orders WHERE id = \$1\n {2}ST-S001: table public\.orders is not restricted/,

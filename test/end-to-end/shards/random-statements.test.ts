@@ -6,7 +6,8 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test, type TestContext } from 'node:test';
-import { type Client, DatabaseError } from 'pg';
+import { type Client, DatabaseError, type QueryResult } from 'pg';
+import type { ShardList } from '../../../src/api/v2/shards.ts';
 import {
   KEY_COUNT,
   type RandomStatement,
@@ -16,6 +17,8 @@ import {
   SHARDED,
 } from '../../../src/sharding/plan/random-statements.test-data.ts';
 import { rounds, unlessAll } from '../../extent.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { ThreeShards } from './paused-commit.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
@@ -68,6 +71,58 @@ test(`random statements match Postgres while shards are split and joined (seed $
     } while (state.isMoving);
   } finally {
     await moving;
+  }
+});
+
+test(`random writes take effect on all shards or none if the router is killed during the commit (seed ${SEED})`, async () => {
+  const { platform } = twins;
+  await twins.resize(3);
+  const { shards } = JSON.parse((await platform.cli(['shards', 'list', '--output', 'json'])).stdout) as ShardList;
+  const servers = new ThreeShards(
+    platform,
+    shards.map(({ endpoint_id: id }) => id!),
+  );
+  const tablesIn = async (client: Client): Promise<string> => linesOf([await client.query(READ_TABLES)].flat());
+  for (let round = 0; round < rounds(2, 20); round++) {
+    const client = await platform.connect(twins.url);
+    await client.query('SET strata.scatter = on; SET strata.multi_shard = on; BEGIN');
+    const writes = [
+      {
+        text: `INSERT INTO b SELECT k, ${100 + round} FROM generate_series(1, ${KEY_COUNT}) k`,
+        values: [] as string[],
+      },
+    ];
+    await client.query(writes[0]!);
+    while (writes.length < 8) {
+      const { text, values } = randomCase();
+      if (!text.includes('RETURNING')) continue;
+      await client.query('SAVEPOINT a');
+      const write = { text, values: [...values] };
+      await client.query(write).then(
+        () => writes.push(write),
+        () => client.query('ROLLBACK TO a'),
+      );
+    }
+    const isDecided = round % 2 === 0;
+    const isAcknowledged = await servers.holdCommit(client, isDecided, async () => platform.killService('proxy'));
+    await client.end();
+    await servers.untilNonePrepared();
+    await waitUntil(
+      () =>
+        platform.psql('SELECT 1', twins.url).then(
+          () => true,
+          () => false,
+        ),
+      'the proxy has restarted',
+    );
+
+    const [sharded, oracle] = [await platform.connect(twins.url), await platform.connect(twins.oracleUrl)];
+    const [actual, unchanged] = [await tablesIn(sharded), await tablesIn(oracle)];
+    if (isDecided || isAcknowledged || actual !== unchanged) {
+      for (const write of writes) await oracle.query(write);
+      assert.equal(actual, await tablesIn(oracle), JSON.stringify(writes));
+    }
+    await Promise.all([sharded.end(), oracle.end()]);
   }
 });
 
@@ -133,17 +188,22 @@ async function outcomeOf(client: Client, { text, values }: Case, isExtended: boo
   if (writes) await client.query('BEGIN');
   try {
     const results = [await client.query(query), ...(writes ? [await client.query(READ_TABLES)].flat() : [])];
-    return JSON.stringify(
-      results.map(({ command, rowCount, fields, rows }) => [
-        `${command} ${rowCount}`,
-        fields.map(({ name, dataTypeID }) => `${name} ${dataTypeID}`),
-        rows.map((row) => JSON.stringify(row)).sort(),
-      ]),
-    );
+    return linesOf(results);
   } catch (error) {
     if (!(error instanceof DatabaseError)) throw error;
     return /^ST-S\d+/.exec(error.message)?.[0] ?? `error ${error.code} ${error.message}`;
   } finally {
     if (writes) await client.query('ROLLBACK');
   }
+}
+
+/** Returns results as text that does not depend on the order of their rows. */
+function linesOf(results: readonly QueryResult[]): string {
+  return JSON.stringify(
+    results.map(({ command, rowCount, fields, rows }) => [
+      `${command} ${rowCount}`,
+      fields.map(({ name, dataTypeID }) => `${name} ${dataTypeID}`),
+      rows.map((row) => JSON.stringify(row)).sort(),
+    ]),
+  );
 }

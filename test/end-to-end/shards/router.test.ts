@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
 import { Client } from 'pg';
+import { grammarMajor, loadParser } from '../../../src/sharding/parse.ts';
 import type { ShardSummary } from '../../../src/api/v2/shards.ts';
 import { noPsql } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -99,11 +100,12 @@ test('a router rejection has a code, a position and a hint, and fails the transa
     hint: /shard key/,
   });
   await rejects('SELECT * FROM missing', /relation "missing" does not exist/, '42P01');
-  const isNewerThanParser = (await rows("SELECT current_setting('server_version_num')::int >= 190000"))[0]![0];
+  await loadParser();
+  const major = Number((await rows("SELECT current_setting('server_version_num')::int / 10000"))[0]![0]);
   await assert.rejects(client.query('SELECT 1; REPAK orders'), {
     code: '42601',
     position: '11',
-    hint: isNewerThanParser === true ? /new in Postgres 19/ : undefined,
+    hint: major > grammarMajor() ? new RegExp(`new in Postgres ${major}`) : undefined,
   });
   await rejects('SET strata.scater = on', /does not exist/);
   await client.query('BEGIN');

@@ -6,15 +6,18 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
 import type { Client } from 'pg';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
+import { DECISION_LOCK } from '../../../src/sharding/database/global-transactions.ts';
 import { copyIn } from '../../clients/copy-in.ts';
 import { unlessAll } from '../../extent.ts';
-import { isAlive, waitUntil } from '../../harness/platform.ts';
+import { waitUntil } from '../../harness/platform.ts';
 import { TENANTS } from './accounts.ts';
+import { ThreeShards } from './paused-commit.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
 const shop = new ShardedAccounts();
 /** For each shard: its endpoint, and one shard key value (`tenant`) that it owns. */
 let shards: { readonly endpointId: string; readonly tenant: number }[];
+let servers: ThreeShards;
 let round = 100;
 
 interface Work {
@@ -64,58 +67,15 @@ before(async () => {
     endpointId: id!,
     tenant: TENANTS.find((tenant) => bucketOf(String(tenant)) >= first && bucketOf(String(tenant)) <= last)!,
   }));
+  servers = new ThreeShards(
+    shop.platform,
+    shards.map(({ endpointId }) => endpointId),
+  );
 });
 afterEach((context) => {
   if ('passed' in context && context.passed === false) console.error(shop.platform.logs());
 });
 after(() => shop.destroy());
-
-/** Reads one number from a shard as the superuser, bypassing the router. */
-async function ask(index: number, text: string): Promise<number> {
-  const client = await shop.platform.connectAdmin(shards[index]!.endpointId);
-  const result = await client.query<[unknown]>({ text, rowMode: 'array' }).finally(() => client.end());
-  return Number(result.rows[0]![0]);
-}
-
-const preparedCount = (index: number) => ask(index, 'SELECT count(*) FROM pg_prepared_xacts');
-const untilPrepared = (index: number) => waitUntil(async () => (await preparedCount(index)) === 1, 'it is prepared');
-const BACKEND = "SELECT pid FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename <> current_user";
-
-/**
- * Commits a transaction on three shards, and runs `disturb` while the commit is paused. The two non-home shards have
- * then prepared it. If `isDecided` is true, the home shard has also committed it.
- */
-async function holdCommit(client: Client, isDecided: boolean, disturb: () => Promise<unknown>): Promise<boolean> {
-  const backends = await Promise.all(shards.map((_, index) => ask(index, BACKEND)));
-  const signal = (index: number, name: NodeJS.Signals) =>
-    isAlive(backends[index]!) && process.kill(backends[index]!, name);
-  let isAcknowledged: Promise<boolean>;
-  try {
-    signal(2, 'SIGSTOP');
-    isAcknowledged = client.query('COMMIT').then(
-      () => true,
-      () => false,
-    );
-    await untilPrepared(1);
-    signal(0, 'SIGSTOP');
-    signal(2, 'SIGCONT');
-    await untilPrepared(2);
-    if (isDecided) {
-      signal(1, 'SIGSTOP');
-      signal(0, 'SIGCONT');
-      const running = `SELECT count(backend_xid) FROM pg_stat_activity WHERE pid = ${backends[0]}`;
-      const untilCommitted = (timeoutMs?: number) =>
-        waitUntil(async () => (await ask(0, running)) === 0, 'the home shard has committed', timeoutMs);
-      // Avoid waiting forever on a slow machine. The router may not have received the second shard's response before
-      // that shard's backend was paused. So resume that backend if the home shard has not committed after five seconds.
-      await untilCommitted(5000).catch(() => (signal(1, 'SIGCONT'), untilCommitted()));
-    }
-    await disturb();
-  } finally {
-    for (const index of backends.keys()) signal(index, 'SIGCONT');
-  }
-  return isAcknowledged;
-}
 
 const ALWAYS_RUN = new Set([
   'DDL proxy true',
@@ -136,7 +96,7 @@ for (const [name, work] of Object.entries(WORKS)) {
         await client.query('BEGIN');
         await work.write(client);
         await client.query('SET LOCAL synchronous_commit = off');
-        const isAcknowledged = await holdCommit(client, isDecided, async () => {
+        const isAcknowledged = await servers.holdCommit(client, isDecided, async () => {
           if (victim === 'proxy') shop.platform.killService('proxy');
           else if (victim === 'platform') await shop.platform.killEverything();
           else await shop.killCompute((path) => path.includes(shards[victim === 'home shard' ? 0 : 1]!.endpointId));
@@ -146,7 +106,7 @@ for (const [name, work] of Object.entries(WORKS)) {
         const startedMs = performance.now();
         const read = () => Promise.all(shards.map(({ tenant }) => shop.sql(work.count(tenant))));
         await shop.eventually(read);
-        await waitUntil(async () => (await preparedCount(1)) + (await preparedCount(2)) === 0, 'nothing is prepared');
+        await servers.untilNonePrepared();
         context.diagnostic(`nothing was prepared after ${Math.round(performance.now() - startedMs)} ms`);
         const counts = await shop.eventually(read);
         const expected = isDecided || isAcknowledged ? '1' : counts[0];
@@ -156,22 +116,43 @@ for (const [name, work] of Object.entries(WORKS)) {
   }
 }
 
+test('a consistent read that waits for a slow two-phase commit does not block other commits', async () => {
+  const [reader, writer] = [await shop.connect(), await shop.connect()];
+  await reader.query('SET strata.scatter = on; SET strata.consistent_reads = on');
+  await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SAVEPOINT a');
+  // This lock stands for a commit that is between its first phase and its decision.
+  const slow = await shop.platform.connectAdmin(shards[0]!.endpointId);
+  await slow.query(`SELECT pg_advisory_lock_shared(${DECISION_LOCK})`);
+  const reading = reader.query(`SELECT count(*)::int FROM journal WHERE amount = ${++round}`);
+  const waiting = `SELECT FROM pg_locks WHERE (classid, objid) = (${DECISION_LOCK}) AND mode = 'ExclusiveLock'`;
+  await waitUntil(async () => (await slow.query(waiting)).rowCount === 1, 'the read waits for the slow commit');
+  await WORKS['a write without a key']!.write(writer);
+  await slow.end();
+  assert.deepEqual((await reading).rows, [{ count: TENANTS.length }]);
+  await reader.query('ROLLBACK TO a');
+  const { rows } = await reader.query(
+    "SELECT current_setting('transaction_isolation') AS level, current_setting('transaction_read_only') AS read_only",
+  );
+  assert.deepEqual(rows, [{ level: 'repeatable read', read_only: 'on' }]);
+  await Promise.all([reader.end(), writer.end()]);
+});
+
 const roleCounts = (name: string) =>
-  Promise.all(shards.map((_, index) => ask(index, `SELECT count(*) FROM pg_roles WHERE rolname = '${name}'`)));
+  Promise.all(shards.map((_, index) => servers.ask(index, `SELECT count(*) FROM pg_roles WHERE rolname = '${name}'`)));
 
 test('if one shard fails to create a Postgres role, no shard creates it', async () => {
   const admin = await shop.platform.connectAdmin(shards[2]!.endpointId);
   await admin.query('CREATE ROLE taken').finally(() => admin.end());
   const { body } = await shop.platform.api('POST', branchPath('roles'), { role: { name: 'taken' } });
   assert.match(JSON.stringify(body), /no shard was changed, because shard s3 failed/);
-  assert.deepEqual([await roleCounts('taken'), await preparedCount(1)], [[0, 0, 1], 0]);
+  assert.deepEqual([await roleCounts('taken'), await servers.preparedCount(1)], [[0, 0, 1], 0]);
 });
 
 test('a Postgres role that owned a database during a split is dropped on all shards or none', async () => {
   const setOwner = (name: string) =>
     shop.api('PATCH', branchPath('databases/stratadb'), { database: { owner_name: name } });
   await setOwner('former');
-  assert.equal(await ask(2, "SELECT count(*) FROM pg_database WHERE datdba = 'former'::regrole"), 2);
+  assert.equal(await servers.ask(2, "SELECT count(*) FROM pg_database WHERE datdba = 'former'::regrole"), 2);
   await setOwner('stratadb_owner');
   assert.equal((await shop.platform.api('DELETE', branchPath('roles/former'))).status, 409);
   assert.deepEqual(await roleCounts('former'), [1, 1, 1]);
@@ -208,7 +189,7 @@ test('the home shard prunes two-phase commit decisions, except those that a shar
   );
   await home!.query('COMMIT');
   await waitUntil(async () => (await count(home!, 'strata_shards.commits')) <= 1, 'the decisions are deleted');
-  await waitUntil(async () => (await preparedCount(2)) === 0, 'nothing is prepared');
+  await waitUntil(async () => (await servers.preparedCount(2)) === 0, 'nothing is prepared');
   assert.equal(await count(other!, 'public.journal WHERE amount = -1'), 1);
   await Promise.all([home!.end(), other!.end()]);
 });

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
 import { rounds } from '../../extent.ts';
+import { waitUntil } from '../../harness/platform.ts';
 import { DESCRIBE_PORTAL, EXECUTE, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';
 import type { TwinSession } from '../pool/twin-session.ts';
 import { bindPortal, closePortal, execute, integer } from './messages.ts';
@@ -32,6 +33,9 @@ const SCHEMA = `
   GRANT ALL ON notes, drafts TO app; GRANT SELECT (k, id) ON items TO app;
   CREATE VIEW best AS SELECT id FROM items ORDER BY x DESC, id LIMIT 2;
   CREATE MATERIALIZED VIEW totals AS SELECT x, count(*), max(name)::varchar(9) FROM items JOIN tenants USING (k) GROUP BY x;
+  CREATE MATERIALIZED VIEW ratios AS SELECT * FROM (SELECT x, sum(id / (x - 1)) FROM items GROUP BY x) s WHERE x > 1;
+  CREATE FUNCTION add_up(int, int) RETURNS int STABLE RETURN $1 + $2;
+  CREATE AGGREGATE stable_total(int) (sfunc = add_up, stype = int);
   CREATE UNIQUE INDEX ON totals (x);
   CREATE FUNCTION nothing() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
   CREATE TRIGGER once AFTER UPDATE ON audited EXECUTE FUNCTION nothing();
@@ -50,7 +54,7 @@ let twins: TwinDatabases;
 before(async () => {
   twins = await TwinDatabases.start();
   await twins.platform.psql('CREATE ROLE app; GRANT app TO current_user');
-  await twins.shard(SCHEMA, '--key k --reference plans --unsharded jobs --function nothing');
+  await twins.shard(SCHEMA, '--key k --reference plans --unsharded jobs --function nothing --function add_up');
   await twins.resize(3);
 });
 after(() => twins.platform.destroy());
@@ -194,6 +198,99 @@ scenario('an ordinary migration adds a NOT NULL column to a sharded table', (twi
     'ALTER TABLE items ALTER cents SET NOT NULL',
     "INSERT INTO jobs VALUES (1, 'migrated')",
     'SELECT sum(cents), count(DISTINCT seen) FROM items',
+  ),
+);
+
+/** Returns the IDs of the rows of `items` that other transactions have locked. */
+async function lockedIds(client: Client): Promise<number[]> {
+  const { rows } = await client.query<{ id: number }>(
+    `WITH free AS (SELECT id FROM items FOR UPDATE SKIP LOCKED)
+     SELECT id FROM items WHERE id NOT IN (TABLE free) ORDER BY id`,
+  );
+  return rows.map(({ id }) => id);
+}
+
+test('LIMIT with FOR UPDATE on several shards locks only the rows that it returns or skips with OFFSET', async () => {
+  const [locker, other] = [await connect(), await connect()];
+  const lock = async (clauses: string): Promise<number[]> => {
+    await locker.query('ROLLBACK; BEGIN');
+    return (await locker.query<{ id: number }>(`SELECT id FROM items ${clauses}`)).rows.map(({ id }) => id);
+  };
+  for (const count of [1, 20]) {
+    const ids = await lock(`LIMIT ${count} FOR UPDATE SKIP LOCKED`);
+    assert.equal(ids.length, count);
+    assert.deepEqual(
+      await lockedIds(other),
+      ids.toSorted((a, b) => a - b),
+    );
+  }
+  assert.deepEqual(await lock('WHERE x = 2 ORDER BY id DESC LIMIT 3 OFFSET 1 FOR UPDATE'), [112, 102, 92]);
+  assert.deepEqual(await lockedIds(other), [92, 102, 112, 122]);
+  await Promise.all([locker.end(), other.end()]);
+});
+
+test('ORDER BY with LIMIT and FOR UPDATE takes the next row of any shard if the first changes meanwhile', async () => {
+  const [writer, locker] = [await connect(), await connect()];
+  const waiting = `SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'`;
+  const shards: string[] = [];
+  for (const key of KEYS) {
+    await writer.query(`SELECT FROM items WHERE k = ${key}`);
+    shards.push(/\bs\d+/.exec(JSON.stringify((await writer.query('SHOW strata.route')).rows))![0]);
+  }
+  // The first row is on the home shard, whose `pg_locks` shows the wait. The second is on another shard.
+  const [first, second] = [KEYS[shards.indexOf('s1')]!, KEYS[shards.findIndex((name) => name !== 's1')]!];
+  await writer.query(`BEGIN; UPDATE items SET at = now() WHERE k = ${first} AND x = 1`);
+  await locker.query('BEGIN');
+  const locking = locker.query(`SELECT k, x FROM items WHERE k IN (${first}, ${second}) AND at IS NULL
+    ORDER BY x, k = ${second} LIMIT 1 FOR UPDATE`);
+  await waitUntil(async () => (await sql(waiting)) === '1', 'the locking query waits for the writer');
+  await writer.query('COMMIT');
+  assert.deepEqual((await locking).rows, [{ k: String(second), x: 1 }]);
+  assert.deepEqual(await lockedIds(writer), [10 * second + 1]);
+  await locker.query('UPDATE items SET at = NULL; COMMIT');
+  await Promise.all([writer.end(), locker.end()]);
+});
+
+scenario('a statement on several shards fails only on the values that one Postgres computes', async (twin) => {
+  const failing = '(SELECT min(id / (x - 1)) FROM items)';
+  await succeed(
+    twin,
+    `SELECT CASE WHEN id < 0 THEN ${failing} END FROM jobs`,
+    `UPDATE items SET x = CASE WHEN id < 0 THEN ${failing} ELSE x END`,
+    'DELETE FROM items i USING (SELECT x, max(id / (x - 1)) AS top FROM items GROUP BY x) s WHERE s.x = 2 AND id = top',
+    `DECLARE c CURSOR FOR SELECT count(*), coalesce(max(x), ${failing}) FROM items; FETCH c`,
+    'REFRESH MATERIALIZED VIEW ratios; TABLE ratios ORDER BY x',
+    'SAVEPOINT a',
+  );
+  const below = parse('', `SELECT CASE WHEN id < $1 THEN ${failing} END FROM jobs`);
+  assert.doesNotMatch((await twin.run([below, bindPortal('', '', [0]), EXECUTE, SYNC])).join(), /22012/);
+  assert.match((await twin.run([below, bindPortal('', '', [99]), EXECUTE, SYNC])).join(), /22012/);
+  await succeed(twin, 'ROLLBACK TO a');
+});
+
+test('an aggregate with a STABLE transition function is rejected only where it is used without a key', async () => {
+  await rejects(`${SETTINGS}; SELECT stable_total(x) FROM items`, /ST-S017.*add_up/);
+  assert.equal(await sql(`${SETTINGS}; SELECT count(*) FROM items WHERE x > 0`), '36');
+});
+
+scenario('queries for which other sharding systems have returned wrong rows match one Postgres', (twin) =>
+  succeed(
+    twin,
+    'SELECT count(*) FROM items a, tenants s, items b, tenants t WHERE a.k = b.k AND a.x = s.k AND b.x = t.k',
+    'SELECT DISTINCT k, count(x) FROM items GROUP BY k, x / 2 ORDER BY 2 DESC, 1 LIMIT 15',
+    'SELECT x, avg(id) FROM items WHERE id < 40 OR x < 3 GROUP BY x ORDER BY avg(id) LIMIT 2',
+    'SELECT k, rank() OVER (PARTITION BY k ORDER BY avg(x)) FROM items GROUP BY k ORDER BY k LIMIT 5',
+    'WITH p AS (SELECT id FROM plans WHERE id = 2) SELECT k, count(*) FROM items JOIN p ON k = p.id WHERE EXISTS (TABLE p) GROUP BY 1',
+    'SELECT id FROM items ORDER BY x DESC, k',
+    'SELECT k, id, at, max(x) FROM items GROUP BY k, id ORDER BY id',
+    'SELECT count(1), k FROM items WHERE k IN (1, 3, 6) GROUP BY k ORDER BY k',
+    'SELECT a, b, a / b FROM (SELECT sum(id) AS a, sum(x) AS b FROM items WHERE id = 61) s',
+    "SELECT t.title, i.x FROM (SELECT 'hello' AS title) t LEFT JOIN items i ON i.id = 11",
+    "SELECT t.title, i.x FROM (SELECT 'hello' AS title) t LEFT JOIN items i ON i.k IN (1, 6) AND i.x > 9",
+    'SELECT count(a.x) FROM items a, tenants t GROUP BY t.name ORDER BY t.name LIMIT 3',
+    'SELECT count(*), count(*) FROM items GROUP BY k ORDER BY k',
+    'SELECT x FROM (SELECT x, id FROM items GROUP BY 1, 2) s GROUP BY 1 ORDER BY 1',
+    'SELECT t.k FROM tenants t LEFT JOIN items i ON i.id = t.k + 10 WHERE i.x IS NULL OR i.x = 2 ORDER BY 1',
   ),
 );
 

@@ -5,6 +5,7 @@
  */
 import { Rejection } from '../../../sharding/rejection.ts';
 import type { InputColumn } from '../../../sharding/scatter/steps.ts';
+import { forEachField } from '../../pool/protocol/data-rows.ts';
 import type { Link } from '../link.ts';
 import { ALL_TEXT, closePortals, HELD_BYTES_MAX, onEach, ownStatement, run, selectRows } from '../own-statements.ts';
 import { withTextArrays } from '../parameters.ts';
@@ -32,6 +33,11 @@ export class Gathered {
   constructor(columns: readonly InputColumn[], prefix: string) {
     this.columns = columns;
     this.prefix = prefix;
+  }
+
+  get rowCount(): number {
+    const stored = this.cursors.reduce((sum, { rowCount }) => sum + rowCount, 0);
+    return this.#rows.reduce((sum, rows) => sum + forEachField(rows, () => {}), stored);
   }
 
   /** Adds rows, as complete DataRow messages in text format. The connections in `readers` must be idle. */
@@ -106,15 +112,4 @@ async function haveRevision(links: readonly Link[], revision: number): Promise<b
     return row![0] !== null;
   });
   return !found.includes(false);
-}
-
-/** Calls `visit` with the range of each field of DataRow messages, including its length. Returns the number of rows. */
-function forEachField(rows: Buffer, visit: (column: number, from: number, to: number) => unknown): number {
-  let rowCount = 0;
-  for (let at = 0; at < rows.length; rowCount++) {
-    const count = rows.readUInt16BE(at + 5);
-    at += 7;
-    for (let column = 0; column < count; column++) visit(column, at, (at += 4 + Math.max(0, rows.readInt32BE(at))));
-  }
-  return rowCount;
 }

@@ -5,7 +5,7 @@
 import { literal } from '../../../postgres/sql-text.ts';
 import { Rejection } from '../../../sharding/rejection.ts';
 import { NO_KEY } from '../access.ts';
-import type { Command, Commands } from '../commands.ts';
+import type { Command } from '../commands.ts';
 import { ownStatement, run, selectJson } from '../own-statements.ts';
 import { requireRevision } from './inputs.ts';
 import { type Host, ScatterRun } from './run.ts';
@@ -13,7 +13,6 @@ import { type Host, ScatterRun } from './run.ts';
 /** `view` is the quoted name. `forward` sends the client's statement to the home shard. */
 export async function refresh(
   host: Host,
-  commands: Commands,
   command: Command,
   view: string,
   forward: () => Promise<unknown>,
@@ -26,7 +25,7 @@ export async function refresh(
        pg_catalog.pg_get_viewdef(oid), pg_catalog.pg_get_userbyid(relowner) = current_user)
      FROM pg_catalog.pg_class WHERE oid = ${relation}`,
   );
-  const plan = await commands.scatterPlanOf(sql);
+  const plan = await host.planOf(Buffer.from(sql), 'scatter');
   if (plan === undefined) return void (await forward());
   if (!isOwner)
     throw new Rejection('ST-S011', `only the owner can refresh ${view}, which uses sharded tables: SET ROLE first`);

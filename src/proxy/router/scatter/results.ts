@@ -136,21 +136,6 @@ export class ShardPortals implements ResultPortal {
   }
 }
 
-/** Sorts DataRow messages by their last column, which is a number in decimal digits, and removes that column. */
-export function inNumberedOrder(rows: Buffer): Buffer {
-  const numbered: { readonly number: number; readonly row: Buffer }[] = [];
-  for (let at = 0, end = 0; at < rows.length; at = end) {
-    end = at + 1 + rows.readUInt32BE(at + 1);
-    const count = rows.readUInt16BE(at + 5) - 1;
-    let last = at + 7;
-    for (let column = 0; column < count; column++) last += 4 + Math.max(0, rows.readInt32BE(last));
-    rows.writeUInt32BE(last - at - 1, at + 1);
-    rows.writeUInt16BE(count, at + 5);
-    numbered.push({ number: Number(rows.toString('latin1', last + 4, end)), row: rows.subarray(at, last) });
-  }
-  return Buffer.concat(numbered.sort((a, b) => a.number - b.number).map(({ row }) => row));
-}
-
 export function rowCountOf(commandComplete: Buffer): number {
   return Number(commandComplete.toString('latin1', commandComplete.lastIndexOf(' ') + 1, commandComplete.length - 1));
 }

@@ -22,11 +22,13 @@ import {
   type Step,
   type Template,
 } from '../../../sharding/scatter/steps.ts';
+import { inNumberedOrder } from '../../pool/protocol/data-rows.ts';
 import type { Description } from '../../pool/protocol/description.ts';
 import { NAME_PREFIX } from '../../pool/statements.ts';
 import { accessOfKey, NO_KEY, OWN_KEYS } from '../access.ts';
+import { SessionError } from '../../pool/session-error.ts';
 import type { Command } from '../commands.ts';
-import { CANCELED, ShardError } from '../errors.ts';
+import { CANCELED, isShardError, ShardError } from '../errors.ts';
 import type { Link } from '../link.ts';
 import {
   ALL_TEXT,
@@ -44,7 +46,7 @@ import { keyValues, parametersOf, withTextArrays } from '../parameters.ts';
 import type { Responses } from '../responses.ts';
 import type { Place, Shards } from '../shards.ts';
 import { CHUNK_BYTES, Gathered, requireRevision } from './inputs.ts';
-import { HeldPortal, inNumberedOrder, Result, type ResultPortal, ShardPortals } from './results.ts';
+import { HeldPortal, Result, type ResultPortal, ShardPortals } from './results.ts';
 
 /** What a statement needs of the client's session and transaction. */
 export interface Host {
@@ -52,6 +54,8 @@ export interface Host {
   readonly out: Responses;
   /** The size of the rows that the router has buffered for the transaction's portals. */
   readonly held: { bytes: number };
+  /** Plans a statement for several shards. Resolves to undefined if it uses no sharded table. */
+  planOf(sql: Buffer, attempt: 'scatter' | 'lazy'): Promise<ScatterPlan | undefined>;
   /** Starts the transaction on the home shard and on the shards of these buckets, or on all shards. */
   join(buckets: readonly number[] | undefined): Promise<readonly Place[]>;
   /** Starts the transaction on the shard of one key, as a statement with that key does. */
@@ -72,18 +76,24 @@ const FEW_ROWS = 10_000;
 const PARAMETERS_MAX = 65_535;
 /** Matches the SQLSTATE of an invalid statement, but not of a missing privilege. */
 const IS_INVALID = /\0C(?:42(?!501)\w{3}|0A000)\0M([^\0]*)/;
+/** Matches the SQLSTATE of an error that depends on a value: in a subquery, an operation, a domain or a function. */
+const DEPENDS_ON_VALUE = /\0C(?:2[12F]\w{3}|23502|23514|P0\w{3})\0/;
+const NO_PRIVILEGE = /\0C42501\0/;
+const SAVEPOINT = `${NAME_PREFIX}steps`;
+/** How often a statement tries to lock the first rows in its sort order, while other transactions change them. */
+const LOCK_ATTEMPTS_MAX = 100;
 
 let runCount = 0;
 
 export class ScatterRun {
   readonly #host: Host;
   readonly #command: Command;
-  readonly #plan: ScatterPlan;
+  #plan: ScatterPlan;
   readonly #keyType: KeyType;
   readonly #home: Link;
   /** The name of this statement's portals, and the start of the names of its cursors. */
   readonly #name = `${NAME_PREFIX}scatter_${++runCount}`;
-  readonly #inputs: Gathered[] = [];
+  #inputs: Gathered[] = [];
   #description!: Description;
   #places: readonly Place[] = [];
 
@@ -101,17 +111,16 @@ export class ScatterRun {
    */
   async execute(rowLimit: number): Promise<ResultPortal> {
     const { out, held: budget } = this.#host;
-    const { steps, writes, copy, heldCursor } = this.#plan;
     const { bound, text } = this.#command;
+    await this.#computeInputs(bound ?? ownStatement(text), false);
+    const { steps, writes, copy, heldCursor } = this.#plan;
     const last = steps.at(-1)!;
-    await this.#prepare(bound ?? ownStatement(text), steps.length - 1);
     const { returnsRows } = this.#description;
     const limit = returnsRows ? rowLimit : 0;
     const held =
       last.isNumbered === true || (writes && limit > 0) ? new HeldRows(limit > 0 ? budget : undefined) : undefined;
     const result = new Result(out, held, copy?.hasHeader);
     if (bound === undefined && returnsRows) result.head = this.#description.encodeRow();
-    await this.#gather();
     // COPY cannot have parameters, so store all the intermediate results that it reads in cursors.
     if (copy !== undefined) for (const step of inputsOf(last.sql)) await this.#inputs[step]!.store();
     const parts = await this.#partsOf(last, bound === undefined ? ALL_TEXT : parametersOf(bound.bind).resultFormats);
@@ -135,7 +144,7 @@ export class ScatterRun {
     // the transaction ends.
     if (heldCursor !== undefined || !('declares' in this.#command.verdict)) await this.close();
     if (held === undefined) return (result.end(), new HeldPortal(result.tag));
-    const rows = Buffer.concat(held.pieces);
+    const rows = held.messages;
     const portal = new HeldPortal(result.tag, last.isNumbered === true ? inNumberedOrder(rows) : rows);
     result.begin();
     portal.execute(limit, out);
@@ -144,18 +153,60 @@ export class ScatterRun {
 
   /** The name prefix of the cursors that `store` fills. */
   get storedPrefix(): string {
-    return this.#prefixOf(this.#plan.steps.length - 1);
+    return `${this.#name}_result_`;
   }
 
   /** Runs a query of the router, for which the plan was made, and leaves its rows in cursors on the home shard. */
   async store(sql: string): Promise<void> {
-    await this.#prepare(ownStatement(sql), this.#plan.steps.length);
-    await this.#gather();
+    await this.#computeInputs(ownStatement(sql), true);
     await this.#inputs.at(-1)!.store();
   }
 
   async close(): Promise<void> {
     for (const input of this.#inputs) await input.close();
+  }
+
+  /**
+   * Runs the steps whose rows later steps read, and with `storesResult` also the last step. If one fails on a value
+   * that one Postgres might never have computed, runs the steps of the statement's lazy plan instead.
+   */
+  async #computeInputs(original: OwnStatement, storesResult: boolean): Promise<void> {
+    const { mayFailEarly, steps } = this.#plan;
+    await this.#prepare(original, storesResult ? steps.length : steps.length - 1);
+    await this.#join();
+    if (!mayFailEarly && !steps.some(({ findsConflict }) => findsConflict)) return void (await this.#gather());
+    try {
+      await this.#gatherInSavepoint();
+    } catch (error) {
+      if (!mayFailEarly || !isShardError(error, DEPENDS_ON_VALUE)) throw error;
+      await this.#onAllShards('ROLLBACK TO', 'RELEASE');
+      try {
+        const { definition } = original;
+        this.#plan = (await this.#host.planOf(definition.subarray(0, definition.indexOf(0)), 'lazy'))!;
+        await this.#computeInputs(original, storesResult);
+      } catch (other) {
+        throw other instanceof Rejection || isShardError(other, NO_PRIVILEGE) ? error : other;
+      }
+    }
+  }
+
+  /** Runs `gather` until it has locked the right rows. A rollback to the savepoint releases the wrong ones. */
+  async #gatherInSavepoint(): Promise<void> {
+    await this.#onAllShards('SAVEPOINT');
+    for (let attempt = 1; !(await this.#gather()); attempt++) {
+      if (attempt === LOCK_ATTEMPTS_MAX)
+        throw new SessionError('40001', 'could not lock the first rows because of concurrent updates');
+      await this.#onAllShards('ROLLBACK TO');
+      this.#inputs = this.#inputs.map(({ columns, prefix }) => new Gathered(columns, prefix));
+    }
+    await this.#onAllShards('RELEASE');
+  }
+
+  /** Runs commands for the statement's savepoint on each of its shards. */
+  async #onAllShards(...commands: readonly string[]): Promise<void> {
+    await onEach(this.#places, async ({ link }) => {
+      for (const command of commands) await run(link, ownStatement(`${command} ${quoteName(SAVEPOINT)}`));
+    });
   }
 
   /**
@@ -165,6 +216,7 @@ export class ScatterRun {
   async #prepare(original: OwnStatement, inputCount: number): Promise<void> {
     const { steps, copy } = this.#plan;
     this.#command.access = null;
+    this.#inputs = [];
     this.#description = await describe(this.#home, original);
     for (const [index, step] of steps.entries()) {
       // A plan with a single step needs no further check, because that step is the client's statement with one more
@@ -189,12 +241,13 @@ export class ScatterRun {
       if (index >= inputCount) return;
       const [row = []] =
         oids.length === 0 ? [] : await selectRows(this.#home, this.#statement(columnsQuery(sql, oids), [], ALL_TEXT));
-      this.#inputs.push(new Gathered(inputColumns(columnNames(description), row), this.#prefixOf(index)));
+      const prefix = isLast ? this.storedPrefix : `${this.#name}_${index}_`;
+      this.#inputs.push(new Gathered(inputColumns(columnNames(description), row), prefix));
     }
   }
 
-  /** Starts the transaction on the required shards, and runs the steps whose results later steps read. */
-  async #gather(): Promise<void> {
+  /** Starts the transaction on the shards that the steps need. */
+  async #join(): Promise<void> {
     const { steps, isOneRow, writes } = this.#plan;
     if (isOneRow === true) return;
     const buckets = steps.filter(isOnShards).map((step) => this.#bucketsOf(step));
@@ -203,23 +256,35 @@ export class ScatterRun {
     // A write on several shards needs revision 2 of the `strata_shards` schema, whose triggers reject a change of a
     // row's shard key.
     if (writes) await requireRevision(links, 2);
+  }
+
+  /** Runs the steps whose results later steps read. Returns false if a step has found a conflict (locks.ts). */
+  async #gather(): Promise<boolean> {
+    const { steps, writes } = this.#plan;
+    const links = this.#places.map(({ link }) => link);
     const readOnShards = inputsOf(
       ...steps.filter(isOnShards).flatMap(({ sql, values }) => [sql, ...(values?.rows ?? [])]),
     );
     for (const [index, input] of this.#inputs.entries()) {
       input.readers = readOnShards.has(index) ? links : [this.#home];
       const step = steps[index]!;
-      const parts = await this.#partsOf(step, ALL_TEXT);
       if (step.isNumbered === true) {
         const held = new HeldRows();
-        await this.#runEach(parts, new Result(this.#host.out, held));
-        await input.add(inNumberedOrder(Buffer.concat(held.pieces)));
+        await this.#runEach(await this.#partsOf(step, ALL_TEXT), new Result(this.#host.out, held));
+        await input.add(inNumberedOrder(held.messages));
+      } else if (writes && step.bucket !== undefined) {
+        this.#command.access = OWN_KEYS;
+        for (const place of this.#placesOf(step))
+          await this.#drain([this.#partAt(place.link, step, { buckets: place, taken: input.rowCount })], input);
       } else if (writes) {
-        for (const part of parts) await this.#drain([part], input);
+        for (const part of await this.#partsOf(step, ALL_TEXT)) await this.#drain([part], input);
       } else {
+        const parts = await this.#partsOf(step, ALL_TEXT);
         await this.#drain(step.isAggregated === true ? await this.#takeFew(parts, input) : parts, input);
       }
+      if (step.findsConflict === true && input.rowCount > 0) return false;
     }
+    return true;
   }
 
   /**
@@ -240,7 +305,7 @@ export class ScatterRun {
       return result.rowCount < FEW_ROWS ? held : undefined;
     });
     const complete = results.map((held) => (held?.isComplete === true ? held : undefined));
-    for (const held of complete) if (held !== undefined) await input.add(Buffer.concat(held.pieces));
+    for (const held of complete) if (held !== undefined) await input.add(held.messages);
     return parts.filter((_, index) => complete[index] === undefined);
   }
 
@@ -260,7 +325,7 @@ export class ScatterRun {
         await fetch(source.link, this.#name, source.limit, result, source.isOpen ? undefined : source.statement);
         source.isOpen = result.isSuspended;
         if (!source.isOpen) await closePortals(source.link, [this.#name]);
-        const rows = Buffer.concat(held.pieces);
+        const rows = held.messages;
         source.limit = Math.ceil(source.limit * Math.min(16, batchBytes / rows.length));
         return rows;
       });
@@ -282,25 +347,14 @@ export class ScatterRun {
    */
   async #partsOf(step: Step, resultFormats: Buffer): Promise<Part[]> {
     const formats = step.isNumbered === true ? withOneMore(resultFormats) : resultFormats;
-    const partAt = (link: Link, filling: Partial<Filling>, template = step.sql): Part => {
-      const { inputs, arrays } = this.#bind(
-        template,
-        ...(filling.rows ?? []).map(({ index }) => step.values!.rows[index]!),
-      );
-      const sql = render(step, { inputs, keyType: this.#keyType, ...filling }, template);
-      return { link, statement: this.#statement(sql, arrays, template === step.sql ? formats : ALL_TEXT) };
-    };
+    const partAt = (link: Link, filling: Partial<Filling>): Part => this.#partAt(link, step, filling, formats);
     this.#command.access = NO_KEY;
     if (!isOnShards(step)) return [partAt(this.#home, {})];
     if (step.values === undefined) {
       this.#command.access = OWN_KEYS;
-      const buckets = this.#bucketsOf(step);
-      const places = this.#places.filter((place) => buckets?.some((bucket) => owns(place, bucket)) ?? true);
-      return (places.length > 0 ? places : this.#places.slice(0, 1)).map((place) =>
-        partAt(place.link, { buckets: place }),
-      );
+      return this.#placesOf(step).map((place) => partAt(place.link, { buckets: place }));
     }
-    const keys = await selectRows(this.#home, partAt(this.#home, {}, step.values.keys).statement);
+    const keys = await selectRows(this.#home, this.#partAt(this.#home, { sql: step.values.keys }, {}).statement);
     const rows = keys.map(([key = null], index) => ({ index, key }));
     // A row with a NULL shard key goes to the home shard, which raises the error for it.
     const canonical = rows.map(({ key }) => (key === null ? undefined : canonicalKey(this.#keyType, key)));
@@ -316,6 +370,20 @@ export class ScatterRun {
       const own = rows.filter(({ index }) => owns(place, buckets[index]!));
       return own.length === 0 ? [] : partAt(place.link, { rows: own });
     });
+  }
+
+  #partAt(link: Link, step: Step, filling: Partial<Filling>, resultFormats: Buffer = ALL_TEXT): Part {
+    const rows = (filling.rows ?? []).map(({ index }) => step.values!.rows[index]!);
+    const { inputs, arrays } = this.#bind(step.sql, ...rows);
+    const sql = render(step, { inputs, keyType: this.#keyType, ...filling });
+    return { link, statement: this.#statement(sql, arrays, resultFormats) };
+  }
+
+  /** Returns the shards that can have rows for a step. At least one shard runs it. */
+  #placesOf(step: Step): readonly Place[] {
+    const buckets = this.#bucketsOf(step);
+    const places = this.#places.filter((place) => buckets?.some((bucket) => owns(place, bucket)) ?? true);
+    return places.length > 0 ? places : this.#places.slice(0, 1);
   }
 
   /**
@@ -362,10 +430,6 @@ export class ScatterRun {
       if (error instanceof Rejection) return undefined;
       throw error;
     }
-  }
-
-  #prefixOf(step: number): string {
-    return `${this.#name}_${step}_`;
   }
 
   #throwIfCanceled(): void {
