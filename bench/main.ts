@@ -42,6 +42,7 @@ import { replicaLag } from './compute/replica-lag.ts';
 import { scale as sizes } from './storage/scale.ts';
 import { scaleUp } from './compute/scale-up.ts';
 import { shardIngest } from './shards/ingest.ts';
+import { shardReport } from './shards/report.ts';
 import { shardRouting } from './shards/routing.ts';
 import { shardSizes, shardSplit, shardUndo } from './shards/split.ts';
 import { slowDisk } from './harness/slow-disk.ts';
@@ -102,6 +103,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   cluster,
   'metadata-latency': metadataLatency,
   'shard-routing': shardRouting,
+  'shard-report': shardReport,
   'shard-split': shardSplit,
   'shard-sizes': shardSizes,
   'shard-undo': shardUndo,
