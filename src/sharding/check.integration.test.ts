@@ -282,7 +282,6 @@ test('the shard check reports constraints and functions that would break across 
       'public.old_events: shard key tenant_id can be NULL',
       'public.forgotten: has no shard key',
       'public.jobs: foreign key jobs_tenant_id_fkey refers to sharded table public.tenants',
-      'public.lines: foreign key lines_buyer_fkey can refer to a row on another shard',
       'public.unchecked: shard key tenant_id can be NULL',
       'public.users: foreign key users_job_fkey refers to unsharded table public.jobs',
       'public.users: column id is too small for a separate range of values on each shard',

@@ -24,10 +24,11 @@ export const REJECTIONS = {
   'ST-S012': 'Split the statement, or pass its data as parameters.',
   'ST-S013': 'Correct the statement.',
   'ST-S014': 'Get generated values with INSERT ... RETURNING.',
-  'ST-S015': 'Keep the shard key of each table, and include it in unique indexes and foreign keys.',
+  'ST-S015': 'Keep the shard key of each table, and include it in unique indexes that have no generated ID.',
   'ST-S016': 'Use one transaction for each key, or SET strata.multi_shard = on to commit in two phases.',
   'ST-S017': 'Add an equality condition on the shard key, or remove what the message names.',
   'ST-S018': 'Use the UTF8 client encoding, and the default values of the settings that the message names.',
+  'ST-S019': "Let the sequence fill the ID, or add the shard key to the table's unique indexes.",
 } as const;
 
 export type RejectionCode = keyof typeof REJECTIONS;

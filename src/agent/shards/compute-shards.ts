@@ -247,7 +247,7 @@ function persistentSession(compute: AnyCompute, fence: ShardFence): () => Promis
 }
 
 async function continueSequences(client: Client, { buckets }: ShardSpec): Promise<void> {
-  if ((await revisionOf(client)) !== 2) return;
+  if (((await revisionOf(client)) ?? 0) < 2) return;
   const text = 'SELECT strata_shards.continue_sequences($1) WHERE NOT pg_catalog.pg_is_in_recovery()';
   await client.query(text, [buckets.end]);
 }

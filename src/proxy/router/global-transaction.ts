@@ -3,6 +3,7 @@ import { randomUUID } from 'node:crypto';
 import { COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal } from '../../postgres/sql-text.ts';
 import { type Checksums, differingTables } from '../../sharding/database/references.ts';
+import { LOOKUPS_REVISION } from '../../sharding/database/revision.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { withKeyArguments } from '../../sharding/schema/key-arguments.ts';
 import { schemaProblems } from '../../sharding/schema/problems.ts';
@@ -20,6 +21,7 @@ import { ShardError } from './errors.ts';
 import type { Link } from './link.ts';
 import { oidTranslation } from './oids/oids.ts';
 import { call, callWithJson, onEach, ownStatement, run, selectJson } from './own-statements.ts';
+import { requireRevision } from './revisions.ts';
 import { RoutingSchema } from './routing-schema.ts';
 import type { Place, Shards } from './shards.ts';
 import type { Transaction } from './transaction.ts';
@@ -121,6 +123,8 @@ export class GlobalTransaction {
     const catalog = await withKeyArguments(described.catalog, before.catalog, declared, (sql) => selectJson(home, sql));
     const schema = nextSchema(before, catalog, declared);
     const published = publication(schema, described);
+    if (published.tables.some(({ lookups }) => lookups.length > 0))
+      await requireRevision([home, ...this.others], LOOKUPS_REVISION);
     this.#hasChangedSchema = true;
     await onEach([this.#shards.home, ...this.others], (link) => call(link, 'publish', published));
     await this.#readOids();

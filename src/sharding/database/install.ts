@@ -8,16 +8,26 @@ import { type Described, publication } from '../schema/stored-schema.ts';
 import { CLEANUP } from './cleanup.ts';
 import { GLOBAL_TRANSACTIONS } from './global-transactions.ts';
 import { GUARDS } from './guards.ts';
+import { LOOKUPS } from './lookups.ts';
 import { REFERENCES } from './references.ts';
+import { REVISION, SELECT_REVISION } from './revision.ts';
 import { ROW_CHANGES } from './row-changes.ts';
 import { SEQUENCES } from './sequences.ts';
 import { SPOOLS } from './spools.ts';
 import { ADDED_TABLES, TABLE_ACCESS, TABLES } from './tables.ts';
 
 const PROBLEMS_SHOWN = 10;
-const FUNCTIONS = [TABLE_ACCESS, ROW_CHANGES, REFERENCES, CLEANUP, GUARDS, SEQUENCES, GLOBAL_TRANSACTIONS, SPOOLS].join(
-  ';\n',
-);
+const FUNCTIONS = [
+  TABLE_ACCESS,
+  ROW_CHANGES,
+  REFERENCES,
+  CLEANUP,
+  LOOKUPS,
+  GUARDS,
+  SEQUENCES,
+  GLOBAL_TRANSACTIONS,
+  SPOOLS,
+].join(';\n');
 
 const OBJECTS = `
   SELECT classid, objid FROM pg_depend
@@ -56,7 +66,8 @@ const DROP = `
 const RIGHTS = `
   REVOKE ALL ON ALL ROUTINES IN SCHEMA strata_shards FROM PUBLIC;
   GRANT EXECUTE ON ROUTINE strata_shards.call, strata_shards.declare, strata_shards.check_key,
-    strata_shards.spool, strata_shards.spooled, strata_shards.swap_query TO PUBLIC;
+    strata_shards.spool, strata_shards.spooled, strata_shards.swap_query,
+    strata_shards.claim_id, strata_shards.reject_schema TO PUBLIC;
   DO $$ DECLARE o record; BEGIN
     FOR o IN SELECT i.* FROM (${OBJECTS}) AS objects, pg_identify_object(classid, objid, 0) AS i LOOP
       EXECUTE format('ALTER EXTENSION plpgsql ADD %s %s', o.type, o.identity);
@@ -70,6 +81,8 @@ const RIGHTS = `
 const REVISION_3 = `
   CREATE TABLE strata_shards.revision_3 ();
   GRANT SET ON PARAMETER strata.scatter, strata.multi_shard, strata.consistent_reads TO PUBLIC`;
+
+const REVISION_4 = 'CREATE TABLE strata_shards.revision_4 ()';
 
 /**
  * Adds `isOfExtension` to the routines in the stored schema description, because earlier releases of Strata did not
@@ -90,17 +103,17 @@ const FROM_REVISION_1 = `
 
 /**
  * Upgrades the `strata_shards` schema of an earlier Strata release, in one transaction. All functions are dropped and
- * recreated, except for the trigger functions, which are replaced in place.
+ * recreated, except for those that triggers use, which are replaced in place.
  */
-const upgradeFrom = (revision: 1 | 2): string => `
+const upgradeFrom = (revision: number): string => `
   SET LOCAL lock_timeout = '5s'; SET LOCAL search_path = pg_catalog, pg_temp;
   ${LEAVE_EXTENSION};
   DO $$ DECLARE f regprocedure; BEGIN
     FOR f IN SELECT oid FROM pg_proc
-      WHERE pronamespace = 'strata_shards'::regnamespace AND prorettype <> 'trigger'::regtype
+      WHERE pronamespace = 'strata_shards'::regnamespace AND prorettype <> 'trigger'::regtype AND proname <> 'claim_id'
     LOOP EXECUTE format('DROP ROUTINE %s', f); END LOOP;
   END $$;
-  ${revision === 1 ? FROM_REVISION_1 : ''}; ${REVISION_3}; ${FUNCTIONS}; ${RIGHTS};
+  ${[FROM_REVISION_1, REVISION_3, REVISION_4].slice(revision - 1).join(';')}; ${FUNCTIONS}; ${RIGHTS};
   SELECT strata_shards.guard_tables()`;
 
 const OBSTACLES = `
@@ -120,14 +133,15 @@ const OBSTACLES = `
 export function install(client: Client, declaration: Declaration): Promise<number> {
   return inTransaction(client, async () => {
     reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
-    await client.query([DROP, TABLES, ADDED_TABLES, FUNCTIONS, REVISION_3, RIGHTS, setPredicateCost(1.01)].join(';\n'));
+    const tables = [TABLES, ADDED_TABLES, REVISION_3, REVISION_4];
+    await client.query([DROP, ...tables, FUNCTIONS, RIGHTS, setPredicateCost(1.01)].join(';\n'));
     const { rows } = await client.query<{ described: Described; oid: number }>(
       'SELECT strata_shards.describe() AS described, oid FROM pg_database WHERE datname = current_database()',
     );
     const { described, oid } = rows[0]!;
     const schema = new ShardedSchema(described.catalog, declaration);
     reject(schemaProblems(schema).map(({ object, message }) => `${object}: ${message}`));
-    await client.query('SELECT strata_shards.publish($1)', [JSON.stringify(publication(schema, described))]);
+    await client.query('SELECT strata_shards.publish($1)', [JSON.stringify(publication(schema, described, true))]);
     return oid;
   });
 }
@@ -139,18 +153,12 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
  */
 export async function upgrade(client: Client): Promise<void> {
   const revision = await revisionOf(client);
-  const { rowCount } = await client.query("SELECT WHERE pg_catalog.to_regclass('strata_shards.revision_3') IS NULL");
-  if (revision !== undefined && rowCount === 1) await client.query(upgradeFrom(revision));
+  if (revision !== undefined && revision < REVISION) await client.query(upgradeFrom(revision));
 }
 
-/**
- * Returns the revision of the `strata_shards` schema, or undefined if it is not installed. Revision 3 counts as 2,
- * because only the router uses what it adds.
- */
-export async function revisionOf(client: Client): Promise<1 | 2 | undefined> {
-  const { rows } = await client.query<{ revision: 1 | 2 | null }>(`SELECT CASE
-    WHEN pg_catalog.to_regclass('strata_shards.revision_2') IS NOT NULL THEN 2
-    WHEN pg_catalog.to_regclass('strata_shards.shard') IS NOT NULL THEN 1 END AS revision`);
+/** Returns the revision of the `strata_shards` schema, or undefined if it is not installed. */
+export async function revisionOf(client: Client): Promise<number | undefined> {
+  const { rows } = await client.query<{ revision: number | null }>(SELECT_REVISION);
   return rows[0]!.revision ?? undefined;
 }
 
@@ -159,7 +167,8 @@ export async function uninstall(client: Client): Promise<void> {
 }
 
 async function inTransaction<T>(client: Client, work: () => Promise<T>): Promise<T> {
-  await client.query("BEGIN; SET LOCAL lock_timeout = '5s'; SET LOCAL client_min_messages = warning");
+  await client.query(`BEGIN ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL lock_timeout = '5s'; SET LOCAL client_min_messages = warning`);
   const result = await work();
   await client.query('COMMIT');
   return result;

@@ -15,6 +15,11 @@ export class Slot {
    * context.
    */
   readonly type: KeyType | undefined;
+  /**
+   * Set for a column whose values each belong to one shard key (schema/implied-keys.ts). `key` tracks that shard key.
+   * An equality of two columns with the same `origin` is also an equality of their keys.
+   */
+  owner: { readonly origin: string; readonly key: Slot } | undefined;
   readonly #source: KeySource | undefined;
   /**
    * Why this expression is known to have a single value: the single-valued columns or expressions that it equals. Empty
@@ -52,6 +57,9 @@ export class Slot {
    */
   bindTo(reasons: readonly (Slot | undefined)[]): void {
     if (!reasons.every((reason) => reason !== undefined) || !reasons.every((reason) => this.#accepts(reason))) return;
+    const { owner } = this;
+    if (owner !== undefined && reasons.every((reason) => reason.owner?.origin === owner.origin))
+      owner.key.bindTo(reasons.map((reason) => reason.owner!.key));
     const rule: Rule = { slot: this, reasons, missing: reasons.filter((reason) => !reason.isBound).length };
     for (const reason of reasons) reason.#rules.push(rule);
     const ready = rule.missing === 0 ? [rule] : [];

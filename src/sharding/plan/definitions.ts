@@ -10,6 +10,7 @@ import { SEQUENCE_BLOCK } from '../buckets.ts';
 import { contains, names } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
+import { idColumns, impliesKey } from '../schema/implied-keys.ts';
 import type { Declared } from '../schema/stored-schema.ts';
 import { NO_FROM } from './scope.ts';
 import { checkSetting } from './session.ts';
@@ -119,20 +120,20 @@ function planDeclare({ funccall }: CallStmt): AllShardsPlan | undefined {
 }
 
 /**
- * Plans CREATE INDEX. A unique index must include the shard key, which is normally checked after the statement has run.
+ * Plans CREATE INDEX. A unique index must imply the shard key, which is normally checked after the statement has run.
  * CREATE INDEX CONCURRENTLY cannot be rolled back at that point, so it is checked here instead.
  */
 function planIndex(
-  { relation, unique, concurrent, indexParams = [] }: IndexStmt,
+  { relation, unique, concurrent, nulls_not_distinct: hasEqualNulls = false, indexParams = [] }: IndexStmt,
   schema: ShardedSchema,
 ): AllShardsPlan {
   const table = unique && concurrent ? schema.findRelation(relation!.schemaname, relation!.relname!) : undefined;
   const tableClass = table && schema.classOf(table);
   if (tableClass?.kind === 'sharded') {
-    const hasKey = indexParams.some(
-      (node) => 'IndexElem' in node && node.IndexElem.name === tableClass.key && node.IndexElem.collation === undefined,
+    const columns = indexParams.flatMap((node) =>
+      'IndexElem' in node && node.IndexElem.collation === undefined ? (node.IndexElem.name ?? []) : [],
     );
-    if (!hasKey)
+    if (!impliesKey(schema, table!, { columns, hasEqualNulls }))
       throw new Rejection('ST-S015', `the index would be enforced only within a shard: add ${tableClass.key}`);
   }
   return { ...DEFINITION, isSeparate: concurrent === true, needsClean: true };
@@ -155,6 +156,10 @@ function planAlterTable({ relation, cmds = [] }: AlterTableStmt, schema: Sharded
       throw new Rejection('ST-S015', `the statement would change shard key ${name} of ${qualifiedName(table!)}`);
     }
     if (column === undefined) continue;
+    const isId = schema.withDescendants(table!).some((each) => idColumns(schema, each).some((id) => id.name === name));
+    if (isId && !keepsValues(column, name!)) {
+      throw new Rejection('ST-S019', `the statement would change column ${name} of table ${qualifiedName(table!)}`);
+    }
     // Reject a new column whose values would differ or collide between shards. A serial or identity column would
     // collide, because each shard fills its existing rows before the new sequence is moved to that shard's own range.
     const usage = new Usage(schema);

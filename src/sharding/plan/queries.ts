@@ -12,6 +12,7 @@ import { contains, grammarMajor, names, parseStatements } from '../parse.ts';
 import { Rejection } from '../rejection.ts';
 import type { Policy, Relation } from '../schema/catalog.ts';
 import { qualifiedName } from '../schema/declaration.ts';
+import { originOf } from '../schema/implied-keys.ts';
 import { Slot } from './bindings.ts';
 import { applyCondition, applyEquality, conjuncts, isStar, slotOf } from './conditions.ts';
 import {
@@ -178,6 +179,11 @@ export class Queries {
     const tableClass = this.#usage.schema.classOf(table);
     const key = tableClass.kind === 'sharded' ? tableClass.key : undefined;
     const columns = tableColumns(table).map((column) => ({ ...column, isKey: column.name === key }));
+    const keySlot = columns.find(({ isKey }) => isKey)?.slot;
+    for (const { name, slot } of keySlot === undefined ? [] : columns) {
+      const origin = slot?.type === 'integer' && slot !== keySlot && originOf(this.#usage.schema, table, name!);
+      if (origin) slot.owner = { origin, key: keySlot! };
+    }
     const rows = { name: table.name, schema: table.schema, primaryKey: table.primaryKey, columns };
     if (key !== undefined && command !== undefined && this.#within === undefined) {
       const keyUnder = ({ condition }: Policy): Slot => {
@@ -337,6 +343,9 @@ function output(
     if (!slots.every((slot) => slot !== undefined))
       return column.slot ? { name: column.name, slot: undefined } : column;
     const slot = new Slot(slots.find(({ type }) => type !== undefined)?.type);
+    const owner = slots[0]!.owner;
+    if (owner !== undefined && slots.every((input) => input.owner?.origin === owner.origin))
+      slot.owner = { origin: owner.origin, key: new Slot(owner.key.type) };
     slot.bindTo(slots);
     for (const input of slots) if (pushable.has(input)) input.bindTo([slot]);
     return { name: column.name, slot, isKey: prefixes.every((columns) => isKey(columns[index]!)) };

@@ -16,6 +16,7 @@ import { expression } from '../deparse.ts';
 import { Rejection } from '../rejection.ts';
 import type { Policy, Relation } from '../schema/catalog.ts';
 import { qualifiedName } from '../schema/declaration.ts';
+import { impliesKey } from '../schema/implied-keys.ts';
 import { Slot } from './bindings.ts';
 import { applyCondition, isStar, slotOf } from './conditions.ts';
 import { Queries, tableColumns, unbound } from './queries.ts';
@@ -89,12 +90,12 @@ export class Statements {
 
     const { conname, indexElems } = clause.infer ?? {};
     const arbiters = indexElems
-      ? [{ columns: indexElems.map((node) => ('IndexElem' in node ? node.IndexElem.name : undefined)) }]
+      ? [{ columns: indexElems.flatMap((node) => ('IndexElem' in node ? (node.IndexElem.name ?? []) : [])) }]
       : this.#usage.schema
           .withDescendants(table)
           .flatMap(({ uniqueIndexes }) => uniqueIndexes)
           .filter(({ name }) => conname === undefined || name === conname);
-    if (arbiters.some(({ columns }) => !columns.includes(key.name))) {
+    if (!arbiters.every((index) => impliesKey(this.#usage.schema, table, index))) {
       const message = `ON CONFLICT could match a row of ${qualifiedName(table)} with another ${key.name}`;
       throw new Rejection('ST-S005', message, clause.location);
     }

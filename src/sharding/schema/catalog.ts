@@ -58,6 +58,11 @@ export interface Column {
   readonly hasSequence: boolean;
   /** True if the column's sequence is too small to give each shard its own range of values. */
   readonly hasSmallSequence: boolean;
+  /**
+   * The SQL name of the sequence that fills the column, if no two shards can draw the same value from it. Absent from
+   * catalogs that earlier releases stored.
+   */
+  readonly idSequence?: string | null;
 }
 
 /** A unique index, or the index of an exclusion constraint. */
@@ -65,6 +70,8 @@ export interface UniqueIndex {
   readonly name: string;
   /** The columns that the index compares for equality. Indexed expressions are left out. */
   readonly columns: readonly string[];
+  /** True for NULLS NOT DISTINCT. Absent from catalogs that earlier releases stored. */
+  readonly hasEqualNulls?: boolean;
 }
 
 export interface ForeignKey {
@@ -147,8 +154,23 @@ const FIRST_USER_OID = 16384;
  * Selects a table's user-defined triggers. Strata's shard key triggers are normally marked `tgisinternal`, but not
  * while DDL enables or disables all triggers (database/guards.ts). They are therefore excluded by name as well.
  */
-const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^strata_guard_'`;
+const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^~?strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;
+
+/** With a larger increment, a shard could use up its own range of a sequence's values. */
+export const ID_INCREMENT_MAX = 100;
+
+/** Selects the sequence of the column in `pg_attribute`, if the column's default is just the sequence's next value. */
+const ID_SEQUENCE = `
+  SELECT seqrelid::regclass::text FROM pg_sequence JOIN pg_class s ON s.oid = seqrelid AND s.relpersistence = 'p'
+  WHERE NOT ${IS_SMALL_SEQUENCE} AND seqincrement <= ${ID_INCREMENT_MAX} AND seqrelid IN (
+    SELECT objid FROM pg_depend
+    WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum
+      AND classid = 'pg_class'::regclass AND deptype = 'i'
+    UNION ALL
+    SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
+    WHERE adrelid = attrelid AND adnum = attnum
+      AND pg_get_expr(adbin, adrelid) = format('nextval(%L::regclass)', refobjid::regclass))`;
 
 const columnNames = (relation: string, numbers: string): string => `ARRAY(
   SELECT attname FROM unnest(${numbers}) WITH ORDINALITY AS n(attnum, place)
@@ -175,6 +197,8 @@ const RELATIONS = `
         'hasSequence', attidentity <> '' OR EXISTS (
           SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
             AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'),
+        'idSequence', CASE WHEN atttypid = 'int8'::regtype AND (atthasdef OR attidentity <> '')
+          THEN (${ID_SEQUENCE}) END,
         'hasSmallSequence', (atthasdef OR attidentity <> '') AND EXISTS (
           SELECT FROM pg_sequence WHERE ${IS_SMALL_SEQUENCE} AND seqrelid IN (
             SELECT objid FROM pg_depend
@@ -202,7 +226,7 @@ const RELATIONS = `
       UNION ${routinesOf('pg_attrdef', 'SELECT oid FROM pg_attrdef WHERE adrelid = c.oid')}
       UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')}) AS "writeRoutines",
     ARRAY(
-      SELECT json_build_object('name', x.relname, 'columns', ARRAY(
+      SELECT json_build_object('name', x.relname, 'hasEqualNulls', indnullsnotdistinct, 'columns', ARRAY(
         SELECT attname FROM generate_series(0, indnkeyatts - 1) AS k
         JOIN pg_attribute ON attrelid = c.oid AND attnum = indkey[k]
         WHERE NOT EXISTS (SELECT FROM pg_collation WHERE oid = indcollation[k] AND NOT collisdeterministic)

@@ -2,8 +2,9 @@
  * Finds the parts of a schema that would break after sharding, such as unique constraints that each shard could enforce
  * only on its own rows, and functions that may need other shards' rows.
  */
-import type { ForeignKey, Relation } from './catalog.ts';
+import { type Column, type ForeignKey, ID_INCREMENT_MAX, type Relation, type UniqueIndex } from './catalog.ts';
 import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';
+import { impliesKey, keylessForeignKeys, originOf } from './implied-keys.ts';
 
 export interface SchemaProblem {
   readonly kind:
@@ -44,13 +45,15 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     yield { kind: 'undeclared_table', object, message };
     return;
   }
-  for (const foreignKey of schema.withDescendants(table).flatMap(({ foreignKeys }) => foreignKeys)) {
-    const reason = foreignKeyProblem(schema, table, foreignKey);
-    if (reason !== undefined)
-      yield { kind: 'foreign_key', object, message: `foreign key ${foreignKey.name} ${reason}` };
+  const members = schema.withDescendants(table);
+  for (const member of members) {
+    for (const foreignKey of member.foreignKeys) {
+      const reason = foreignKeyProblem(schema, member, foreignKey);
+      if (reason !== undefined)
+        yield { kind: 'foreign_key', object, message: `foreign key ${foreignKey.name} ${reason}` };
+    }
   }
   if (tableClass.kind === 'unsharded') return;
-  const members = schema.withDescendants(table);
   for (const member of members.filter(({ isUnlogged }) => isUnlogged)) {
     yield {
       kind: 'unlogged_table',
@@ -65,8 +68,9 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     return;
   }
   const { key } = tableClass;
-  for (const { name, builtInType, hasSequence, hasSmallSequence } of table.columns) {
-    if (hasSequence && (builtInType === 'int2' || builtInType === 'int4')) {
+  for (const column of table.columns) {
+    const { name, hasSequence, hasSmallSequence } = column;
+    if (isNarrow(column) && (hasSequence || originOf(schema, table, name) !== undefined)) {
       const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
       yield { kind: 'small_sequence', object, message };
     } else if (hasSmallSequence) {
@@ -83,10 +87,32 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     const message = `shard key ${key} can be NULL: add a NOT NULL constraint, or validate it`;
     yield { kind: 'nullable_key', object: qualifiedName(nullable), message };
   }
-  for (const { name, columns } of members.flatMap(({ uniqueIndexes }) => uniqueIndexes)) {
-    if (columns.includes(key)) continue;
-    yield { kind: 'unique_index', object, message: `index ${name} would be enforced only within a shard: add ${key}` };
+  for (const member of members) {
+    for (const index of member.uniqueIndexes.filter((each) => !impliesKey(schema, member, each))) {
+      const step = indexRemedy(member, index, key);
+      yield {
+        kind: 'unique_index',
+        object,
+        message: `index ${index.name} would be enforced only within a shard: ${step}`,
+      };
+    }
   }
+}
+
+function indexRemedy(table: Relation, index: UniqueIndex, key: string): string {
+  const columns = table.columns.filter(({ name }) => index.columns.includes(name));
+  const numbered = columns.find(({ hasSequence, idSequence }) => hasSequence && !idSequence);
+  if (numbered !== undefined && isNarrow(numbered))
+    return `change ${numbered.name}, its sequence and the columns that refer to it to bigint, or add ${key}`;
+  if (numbered !== undefined)
+    return `fill ${numbered.name} from a logged bigint sequence with an increment up to ${ID_INCREMENT_MAX}, or add ${key}`;
+  return columns.some(({ builtInType }) => builtInType === 'uuid')
+    ? `add ${key} to it and to the foreign keys that use it, because a client could repeat a UUID on another shard`
+    : `add ${key}`;
+}
+
+function isNarrow({ builtInType }: Column): boolean {
+  return builtInType === 'int2' || builtInType === 'int4';
 }
 
 function foreignKeyProblem(schema: ShardedSchema, table: Relation, foreignKey: ForeignKey): string | undefined {
@@ -99,7 +125,7 @@ function foreignKeyProblem(schema: ShardedSchema, table: Relation, foreignKey: F
       : `refers to unsharded table ${qualifiedName(target)}: declare that table as a reference table`;
   }
   if (from.kind !== 'sharded') return `refers to sharded table ${qualifiedName(target)}: shard this table too`;
-  return foreignKey.targetColumns[foreignKey.columns.indexOf(from.key)] === to.key
-    ? undefined
-    : `can refer to a row on another shard: add ${from.key} to it`;
+  const hasKey = foreignKey.targetColumns[foreignKey.columns.indexOf(from.key)] === to.key;
+  const isEnforced = hasKey || keylessForeignKeys(schema, table).some(({ name }) => name === foreignKey.name);
+  return isEnforced ? undefined : `can refer to a row on another shard: add ${from.key} to it`;
 }

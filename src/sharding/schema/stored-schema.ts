@@ -8,6 +8,7 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { bucketExpression } from '../buckets.ts';
+import { lookupsOf } from '../database/lookups.ts';
 import type { KeyType } from '../keys.ts';
 import { Rejection } from '../rejection.ts';
 import type { Catalog } from './catalog.ts';
@@ -62,13 +63,14 @@ export interface Declared {
   readonly key?: string | undefined;
 }
 
-/** Builds the argument of the SQL function `strata_shards.publish`. */
-export function publication(schema: ShardedSchema, { oids }: Described) {
+/** Builds the argument of the SQL function `strata_shards.publish`. `isFirst` is true for `shards init`. */
+export function publication(schema: ShardedSchema, { oids }: Described, isFirst = false) {
   const { catalog, keyType } = schema;
   const tables = catalog.relations.filter(isUserTable).map((table) => {
     const tableClass = schema.classOf(table);
     const bucket = tableClass.kind === 'sharded' ? bucketExpression(keyType, quoteName('t', tableClass.key)) : null;
-    return { schema: table.schema, name: table.name, class: tableClass.kind, bucket };
+    const lookups = lookupsOf(schema, table, isFirst);
+    return { schema: table.schema, name: table.name, class: tableClass.kind, bucket, lookups };
   });
   return { id: randomInt(1, 2 ** 31), content: contentOf(schema), tables, oids: oids ?? {} };
 }

@@ -25,7 +25,7 @@ test('shards check reports the share of routable statements, and why others are 
     CREATE TABLE plans (id int PRIMARY KEY); CREATE TABLE tenants (id bigint PRIMARY KEY, plan int
       REFERENCES plans INITIALLY DEFERRED);
     INSERT INTO plans VALUES (1);
-    CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigserial PRIMARY KEY)`);
+    CREATE TABLE orders (tenant_id bigint NOT NULL REFERENCES tenants, id bigint PRIMARY KEY)`);
   await assert.rejects(platform.cli(CHECK), /does not record statements: run .* --preload pg_stat_statements/);
   await assert.rejects(platform.cli([...CHECK, '--sharded', 'orders']), /invalid --sharded "orders": use TABLE=COLUMN/);
   assert.match(

@@ -162,7 +162,7 @@ test('DDL that fails on one shard leaves no trace on the others', async () => {
   );
   assert.deepEqual(await rows("SELECT to_regclass('trace')"), [[null]]);
   await client.query('CREATE TABLE trace (); DROP TABLE trace');
-  await rejects('CREATE UNIQUE INDEX ON orders (id)', /^ST-S015.*only within a shard/);
+  await rejects('CREATE UNIQUE INDEX ON orders (total)', /^ST-S015.*only within a shard/);
   await rejects('ALTER TABLE orders RENAME tenant_id TO owner_id', /^ST-S015/);
   await client.query('CREATE INDEX CONCURRENTLY by_total ON orders (total)');
   await client.query('VACUUM orders');

@@ -281,12 +281,17 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
  * Large objects exist only on the home shard. This hook rejects creating or removing one in a statement that is not
  * allowed to access the home shard's unsharded data. Other uses of large objects are not checked, because Postgres'
  * object access hook does not report them.
+ *
+ * The hook also rejects setval() in a function, after which a sequence could repeat an ID that another shard has.
  */
 static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
 {
 	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())
 		reject("ST-S006: a function uses large objects, which belong to the home shard, in a statement on sharded rows",
 		       0, "Store the data in a column of type bytea.");
+	if (event == OAT_FUNCTION_EXECUTE && (object == F_SETVAL_REGCLASS_INT8 || object == F_SETVAL_REGCLASS_INT8_BOOL) &&
+	    GetUserId() != BOOTSTRAP_SUPERUSERID)
+		reject("ST-S014: a function calls setval", 0, "Let the sequence advance by itself, or use ALTER SEQUENCE.");
 	if (next_object != NULL)
 		next_object(event, catalog, object, part, argument);
 }

@@ -178,6 +178,9 @@ void shard_before_message(char type, const char *body)
 		is_privileged = fires_as_client = false;
 		guard_end_exchange();
 	}
+	/* Discard currval(), so that it shows which IDs the next statement has drawn (sharding/database/lookups.ts). */
+	if (type == 'Z' && fence != NULL)
+		ResetSequenceCaches();
 	if (type == 'Z' && body[0] == 'I' && is_entered)
 		leave();
 }

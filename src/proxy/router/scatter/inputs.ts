@@ -3,21 +3,18 @@
  * router keeps about one chunk of rows, which it sends as parameters. It stores the earlier chunks on those shards
  * (sharding/database/spools.ts), so its memory does not grow with the number of rows.
  */
-import { Rejection } from '../../../sharding/rejection.ts';
 import type { InputColumn } from '../../../sharding/scatter/steps.ts';
 import { forEachField } from '../../pool/protocol/data-rows.ts';
 import type { Link } from '../link.ts';
-import { ALL_TEXT, closePortals, HELD_BYTES_MAX, onEach, ownStatement, run, selectRows } from '../own-statements.ts';
+import { ALL_TEXT, closePortals, HELD_BYTES_MAX, onEach, ownStatement, run } from '../own-statements.ts';
 import { withTextArrays } from '../parameters.ts';
+import { haveRevision, requireRevision } from '../revisions.ts';
 
 export const CHUNK_BYTES = 1024 * 1024;
 const TEXT_OID = 25;
 const ARRAY_HEADER_BYTES = 20;
 /** Up to this length, a loop copies a value faster than Buffer.copy. */
 const SHORT_BYTES = 32;
-
-/** The latest revision of the `strata_shards` schema that each shard is known to have. */
-const revisions = new WeakMap<Link, number>();
 
 export class Gathered {
   readonly columns: readonly InputColumn[];
@@ -96,20 +93,4 @@ export class Gathered {
     const names = this.cursors.splice(0).map(({ name }) => name);
     if (names.length > 0) await onEach(this.readers, (link) => closePortals(link, names));
   }
-}
-
-export async function requireRevision(links: readonly Link[], revision: number): Promise<void> {
-  if (await haveRevision(links, revision)) return;
-  const reason = 'a shard has not been restarted since Strata was upgraded';
-  throw new Rejection('ST-S011', `this statement is not supported yet, because ${reason}: restart its endpoint`);
-}
-
-async function haveRevision(links: readonly Link[], revision: number): Promise<boolean> {
-  const unknown = links.filter((link) => (revisions.get(link) ?? 0) < revision);
-  const found = await onEach(unknown, async (link) => {
-    const [row] = await selectRows(link, `SELECT pg_catalog.to_regclass('strata_shards.revision_${revision}')`);
-    if (row![0] !== null) revisions.set(link, revision);
-    return row![0] !== null;
-  });
-  return !found.includes(false);
 }

@@ -7,7 +7,7 @@ import { Rejection } from '../../../sharding/rejection.ts';
 import { NO_KEY } from '../access.ts';
 import type { Command } from '../commands.ts';
 import { ownStatement, run, selectJson } from '../own-statements.ts';
-import { requireRevision } from './inputs.ts';
+import { requireRevision } from '../revisions.ts';
 import { type Host, ScatterRun } from './run.ts';
 
 /** `view` is the quoted name. `forward` sends the client's statement to the home shard. */

@@ -45,7 +45,8 @@ import {
 import { keyValues, parametersOf, withTextArrays } from '../parameters.ts';
 import type { Responses } from '../responses.ts';
 import type { Place, Shards } from '../shards.ts';
-import { CHUNK_BYTES, Gathered, requireRevision } from './inputs.ts';
+import { requireRevision } from '../revisions.ts';
+import { CHUNK_BYTES, Gathered } from './inputs.ts';
 import { HeldPortal, Result, type ResultPortal, ShardPortals } from './results.ts';
 
 /** What a statement needs of the client's session and transaction. */

@@ -322,5 +322,5 @@ if sys.argv[1] == "create":
     exec(MigrationWriter(detector.changes(MigrationGraph())["django"][0]).as_string(), module)
     executor.apply_migration(ProjectState(), module["Migration"]("initial", "django"))
 else:
-    outcomes = {name: outcome(work) for name, work in OPERATIONS.items() if name not in sys.argv[2:]}
+    outcomes = {name: outcome(work) for name, work in OPERATIONS.items()}
     print(json.dumps(outcomes, default=str))

@@ -47,9 +47,6 @@ class Tagging < ActiveRecord::Base
   before_validation { self.tenant_id ||= task.tenant_id }
 end
 
-# Before 7.1, Rails does not find the ID in a primary key that also has the tenant.
-ActiveRecord::Base.descendants.each { |model| model.primary_key = :id if model.reflect_on_association(:tenant) }
-
 def migrate(version, directions = %i[up], in_transaction: true, &change)
   migration = Class.new(ActiveRecord::Migration[6.1]) do
     disable_ddl_transaction! unless in_transaction
@@ -174,6 +171,9 @@ OPERATIONS = {
     rows = [1, 2, 3].map { { tenant_id: _1, email: 'm1@example.com', name: 'upserted' } }
     Member.upsert_all(rows, unique_by: %i[tenant_id email]).length
   },
+  'upsert_all by ID' => lambda {
+    Label.upsert_all(Label.where(id: [1, 6, 9]).map { _1.attributes.merge('name' => "renamed #{_1.id}") }).length
+  },
   'update_all' => -> { tenant(1).tasks.where(state: 'open').update_all('points = points * 2') },
   'update_all over a join' => lambda {
     tenant(2).tasks.joins(:project).merge(Project.where(id: 6)).update_all(state: 'held')
@@ -224,9 +224,8 @@ rescue StandardError => e
   { error: "#{e.class}: #{e.message}" }
 end
 
-command, *skipped = ARGV
-if command == 'create'
+if ARGV.first == 'create'
   create_tables
 else
-  puts JSON.generate(OPERATIONS.except(*skipped).transform_values { outcome(_1) })
+  puts JSON.generate(OPERATIONS.transform_values { outcome(_1) })
 end

@@ -2,8 +2,8 @@
  * One multi-tenant task tracker, written for each of four ORMs. The models, the migrations and the queries are those of
  * an application that knows nothing about shards. Each program reads DATABASE_URL, and has two commands:
  *
- *   create             runs the first migration
- *   run [SKIPPED...]   runs the named operations in order, and prints their `Outcomes` as JSON
+ *   create   runs the first migration
+ *   run      runs the operations in order, and prints their `Outcomes` as JSON
  *
  * An operation writes in one statement or one transaction, so a rejected operation has no effect. No operation needs
  * the rows of another, and none returns a generated ID, which differs on a sharded database.

@@ -1,0 +1,15 @@
+/**
+ * The revisions of the `strata_shards` schema. From revision 2, each adds an empty table `revision_N` as its marker.
+ * The earlier markers stay, because the shim and earlier releases look for them.
+ */
+
+/** The revision that this release installs. */
+export const REVISION = 4;
+/** The first revision whose triggers enforce unique indexes and foreign keys without the shard key (lookups.ts). */
+export const LOOKUPS_REVISION = 4;
+
+/** Selects the installed revision, or NULL if the database is not sharded. Any role can run the query. */
+export const SELECT_REVISION = `
+  SELECT pg_catalog.max(n) AS revision FROM pg_catalog.generate_series(1, ${REVISION}) AS n
+  WHERE pg_catalog.to_regclass(CASE WHEN n OPERATOR(pg_catalog.=) 1 THEN 'strata_shards.shard'
+    ELSE pg_catalog.concat('strata_shards.revision_', n) END) IS NOT NULL`;
