@@ -55,7 +55,8 @@ export const GUARDS = `
     UNION ALL
     SELECT relation, concat('~strata_guard_', name, suffix), event, lookup ->> condition, lookup
     FROM strata_shards.lookups(),
-      (VALUES ('BEFORE INSERT', '', 'onInsert'), ('AFTER UPDATE', '_update', 'onUpdate')) AS e (event, suffix, condition)
+      (VALUES ('BEFORE INSERT', '', 'onInsert'),
+        ('AFTER UPDATE', '_update', 'onUpdate')) AS e (event, suffix, condition)
     $$;
 
   -- ENABLE and DISABLE TRIGGER ALL fail on an internal trigger. The guards are rebuilt right after that statement.

@@ -4,7 +4,7 @@
  *
  * There are two kinds. An *ID column* takes its values from a sequence, of which each shard has its own range. A
  * *keyless foreign key* lacks the shard key, and can refer only to a row with the same key. Triggers on the shards
- * enforce both (database/lookups.ts).
+ * enforce both (lookups.ts).
  */
 import type { Column, ForeignKey, Relation, UniqueIndex } from './catalog.ts';
 import type { ShardedSchema } from './declaration.ts';

@@ -104,8 +104,10 @@ function indexRemedy(table: Relation, index: UniqueIndex, key: string): string {
   const numbered = columns.find(({ hasSequence, idSequence }) => hasSequence && !idSequence);
   if (numbered !== undefined && isNarrow(numbered))
     return `change ${numbered.name}, its sequence and the columns that refer to it to bigint, or add ${key}`;
-  if (numbered !== undefined)
-    return `fill ${numbered.name} from a logged bigint sequence with an increment up to ${ID_INCREMENT_MAX}, or add ${key}`;
+  if (numbered !== undefined) {
+    const sequence = `a logged bigint sequence with an increment up to ${ID_INCREMENT_MAX}`;
+    return `fill ${numbered.name} from ${sequence}, or add ${key}`;
+  }
   return columns.some(({ builtInType }) => builtInType === 'uuid')
     ? `add ${key} to it and to the foreign keys that use it, because a client could repeat a UUID on another shard`
     : `add ${key}`;

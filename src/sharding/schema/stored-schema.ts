@@ -8,11 +8,11 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { bucketExpression } from '../buckets.ts';
-import { lookupsOf } from '../database/lookups.ts';
 import type { KeyType } from '../keys.ts';
 import { Rejection } from '../rejection.ts';
 import type { Catalog } from './catalog.ts';
 import { isUserTable, qualifiedName, ShardedSchema, type TableClass } from './declaration.ts';
+import { lookupsOf } from './lookups.ts';
 
 const FORMAT = 1;
 

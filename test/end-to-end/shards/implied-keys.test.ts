@@ -8,7 +8,7 @@ import { bucketOf } from '../../../src/sharding/buckets.ts';
 import { COPY_DONE, copyData, query } from '../pool/client-messages.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
-/** Tenant N has project N, tasks N and N + 8, and event N. */
+/** Tenant N has project N, tasks N and N + 9, and event N. */
 const SCHEMA = `
   CREATE TABLE projects (id bigserial PRIMARY KEY, k int NOT NULL, name text);
   CREATE TABLE tasks (
@@ -25,10 +25,10 @@ const SCHEMA = `
   CREATE FUNCTION unprivileged() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$
     BEGIN ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user), 'superuser'; RETURN 1; END $$;
   CREATE INDEX ON projects ((k + unprivileged()));
-  INSERT INTO projects (k, name) SELECT n, 'project ' || n FROM generate_series(1, 8) n;
-  INSERT INTO tasks (k, project_id, title) SELECT n % 8 + 1, n % 8 + 1, 'task ' || n FROM generate_series(0, 15) n;
-  INSERT INTO events (k, day, project_id) SELECT n, 1, n FROM generate_series(1, 8) n`;
-const KEYS = [1, 2, 3, 4, 5, 6, 7, 8];
+  INSERT INTO projects (k, name) SELECT n, 'project ' || n FROM generate_series(1, 9) n;
+  INSERT INTO tasks (k, project_id, title) SELECT n % 9 + 1, n % 9 + 1, 'task ' || n FROM generate_series(0, 17) n;
+  INSERT INTO events (k, day, project_id) SELECT n, 1, n FROM generate_series(1, 9) n`;
+const KEYS = [1, 2, 3, 4, 5, 6, 7, 8, 9];
 const [HOME, ALSO_HOME] = KEYS.filter((key) => bucketOf(String(key)) < 2048) as [number, number];
 const [AWAY, ALSO_AWAY] = KEYS.filter((key) => bucketOf(String(key)) >= 2048) as [number, number];
 /** Pairs of different keys, on the same shard and on different shards. */
@@ -94,7 +94,7 @@ test('statements that write existing IDs back give the results of one Postgres',
         `INSERT INTO projects VALUES (${key}, ${key}, 'one') ${upsert}`,
         `INSERT INTO projects VALUES (${key}, ${key}, 'ignored') ON CONFLICT DO NOTHING`,
         `INSERT INTO tasks (k, project_id, title) VALUES (${key}, ${key}, 'task ${key - 1}') ON CONFLICT DO NOTHING`,
-        `UPDATE tasks SET id = ${key}, k = ${key}, parent_id = ${key + 8} WHERE k = ${key} AND id = ${key} RETURNING *`,
+        `UPDATE tasks SET id = ${key}, k = ${key}, parent_id = ${key + 9} WHERE k = ${key} AND id = ${key} RETURNING *`,
         `UPDATE events SET day = 20 WHERE k = ${key} RETURNING *`,
         `INSERT INTO events VALUES (${key}, ${key}, 2) RETURNING *`,
       );
@@ -113,7 +113,7 @@ test('COPY and functions can insert rows with generated IDs, but COPY cannot giv
       ...lines.map(copyData),
       COPY_DONE,
     ]);
-    assert.match(copied.join(), /COPY 16/);
+    assert.match(copied.join(), /COPY 18/);
     await compare(
       inTrigger(AWAY, `INSERT INTO tasks (id, k, title) VALUES (nextval('tasks_id_seq'), ${AWAY}, 'drawn')`),
       `WITH p AS (INSERT INTO projects (k) VALUES (${AWAY}) RETURNING id)
@@ -146,7 +146,8 @@ test('a join along a foreign key without the shard key runs on one shard', async
   for (const key of [HOME, AWAY]) {
     await compare(
       `SELECT title, name FROM tasks t LEFT JOIN projects p ON p.id = project_id WHERE t.k = ${key} ORDER BY 1, 2`,
-      `SELECT p.name, count(*) FROM projects p JOIN tasks ON p.id = project_id WHERE p.k = ${key} GROUP BY p.id ORDER BY 1`,
+      `SELECT p.name, count(*) FROM projects p JOIN tasks ON p.id = project_id WHERE p.k = ${key}
+       GROUP BY p.id ORDER BY 1`,
       `SELECT day, n FROM events LEFT JOIN (SELECT project_id, count(*) AS n FROM tasks GROUP BY 1) t USING (project_id)
        WHERE k = ${key} ORDER BY 1`,
       `UPDATE projects SET name = 'busy' WHERE k = ${key} AND id IN (SELECT project_id FROM tasks)`,
@@ -186,7 +187,8 @@ test('a unique index on an ID can be added to an empty table, or if the ID alrea
   await rejects('CREATE UNIQUE INDEX CONCURRENTLY ON notes (id)', /ST-S015/);
   await sql('TRUNCATE notes; ALTER TABLE notes ADD PRIMARY KEY (id)');
   for (let round = 0; round < 2; round++) {
-    const ids = `TRUNCATE notes RESTART IDENTITY; ${ANY_KEYS}; INSERT INTO notes (k) VALUES (${HOME}), (${AWAY}) RETURNING id`;
+    const ids = `TRUNCATE notes RESTART IDENTITY; ${ANY_KEYS};
+      INSERT INTO notes (k) VALUES (${HOME}), (${AWAY}) RETURNING id`;
     assert.equal(await sql(ids), `1\n${2 ** 43 + 1}`);
   }
   await sql('CREATE UNIQUE INDEX CONCURRENTLY ON notes (n, id)');
@@ -221,10 +223,10 @@ test('IDs stay unique and foreign keys cascade after another split, and after al
     await twins.resize(shardCount);
     await compare(
       ANY_KEYS,
-      `INSERT INTO projects (k, name) SELECT k, 'round ${round}' FROM generate_series(1, 8) k`,
+      `INSERT INTO projects (k, name) SELECT k, 'round ${round}' FROM generate_series(1, 9) k`,
       `INSERT INTO tasks (k, project_id, title) SELECT k, id, name FROM projects WHERE name = 'round ${round}'`,
       `DELETE FROM projects WHERE id = ${[ALSO_AWAY, ALSO_HOME][round]}`,
-      'SELECT count(*), count(DISTINCT id) FROM projects UNION ALL SELECT count(*), count(DISTINCT id) FROM tasks ORDER BY 1',
+      ...['projects', 'tasks'].map((table) => `SELECT count(*), count(DISTINCT id) FROM ${table}`),
       'SELECT t.k, title, name FROM tasks t LEFT JOIN projects p ON p.id = project_id ORDER BY 1, 2, 3',
       'TABLE events ORDER BY id, day',
     );
