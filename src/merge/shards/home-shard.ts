@@ -18,6 +18,7 @@ import { type BucketRange, COMMIT_PREFIX } from '../../api/shards/layout.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { SEQUENCE_BLOCK } from '../../sharding/buckets.ts';
 import { clockAfter } from '../../sharding/clock.ts';
+import { publishSchema } from '../../sharding/database/install.ts';
 import type { Checksums } from '../../sharding/database/references.ts';
 import { loadParser, parseStatements } from '../../sharding/parse.ts';
 import { planDefinition } from '../../sharding/plan/definitions.ts';
@@ -124,7 +125,7 @@ export class HomeShard {
       }
       if (this.#conflicts.all.length > 0) return undefined;
       const published = JSON.stringify(publication(schema, described));
-      await this.#client.query('SELECT strata_shards.publish($1)', [published]);
+      await publishSchema(this.#client, published);
       const references = written.filter((table) => classOf(table) === 'reference');
       return { publication: published, ...(await this.#readReferences(references)) };
     });

@@ -8,6 +8,7 @@ import type { ShardChange, ShardResult, ShardSchemaChange } from '../../api/row-
 import type { BucketRange } from '../../api/shards/layout.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { clockAfter } from '../../sharding/clock.ts';
+import { publishSchema } from '../../sharding/database/install.ts';
 import { type Checksums, differingTables } from '../../sharding/database/references.ts';
 import { Conflicts } from '../core/conflicts.ts';
 import { readCells } from '../core/tables.ts';
@@ -65,7 +66,7 @@ async function changeSchema({ client, rights, buckets }: ShardSession, change: S
   await role.prepareCommit();
   await rights.asPlatform([client], async () => {
     await client.query(`DROP OWNED BY ${roleName}; DROP ROLE ${roleName}`);
-    await client.query('SELECT strata_shards.publish($1)', [change.publication]);
+    await publishSchema(client, change.publication);
     await client.query(`SELECT strata_shards.copy_references($1, 'pg_catalog')`, [change.referenceRows]);
     for (const table of await differingReferences(client, change.checksums)) {
       const message = `ST-S011: the copies of reference table ${table} would differ between the shards`;

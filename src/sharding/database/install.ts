@@ -10,7 +10,7 @@ import { GLOBAL_TRANSACTIONS } from './global-transactions.ts';
 import { GUARDS } from './guards.ts';
 import { LOOKUPS } from './lookups.ts';
 import { REFERENCES } from './references.ts';
-import { REVISION, SELECT_REVISION } from './revision.ts';
+import { LOOKUPS_REVISION, REVISION, SELECT_REVISION } from './revision.ts';
 import { ROW_CHANGES } from './row-changes.ts';
 import { SEQUENCES } from './sequences.ts';
 import { SPOOLS } from './spools.ts';
@@ -160,6 +160,13 @@ export async function upgrade(client: Client): Promise<void> {
 export async function revisionOf(client: Client): Promise<number | undefined> {
   const { rows } = await client.query<{ revision: number | null }>(SELECT_REVISION);
   return rows[0]!.revision ?? undefined;
+}
+
+/** Stores a changed schema on this shard. `published` is the JSON of a publication (schema/stored-schema.ts). */
+export async function publishSchema(client: Client, published: string): Promise<void> {
+  if (((await revisionOf(client)) ?? 0) < LOOKUPS_REVISION)
+    throw new StrataError('conflict', 'a shard has not been restarted since Strata was upgraded: restart its endpoint');
+  await client.query('SELECT strata_shards.publish($1)', [published]);
 }
 
 export async function uninstall(client: Client): Promise<void> {
