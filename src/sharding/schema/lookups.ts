@@ -1,6 +1,6 @@
 /**
- * Builds the SQL of the triggers that make each value of an ID column or of a keyless foreign key belong to one shard key
- * (implied-keys.ts).
+ * Builds the SQL of the triggers that make each value of an ID column or of a keyless foreign key belong to one shard
+ * key (implied-keys.ts).
  *
  * Both use a *lookup*: a table must have a row with the new row's values and shard key. For a foreign key, that is the
  * referenced table. For an ID, it is the table itself, and no lookup is needed if the statement has just drawn the ID
