@@ -147,6 +147,8 @@ const SETTINGS: Readonly<Record<string, string>> = {
   log_min_error_statement: 'panic',
   log_statement: 'none',
   logging_collector: 'off',
+  // Huge pages can crash Postgres in a pod.
+  huge_pages: 'off',
   log_destination: 'stderr',
   archive_mode: 'off',
   exit_on_error: 'off',

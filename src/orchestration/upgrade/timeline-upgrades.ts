@@ -204,6 +204,8 @@ export class LocalUpgrades implements TimelineUpgrades {
 function serverSettings(pgVersion: PgVersion, { parameters, relations }: Basebackup, origins: number): Settings {
   return {
     fsync: 'off',
+    // Huge pages can crash Postgres in a pod.
+    huge_pages: 'off',
     wal_init_zero: 'off',
     timezone: 'UTC',
     jit: 'off',
