@@ -13,7 +13,7 @@ const FLAPPING_LAPSES = 3;
 const SET_CLOCK = 'correct the clock of that host, for example with NTP';
 const NEXT_STEPS: Readonly<Record<Sickness['kind'], string>> = {
   'disk-full': 'free some space on that disk, or enlarge it',
-  'disk-failed': 'check the disk and the kernel log of that host',
+  'disk-failed': "check the disk and the kernel log of that host or, for EMFILE, the node's limit of open files",
   'object-store': "check the object store, and that host's network path and credentials, which need a restart",
   network: 'check the firewalls and routes between these hosts',
   'wal-stalled': "check the safekeepers' disks, and that large packets (MTU) pass between their hosts and this one",
