@@ -32,7 +32,7 @@ RUN --mount=type=cache,target=/var/cache/mamba install-postgres ${POSTGRES_MAJOR
 
 FROM tools AS dependencies
 # This Node only runs npm. Strata's own Node is in package-lock.json.
-RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y -q --always-copy -p /opt/npm nodejs=24
+RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y --always-copy -p /opt/npm nodejs=24
 WORKDIR /build
 COPY package.json package-lock.json ./
 COPY runtime/package.json runtime/
