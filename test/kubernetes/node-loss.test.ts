@@ -81,7 +81,8 @@ async function lose(node: string, whileLost?: () => Promise<void>): Promise<numb
   } finally {
     await cluster('start-node', node);
     await eventually(`the pods of ${node} have restarted`, async () => {
-      const pods = (await release.pods()).filter((pod) => nodeOf(pod) === node);
+      // The completed pod of `helm test` never restarts.
+      const pods = (await release.pods()).filter((pod) => nodeOf(pod) === node && pod.status.phase !== 'Succeeded');
       return pods.every((pod) => pod.status.containerStatuses![0]!.restartCount > 0 || isNewerThan(pod, startMs));
     });
     await release.settle();
