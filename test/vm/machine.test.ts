@@ -136,13 +136,17 @@ describe(`Strata runs under systemd on Debian 12 (${architecture})`, { timeout: 
     assert.match(await guest.run(`cat ${GROUPS}/memory.events`), /^high 0$[^]*^oom_kill 0$/m);
   });
 
-  test('an autoscaling compute grows for a large query, and shrinking ends no session', async () => {
+  test('an autoscaling compute grows when it needs memory, and shrinking ends no session', async () => {
     const resize = (size: string) => `\\! ${asServiceUser(`bin/strata endpoints set main --cu ${size}`)} >/dev/null`;
     const kept = `(SELECT ${text(550_000)} a, ${text(550_000)} b OFFSET 0) t`;
     const cursor = `BEGIN; DECLARE c CURSOR FOR
       SELECT octet_length(a) + octet_length(b), generate_series(1, 2) FROM ${kept}`;
-    const steps = [resize('0.25-0.5'), cursor, 'FETCH c', `\\! cat ${GROUPS}/memory.max`, resize('0.25'), 'FETCH c'];
-    assert.equal(await query(main, ...steps), `1100000000|1\n${2 * GIGABYTE}\n1100000000|2`);
+    // Remove the CPU limit, so that only the use of memory can make the compute grow.
+    const grow = [resize('0.25-0.5'), `\\! echo max | tee ${GROUPS}/cpu.max >/dev/null`, cursor, 'FETCH c'];
+    const grown = `\\! ${waitUntil(`grep -q ^10000 ${GROUPS}/cpu.max`)}; cat ${GROUPS}/memory.max`;
+    const output = await query(main, ...grow, grown, resize('0.25'), 'FETCH c');
+    assert.equal(output, `1100000000|1\n${2 * GIGABYTE}\n1100000000|2`);
+    assert.match(await strata('logs main'), /size 0\.5 CU: its processes waited for memory \d+% of the time/);
     await guest.run(waitUntil(`grep -qx ${GIGABYTE} ${GROUPS}/memory.max`));
     await strata('endpoints set main --cu none');
   });
