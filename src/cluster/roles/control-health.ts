@@ -90,7 +90,8 @@ function consequenceFor({ row: { role }, health }: ClusterNode): string {
   if (role === 'proxy' && health.isEvacuated) return '; it is not ready, so other proxies take its new clients';
   if (role !== 'agent' && role !== 'pageserver') return '';
   const work = role === 'agent' ? 'endpoints' : 'projects';
-  return health.isEvacuated ? `; other ${role}s take its ${work}` : `; no healthy ${role} can take its ${work}`;
+  if (health.isEvacuated) return `; other ${role}s take its ${work}`;
+  return `; no healthy ${role} can take its ${work} yet, because one must first be healthy for ten seconds`;
 }
 
 function alternativeFor({ row: { role }, health }: ClusterNode): string {

@@ -154,7 +154,7 @@ function examineNodes({ link, safekeepers }: NodeAdminOptions): Finding[] {
         : `cluster remove ${name}`;
     const next =
       row.pod_name === null
-        ? `start it on ${row.host}; if the host is lost, run "strata ${removal}"`
+        ? `start it on ${row.host}, or check that host's network; if the host is lost, run "strata ${removal}"`
         : `"kubectl describe pod ${row.pod_name}" shows the state of its pod`;
     return state === 'down' ? { about: name, problem: 'it is down', next_step: next, is_mended: false } : [];
   });
