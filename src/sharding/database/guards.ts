@@ -97,6 +97,11 @@ export const GUARDS = `
           RETURNING oid)
         DELETE FROM pg_depend WHERE classid = 'pg_trigger'::regclass AND objid = (TABLE guard)
           AND refclassid = 'pg_class'::regclass AND deptype = 'n';
+        -- The shim restricts currval() and setval() only if this table exists (compute/shim/sessions/shard-guard.c).
+        IF g.lookup ? 'sequence' AND to_regclass('strata_shards.id_columns') IS NULL THEN
+          CREATE TABLE strata_shards.id_columns ();
+          ALTER EXTENSION plpgsql ADD TABLE strata_shards.id_columns;
+        END IF;
         IF g.tgname IS NULL AND g.event = 'BEFORE INSERT' THEN
           PERFORM strata_shards.validate_lookup(g.relation, g.lookup);
         END IF;

@@ -33,6 +33,7 @@ const SCHEMA = `
   CREATE TABLE batches (k int NOT NULL);
   CREATE TABLE loads (k int NOT NULL);
   CREATE TABLE outbox (n int);
+  CREATE SEQUENCE numbers;
   INSERT INTO tags VALUES (1), (6), (11), (16);
   INSERT INTO accounts VALUES (1, 10), (6, 60);
   INSERT INTO labels VALUES (1, 1), (6, 6);
@@ -146,6 +147,11 @@ for (const layout of ['one shard', 'two shards']) {
       await assert.rejects(sql(`SELECT by_balance(balance) ${own}`), rejection('ST-S001'));
       assert.equal(await sql(`SET strata.require_key = off; SELECT by_balance(balance) ${own}`), String(key));
     }
+  });
+
+  test(`${layout}: without ID columns, a function can call setval and see an earlier statement's currval`, async () => {
+    const insert = (inTrigger: string) => `SET LOCAL test.sql = $q$${inTrigger}$q$; INSERT INTO notes VALUES (1)`;
+    await sql(`BEGIN; ${insert("SELECT setval('numbers', 7)")}; ${insert("SELECT currval('numbers')")}`);
   });
 
   test(`${layout}: a row trigger's queries must use the shard key of the triggering row`, async () => {

@@ -173,6 +173,8 @@ void guard_set_buckets(int first, int end);
 void guard_set_access(const char *payload);
 void guard_end_exchange(void);
 bool guard_is_open(void);
+/* Returns true if this backend has called a function since a sharded table got an ID column. */
+bool guard_has_id_columns(void);
 /* A sentinel bucket number, used when a shard key is NULL or missing. Real buckets are 0 to 4095. */
 #define NO_BUCKET 4096
 /*

@@ -40,6 +40,8 @@ static enum access allowed;
 static int key_bucket;
 /* True if the client's statement is DDL, which runs on all shards. */
 static bool is_defining;
+/* True once this backend has seen that a sharded table has an ID column (sharding/schema/implied-keys.ts). */
+static bool has_id_columns;
 static bool is_foreign_key_query;
 /* One bit for each trigger nesting depth, set if the latest query at that depth enforces a foreign key. */
 static uint64_t foreign_key_depths;
@@ -277,20 +279,32 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
+bool guard_has_id_columns(void) { return has_id_columns; }
+
+/* The first ID column creates the marker table strata_shards.id_columns (sharding/database/guards.ts). */
+static bool find_id_columns(void)
+{
+	Oid own_schema = get_namespace_oid("strata_shards", true);
+	return own_schema != 0 && get_relname_relid("id_columns", own_schema) != 0;
+}
+
 /*
  * Large objects exist only on the home shard. This hook rejects creating or removing one in a statement that is not
  * allowed to access the home shard's unsharded data. Other uses of large objects are not checked, because Postgres'
  * object access hook does not report them.
  *
- * The hook also rejects setval() in a function, after which a sequence could repeat an ID that another shard has.
+ * In a database with ID columns, the hook also rejects setval() in a function. After it, a sequence could repeat an ID
+ * that another shard has.
  */
 static void on_object(int event, Oid catalog, Oid object, int part, void *argument)
 {
 	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())
 		reject("ST-S006: a function uses large objects, which belong to the home shard, in a statement on sharded rows",
 		       0, "Store the data in a column of type bytea.");
-	if (event == OAT_FUNCTION_EXECUTE && (object == F_SETVAL_REGCLASS_INT8 || object == F_SETVAL_REGCLASS_INT8_BOOL) &&
-	    GetUserId() != BOOTSTRAP_SUPERUSERID)
+	if (event == OAT_FUNCTION_EXECUTE && !has_id_columns)
+		has_id_columns = find_id_columns();
+	bool is_setval = object == F_SETVAL_REGCLASS_INT8 || object == F_SETVAL_REGCLASS_INT8_BOOL;
+	if (event == OAT_FUNCTION_EXECUTE && is_setval && has_id_columns && GetUserId() != BOOTSTRAP_SUPERUSERID)
 		reject("ST-S014: a function calls setval", 0, "Let the sequence advance by itself, or use ALTER SEQUENCE.");
 	if (next_object != NULL)
 		next_object(event, catalog, object, part, argument);
