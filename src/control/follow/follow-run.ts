@@ -189,7 +189,8 @@ export class FollowRun {
     const { metadata, storage, now } = this.#parts.context;
     const { id, branch_id: branchId, timeline_id: timelineId, method } = this.#row;
     if (this.#records.find(id)!.copied_at !== null) return;
-    // The engine may have recreated the database, so read the catalog before a child can copy it.
+    // The first copy may have recreated the database. Refresh the metadata's list of the branch's roles and databases
+    // now, because a new child branch inherits that list.
     await this.#parts.endpoints.catalogSync.look(branchId);
     const lsn = given ?? (await storage.headLsn(timelineId));
     this.#stopping.signal.throwIfAborted();

@@ -246,7 +246,7 @@ interface StartedMergesTable {
 interface SettledConflictsTable {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
-  /** The conflict's ID. It follows the resolver's name and a space, unless that name is empty (merge-records.ts). */
+  /** `<name of who resolved the conflict> <conflict ID>`, or only the ID if that name is empty (merge-records.ts). */
   readonly conflict_id: string;
   /** The conflict's resolution: a `Settlement` as JSON. */
   readonly settlement: string;

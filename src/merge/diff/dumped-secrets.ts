@@ -24,7 +24,10 @@ const HAS_SECRETS = /^(?:CREATE|ALTER) (FOREIGN DATA WRAPPER|SERVER|USER MAPPING
 /** Matches a string, a quoted name or a word. pg_dump doubles the quotes in a string, even in an E'' string. */
 const TOKEN = /E?(?:'[^']*')+|(?:"[^"]*")+|\w+/g;
 
-/** Redacts the secrets in one pg_dump statement. `isPlain` selects values that are no secret in any option. */
+/**
+ * Redacts the secrets in the OPTIONS clause of one pg_dump statement. A value for which `isPlain` returns true is kept,
+ * whatever the name of its option.
+ */
 export function withoutSecrets(statement: string, isPlain = (_value: string): boolean => false): string {
   const [, kind] = HAS_SECRETS.exec(statement) ?? [];
   if (kind === undefined) return statement;

@@ -108,7 +108,7 @@ test('following continues after a crash of the source has left an incomplete WAL
   assert.equal(info & XLP_FIRST_IS_OVERWRITE_CONTRECORD, XLP_FIRST_IS_OVERWRITE_CONTRECORD);
 });
 
-test('the stream ends while the source would treat it as a synchronous standby', async () => {
+test("Strata disconnects for as long as the source's synchronous_standby_names matches it", async () => {
   await using source = await FollowedSource.create();
   await using follow = await PhysicalFollow.start(api, source.url(), 'synchronous');
   await follow.catchUp(source);
