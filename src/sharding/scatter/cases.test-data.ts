@@ -178,6 +178,10 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT FROM a ORDER BY tn LIMIT 20 FOR SHARE',
     ['SELECT * FROM a ORDER BY ti DESC NULLS LAST, -id LIMIT $1 OFFSET $2 FOR UPDATE NOWAIT', '4', '9'],
     'SELECT id FROM a WHERE k IN (1, 2) ORDER BY id LIMIT NULL FOR UPDATE',
+    'SELECT 1 FROM a ORDER BY random() LIMIT 1 FOR UPDATE',
+    'SELECT 1 FROM a ORDER BY x FETCH FIRST ROW WITH TIES FOR UPDATE',
+    'WITH s AS (SELECT id FROM a FOR UPDATE) SELECT 1 FROM s LIMIT 1',
+    'SELECT * FROM (SELECT id FROM a FOR UPDATE) s WHERE id = 1',
   ],
   'functions behind aggregates, operators, casts and domains do not affect statements that cannot call them': [
     'SELECT * FROM typed WHERE k + 1 = 2',
@@ -238,10 +242,6 @@ export const REJECTED: Readonly<Partial<Record<RejectionCode, readonly string[]>
     'SELECT pg_typeof(d) FROM a, parts',
     'SELECT 1 FROM a JOIN parts USING (id) FOR UPDATE',
     'SELECT 1 FROM a ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED',
-    'SELECT 1 FROM a ORDER BY random() LIMIT 1 FOR UPDATE',
-    'SELECT 1 FROM a ORDER BY x FETCH FIRST ROW WITH TIES FOR UPDATE',
-    'WITH s AS (SELECT id FROM a FOR UPDATE) SELECT * FROM s LIMIT 1',
-    'SELECT * FROM (SELECT id FROM a FOR UPDATE) s WHERE id = 1',
     ...['stable_total(id)', 'id <+> 1', 't::email', 'abs(t::grade)'].map((value) => `SELECT ${value} FROM a`),
     ...['abs(level)', 'abs(levels[1])', 'place IN (place)', 'abs((typed).level)'].map(
       (value) => `SELECT ${value} FROM typed`,

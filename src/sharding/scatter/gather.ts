@@ -14,7 +14,7 @@ import { qualifiedName, type ShardedSchema } from '../schema/declaration.ts';
 import { Analysis, type Anchor, RoleUsage } from './analysis.ts';
 import { withDependentColumns } from './groups.ts';
 import { allOf, canFail, ownRows, policyCanFail } from './guards.ts';
-import { checkLocks, lockingSteps, locksWithLimit, stepsBeforeLock } from './locks.ts';
+import { lockingSteps, locksOnlyFirstRows, stepsBeforeLock } from './locks.ts';
 import { split } from './split.ts';
 import {
   columnRef,
@@ -92,7 +92,6 @@ export class Gathering {
     if (canRunAt(site, analysis)) return select;
     // In a set operation, a literal takes its type from the other side. In a step of its own, it would be text.
     const isSeparable = analysis.isClosed && !(isBranch && select.targetList?.some(isUntyped) === true);
-    checkLocks(select, analysis);
     if (isSeparable && site === 'shards') {
       const rewritten = this.select(select, 'home');
       const staysInPlace = this.#isLazy && new Analysis(this.schema, { SelectStmt: rewritten }).isPortable;
@@ -141,7 +140,8 @@ export class Gathering {
 
   #split(select: SelectStmt, analysis: Analysis): SelectStmt | undefined {
     const first = this.steps.length;
-    const halves = split(select, analysis, first + stepsBeforeLock(select));
+    const isExact = locksOnlyFirstRows(select, analysis);
+    const halves = split(select, analysis, first + (isExact ? stepsBeforeLock(select) : 0));
     if (halves === undefined) return undefined;
     const { anchor, part, columnCount, combined, isAggregated } = halves;
     const onShards = (each: SelectStmt): Step => ({
@@ -149,7 +149,7 @@ export class Gathering {
       ...this.onShards(anchor, analysis),
       isAggregated,
     });
-    this.steps.push(...(locksWithLimit(select) ? lockingSteps(part, columnCount!, first, onShards) : [onShards(part)]));
+    this.steps.push(...(isExact ? lockingSteps(part, columnCount!, first, onShards) : [onShards(part)]));
     return combined;
   }
 

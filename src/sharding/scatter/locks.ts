@@ -4,18 +4,28 @@
  */
 import type { Node, SelectStmt, SortBy } from 'libpg-query';
 import { expression, query, selectOf } from '../deparse.ts';
-import { contains, nodesOf } from '../parse.ts';
-import { qualifiedName } from '../schema/declaration.ts';
 import type { Analysis } from './analysis.ts';
 import { columnRef, inputItem, mark, notScatterable, type Step, templateOf } from './steps.ts';
 
-export function locksWithLimit({ lockingClause, limitCount }: SelectStmt): boolean {
-  return lockingClause !== undefined && limitCount !== undefined;
+/**
+ * Returns true if the SELECT locks a limited number of rows, and `lockingSteps` can plan it. Otherwise, each shard
+ * locks up to the limit. That is rejected with SKIP LOCKED, because other sessions would skip rows that nobody got.
+ */
+export function locksOnlyFirstRows(select: SelectStmt, analysis: Analysis): boolean {
+  const { sortClause, limitCount, limitOption, lockingClause } = select;
+  if (lockingClause === undefined || limitCount === undefined) return false;
+  if (sortClause === undefined) return true;
+  // In these cases, a query without locks would not find the rows that the query with locks finds.
+  if (lockingClause.some((node) => 'LockingClause' in node && node.LockingClause.waitPolicy === 'LockWaitSkip'))
+    throw notScatterable('SKIP LOCKED with ORDER BY and LIMIT');
+  const policies = [...analysis.tables].flatMap((table) => analysis.schema.forRole(table).policies ?? []);
+  const hasOwnPolicy = policies.some(({ command }) => command === 'r' || command === 'w');
+  return limitOption !== 'LIMIT_OPTION_WITH_TIES' && !analysis.callsVolatile && !hasOwnPolicy;
 }
 
 /** Returns how many of the steps of `lockingSteps` precede the one that returns the locked rows. */
 export function stepsBeforeLock(select: SelectStmt): number {
-  return locksWithLimit(select) && select.sortClause !== undefined ? 2 : 0;
+  return select.sortClause === undefined ? 0 : 2;
 }
 
 /**
@@ -71,30 +81,4 @@ export function lockingSteps(
     onShards({ ...part, limitCount: ownCount }),
     { sql: templateOf({ SelectStmt: missed }), findsConflict: true },
   ];
-}
-
-/** Rejects a SELECT for which the shards would lock other rows than one Postgres. */
-export function checkLocks(select: SelectStmt, analysis: Analysis): void {
-  const { fromClause, withClause, whereClause, sortClause, limitCount, limitOption, lockingClause } = select;
-  if (analysis.sharded === undefined) return;
-  // Postgres locks only those rows of a subquery that the outer query asks for.
-  if (limitCount !== undefined && contains([fromClause, withClause, analysis.definitions], 'lockingClause'))
-    throw notScatterable('LIMIT around a subquery that locks rows: move LIMIT into the subquery');
-  const locksAll = (node: Node): boolean =>
-    'SelectStmt' in node && node.SelectStmt.lockingClause !== undefined && node.SelectStmt.limitCount === undefined;
-  if (whereClause !== undefined && nodesOf(fromClause, (node) => 'SelectStmt' in node).some(locksAll))
-    throw notScatterable('WHERE around a subquery that locks rows: move the condition into the subquery');
-  if (!locksWithLimit(select)) return;
-  if (limitOption === 'LIMIT_OPTION_WITH_TIES') throw notScatterable('row locks with WITH TIES');
-  if (sortClause === undefined) return;
-  // In the remaining cases, a query without locks would not find the rows that the query with locks finds.
-  if (lockingClause!.some((node) => 'LockingClause' in node && node.LockingClause.waitPolicy === 'LockWaitSkip'))
-    throw notScatterable('SKIP LOCKED with ORDER BY and LIMIT');
-  if (analysis.callsVolatile) throw notScatterable('a volatile function with row locks, ORDER BY and LIMIT');
-  for (const table of analysis.tables) {
-    if (analysis.schema.forRole(table).policies?.some(({ command }) => command === 'r' || command === 'w') !== true)
-      continue;
-    const what = `${qualifiedName(table)}, which has policies for single commands`;
-    throw notScatterable(`row locks with ORDER BY and LIMIT in ${what}`);
-  }
 }
