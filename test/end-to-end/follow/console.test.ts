@@ -56,7 +56,7 @@ test(
     const writer = await source.connect();
     await writer.query('BEGIN; INSERT INTO orders VALUES (1)');
     await button('Cut over…').click();
-    await page.getByLabel('Compare the checksums').uncheck();
+    await page.getByLabel('checksums of all tables').uncheck();
     await button('Cut over').click();
     await page.getByText('stop the application now').waitFor();
     await assertReadable(page, 'Cutover');
