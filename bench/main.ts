@@ -46,6 +46,7 @@ import { shardReport } from './shards/report.ts';
 import { shardRouting } from './shards/routing.ts';
 import { shardSizes, shardSplit, shardUndo } from './shards/split.ts';
 import { slowDisk } from './harness/slow-disk.ts';
+import { slowReads } from './storage/slow-reads.ts';
 import { space } from './storage/space.ts';
 import { sqlOverHttp } from './proxy/sql-over-http.ts';
 import { BenchedPlatform } from './harness/strata.ts';
@@ -80,6 +81,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   redo,
   ingest,
   'get-page': getPage,
+  'slow-reads': slowReads,
   'nested-branches': nestedBranches,
   'new-branch': newBranch,
   changes,

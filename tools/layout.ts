@@ -141,7 +141,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   orchestration: ['.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
-    ...['upkeep', 'remote', 'timeline', 'redo', 'layers', '.'],
+    ...['upkeep', 'remote', 'timeline', 'redo', 'layers', 'disk', '.'],
   ],
   'pg-tools': ['restore', 'source', 'pg-dump', '.'],
   platform: ['private', '.', 'host'],

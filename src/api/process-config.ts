@@ -55,7 +55,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   readonly dataDir: string;
   readonly rpcPort: number;
   readonly pagePort: number;
-  /** The directories, tried in order, in which the pageserver builds or finds its native library. */
+  /** The directories, tried in order, in which the pageserver builds or finds its native libraries. */
   readonly libraryDirs: readonly string[];
   readonly safekeepers: readonly ServiceAddress[];
   readonly objectStore: {

@@ -15,6 +15,7 @@ import { serveRpc } from '../base/net/rpc.ts';
 import type { Identity } from '../base/trust/identity.ts';
 import type { SafekeeperAddress } from '../api/safekeeper.ts';
 import { runServiceProcess } from '../base/process/service-process.ts';
+import { enableBackgroundReads } from './disk/kernel-cache.ts';
 import { ThreadCompactor } from './upkeep/compactor.ts';
 import { Indexed, lsnAtTime } from './timeline/indexed-timeline.ts';
 import { slotLsnsAt } from './ingest/decoding-files.ts';
@@ -117,6 +118,9 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
   try {
     const limits = config.limits ?? {};
     const compactor = new ThreadCompactor();
+    const readsEnabled = enableBackgroundReads(config.libraryDirs ?? []).catch((error: unknown) =>
+      log.warn({ err: error }, 'could not load the addon for background disk reads; a slow read delays all projects'),
+    );
     const { timelines, remote } = await openTimelines(config, {
       replay: replayValue,
       log,
@@ -126,6 +130,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       slotLsnsOf: (timeline) => slotLsnsAt(timeline, timeline.timelineId, timeline.lastRecordLsn),
       repair: (damage) => repairs.repair(damage),
     });
+    await readsEnabled;
     const receiver = new WalReceiver({
       safekeepers,
       groupSize: config.cluster?.safekeeperGroupSize,

@@ -22,6 +22,7 @@
  *   computes/       one cache directory per endpoint (may be elsewhere, see `computesDir`)
  *   strata-shim-*   the page shim (may be elsewhere, see `libraryDirs`)
  *   strata-proxy-*  the proxy's native addon
+ *   strata-reads-*  the addon with which the pageserver reads from the disk in the background
  *   strata-trim-*   the addon with which the pageserver returns memory to the operating system
  *
  * Postgres runs unprivileged, and socket paths must be short. Sockets, and any files that Postgres cannot access here,

@@ -22,6 +22,8 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
+import type { WalRecord } from '../../postgres/wal/record.ts';
+import { UncachedError, withoutWaiting } from '../disk/kernel-cache.ts';
 import { Ingest } from './ingest.ts';
 import { LayerCorruptError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
@@ -379,18 +381,25 @@ export class WalReceiver {
     let sliceStartMs = performance.now();
     let count = 0;
     const repair = (damage: LayerCorruptError): Promise<void> => this.#options.timelines.repair(damage);
-    for (let record = reader.next(); record !== undefined; record = reader.next()) {
+    const newIngest = (): Ingest => new Ingest(timeline, this.#options.storesUnseenXid);
+    for (let record = reader.next(); record !== undefined;) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
-        reception.ingest ??= new Ingest(timeline, this.#options.storesUnseenXid);
+        const ingest = (reception.ingest ??= withoutWaiting(newIngest));
         // Some records need slow preparation before they are ingested, such as copying a database, which may take
         // minutes. If the WAL stream is dropped in that time, the WAL after the record is requested again.
-        const preparing = reception.ingest.prepare(record, { signal: this.#stopped.signal, repair });
+        const preparing = ingest.prepare(record, { signal: this.#stopped.signal, repair });
         if (preparing !== undefined) await prepared(preparing, timeline);
-        reception.ingest.ingest(record);
+        ingestWithoutWaiting(ingest, record);
       } catch (error) {
         reception.ingest = undefined;
         if (error instanceof NotPrepared) throw error.reason;
+        if (error instanceof UncachedError) {
+          // Nothing from this WAL record was stored. Ingest it again when the layer data that it needs is in memory.
+          await error.loaded;
+          if (signal.aborted) return false;
+          continue;
+        }
         if (!(error instanceof LayerCorruptError)) {
           throw new IngestStopped(error instanceof Error ? error : new Error(String(error)));
         }
@@ -408,6 +417,7 @@ export class WalReceiver {
         if (signal.aborted) return false;
         sliceStartMs = performance.now();
       }
+      record = reader.next();
     }
     return true;
   }
@@ -519,6 +529,10 @@ class NotPrepared extends Error {
     super(reason.message, { cause: reason });
     this.reason = reason;
   }
+}
+
+function ingestWithoutWaiting(ingest: Ingest, record: WalRecord): void {
+  withoutWaiting(() => ingest.ingest(record));
 }
 
 async function prepared(preparing: Promise<void>, timeline: Timeline): Promise<void> {

@@ -61,6 +61,10 @@ export class BlockCache {
     return this.#maxBytes;
   }
 
+  has(key: number): boolean {
+    return (this.#blocks.get(key) ?? this.#scanned.get(key)) !== undefined;
+  }
+
   get(key: number): Buffer | undefined {
     const block = this.#blocks.get(key) ?? this.#scanned.get(key);
     (block === undefined ? misses : hits).value++;

@@ -44,6 +44,8 @@ export interface StoredValues {
   blockId(number: number): number;
   /** Returns a value block's raw, unverified bytes. They are valid until the next read of any layer. */
   storedBlock(number: number): Buffer;
+  /** Throws if a value block must first be downloaded or loaded from the disk. Reads nothing. */
+  assertPresent(number: number): void;
 }
 
 export class Chain implements Collector {

@@ -134,7 +134,9 @@ describe('a corrupt layer file is either read correctly or reported as corrupt',
     }
     attempt(() => file.forEachKey(ALL_KEYS, () => {}));
     attempt(() =>
-      [...file.keysWithin(ALL_KEYS, 120, 130)].every((key) => key === undefined || compareKeys(key, key) === 0),
+      [...file.keysWithin(ALL_KEYS, 120, 130)].every(
+        (key) => key === undefined || key instanceof Error || compareKeys(key, key) === 0,
+      ),
     );
     file.close();
     const bytesRead = (offset: number, length: number): Promise<Buffer> => {

@@ -2,11 +2,23 @@
  * Reads layer files (layer-format.ts). All reads are synchronous, because the data is nearly always in the block cache
  * or the OS page cache. A page read that never yields needs no promise, and sees a single state of the layer map.
  *
+ * A read is aborted by an error if its data must first be downloaded (LayerAbsentError) or loaded from the disk
+ * (UncachedError, disk/kernel-cache.ts).
+ *
  * `LayerCache` limits the open files and the decoded bytes across all layers of the process.
  */
 
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
 import type { Lsn } from '../../postgres/lsn.ts';
+import {
+  assertCached,
+  assertPathCached,
+  mapFile,
+  UncachedError,
+  unmapFile,
+  yieldingUncached,
+} from '../disk/kernel-cache.ts';
+import type { Mapping } from '../disk/kernel-cache.ts';
 import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { BlockCache } from './block-cache.ts';
@@ -18,7 +30,7 @@ import type { KeyBlock } from './key-block.ts';
 import { decodeFooter, decodeIndex, LAYER_FOOTER_BYTES } from './layer-format.ts';
 import type { LayerDescription, LayerFooter } from './layer-format.ts';
 import { LayerSection, mergeByKey } from './layer-section.ts';
-import type { KeyEntries, SectionSource } from './layer-section.ts';
+import type { KeyEntries, KeyStep, SectionSource } from './layer-section.ts';
 import type { PartialLayer } from './partial-layer.ts';
 
 const BLOCKS_PER_LAYER_MAX = 2 ** 24;
@@ -77,8 +89,13 @@ export class LayerCache {
   }
 }
 
-interface OpenLayer {
+interface OpenFile {
+  readonly path: string;
   readonly file: number;
+  readonly mapping: Mapping | undefined;
+}
+
+interface OpenLayer extends OpenFile {
   readonly history: LayerSection;
   readonly newest: LayerSection;
   readonly footer: LayerFooter;
@@ -115,29 +132,31 @@ export class LayerFile implements ValueSource {
   }
 
   forEachKey(range: KeyRange, visit: (key: Key) => void): void {
-    for (const key of this.#keysWithin(range, -Infinity, Infinity, true)) if (key !== undefined) visit(key);
+    for (const key of this.#keysWithin(range, -Infinity, Infinity, true)) {
+      if (key instanceof UncachedError) throw key;
+      if (key !== undefined) visit(key);
+    }
   }
 
   /**
    * Yields, in order, the keys in the range that have an entry with `floor < LSN <= lsn`. It reads no values and does
    * not fill the cache. It also yields undefined for each key block read, so that the caller can pause.
    */
-  keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key | undefined, undefined> {
+  keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn): Generator<KeyStep, undefined> {
     return this.#keysWithin(range, floor, lsn, false);
   }
 
-  *#keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
-    const { history, newest } = this.#opened();
+  *#keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<KeyStep, undefined> {
+    const { history, newest } = yield* yieldingUncached(() => this.#opened());
     const both = mergeByKey(
       history.keysWithin(range, floor, lsn, isRetained),
       newest.keysWithin(range, floor, lsn, isRetained),
-      (key) => key,
+      (step) => (step instanceof UncachedError ? undefined : step),
     );
     let last: Key | undefined;
     for (const key of both) {
-      if (key !== undefined && last !== undefined && compareKeys(last, key) === 0) continue;
-      yield key;
-      last = key ?? last;
+      if (key === undefined || key instanceof UncachedError) yield key;
+      else if (last === undefined || compareKeys(last, key) !== 0) yield (last = key);
     }
     return undefined;
   }
@@ -166,7 +185,7 @@ export class LayerFile implements ValueSource {
   /** Closes the layer file. The next read reopens it. */
   close(): void {
     if (this.#open === undefined) return;
-    closeSync(this.#open.file);
+    closeFile(this.#open);
     this.#open = undefined;
     this.#cache.closed(this);
   }
@@ -196,10 +215,10 @@ export class LayerFile implements ValueSource {
     this.#wasUsed = true;
     this.usedAtTick = this.#cache.tick;
     if (this.#open !== undefined) return this.#open;
-    const file = this.#openFile();
+    const opened = this.#openFile();
     try {
       const { sizeBytes } = this.description;
-      const length = fstatSync(file).size;
+      const length = fstatSync(opened.file).size;
       if (length !== sizeBytes) {
         throw new LayerCorruptError(
           this.path,
@@ -208,11 +227,11 @@ export class LayerFile implements ValueSource {
         );
       }
       const footerOffset = length - LAYER_FOOTER_BYTES;
-      const footer = decodeFooter(this.#read(file, footerOffset, LAYER_FOOTER_BYTES), this.path, footerOffset);
+      const footer = decodeFooter(this.#read(opened, footerOffset, LAYER_FOOTER_BYTES), this.path, footerOffset);
       if (footer.indexOffset + footer.indexLength !== footerOffset) {
         throw new LayerCorruptError(this.path, footerOffset, `the index does not end where the footer begins`);
       }
-      const block = this.#read(file, footer.indexOffset, footer.indexLength);
+      const block = this.#read(opened, footer.indexOffset, footer.indexLength);
       const content = decodeBlock(block, BLOCK_TYPE.index, this.path, footer.indexOffset);
       const { history, newest } = decodeIndex(content, this.path, footer.indexOffset);
       const source: SectionSource = {
@@ -221,26 +240,31 @@ export class LayerFile implements ValueSource {
         blocks: this.#cache.blocks,
         keyBlocks: this.#cache.keyBlocks,
         // Look up the file descriptor on each read, because the layer file can be closed and reopened between reads.
-        read: (at, bytes) => this.#read(this.#opened().file, at, bytes),
+        read: (at, bytes) => this.#read(this.#opened(), at, bytes),
+        assertPresent: (at, bytes) => this.#assertPresent(this.#opened(), at, bytes),
       };
       const firstBlock = this.#number * BLOCKS_PER_LAYER_MAX;
       this.#open = {
-        file,
+        ...opened,
         footer,
         history: new LayerSection(history, source, firstBlock),
         newest: new LayerSection(newest, source, firstBlock + BLOCKS_PER_LAYER_MAX / 2),
       };
     } catch (error) {
-      closeSync(file);
+      closeFile(opened);
       throw error;
     }
     this.#cache.opened(this);
     return this.#open;
   }
 
-  #openFile(): number {
+  #openFile(): OpenFile {
+    const path = this.partial?.path ?? this.path;
+    const { sizeBytes } = this.description;
+    assertPathCached(path, Math.max(0, sizeBytes - LAYER_FOOTER_BYTES), LAYER_FOOTER_BYTES);
     try {
-      return openSync(this.partial?.path ?? this.path, 'r');
+      const file = openSync(path, 'r');
+      return { path, file, mapping: mapFile(file, sizeBytes) };
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
       this.isLocal = false;
@@ -249,7 +273,7 @@ export class LayerFile implements ValueSource {
     }
   }
 
-  #read(file: number, offset: number, length: number): Buffer {
+  #assertPresent({ path, mapping }: OpenFile, offset: number, length: number): void {
     if (offset < 0) throw new LayerCorruptError(this.path, 0, 'file is too short to be a layer');
     const { sizeBytes } = this.description;
     if (offset + length > sizeBytes) {
@@ -261,10 +285,15 @@ export class LayerFile implements ValueSource {
     }
     const missing = this.partial?.missing(offset, length);
     if (missing !== undefined) throw new LayerAbsentError(this.path, missing);
+    assertCached(path, mapping, offset, length);
+  }
+
+  #read(opened: OpenFile, offset: number, length: number): Buffer {
+    this.#assertPresent(opened, offset, length);
     const bytes = length <= READ_MEMORY_BYTES ? this.#cache.readMemory.subarray(0, length) : Buffer.allocUnsafe(length);
     let done = 0;
     while (done < length) {
-      const count = this.#readSome(file, bytes, done, length - done, offset + done);
+      const count = this.#readSome(opened.file, bytes, done, length - done, offset + done);
       if (count === 0) throw new LayerCorruptError(this.path, offset, `file ends ${length - done} bytes too early`);
       done += count;
     }
@@ -280,4 +309,9 @@ export class LayerFile implements ValueSource {
       throw new LayerCorruptError(this.path, offset, 'the disk reports an error (EIO)');
     }
   }
+}
+
+function closeFile({ file, mapping }: OpenFile): void {
+  unmapFile(mapping);
+  closeSync(file);
 }

@@ -3,6 +3,7 @@
  */
 
 import type { Lsn } from '../../postgres/lsn.ts';
+import { type UncachedError, yieldingUncached } from '../disk/kernel-cache.ts';
 import { compareKeys } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { BLOCK_TYPE, decodeBlock, LayerCorruptError } from './block.ts';
@@ -13,6 +14,12 @@ import type { GenerationCache } from './generation-cache.ts';
 import type { KeyBlock } from './key-block.ts';
 import { decodeKeyBlock } from './layer-format.ts';
 import type { SectionIndex } from './layer-format.ts';
+
+/**
+ * One step of an iteration over a layer's keys: a key, or undefined after a key block was read. An UncachedError means
+ * that the iteration can continue once that part of the file is loaded.
+ */
+export type KeyStep = Key | undefined | UncachedError;
 
 export interface LayerEntry {
   readonly lsn: Lsn;
@@ -38,6 +45,8 @@ export interface SectionSource {
   readonly keyBlocks: GenerationCache<KeyBlock>;
   /** Reads from the layer file, and opens it if necessary. The result is valid until the next call. */
   readonly read: (offset: number, length: number) => Buffer;
+  /** Throws what `read` would throw for data that is not downloaded or not cached, but reads nothing. */
+  readonly assertPresent: (offset: number, length: number) => void;
 }
 
 export class LayerSection implements StoredValues {
@@ -86,6 +95,13 @@ export class LayerSection implements StoredValues {
     return this.#cacheKeyStart + number;
   }
 
+  assertPresent(number: number): void {
+    const { valueBlockOffsets, valueBlockLengths } = this.#index;
+    const offset = valueBlockOffsets[number];
+    if (offset === undefined || this.#source.blocks.has(this.blockId(number))) return;
+    this.#source.assertPresent(offset, valueBlockLengths[number]!);
+  }
+
   storedBlock(number: number): Buffer {
     const { path, read } = this.#source;
     const { valueBlockOffsets, valueBlockLengths } = this.#index;
@@ -101,13 +117,13 @@ export class LayerSection implements StoredValues {
    * block, it also yields undefined, so that the caller can pause. Key blocks with no entry after `floor` are not read.
    * `isRetained` says whether to cache the key blocks that are read.
    */
-  *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<Key | undefined, undefined> {
+  *keysWithin(range: KeyRange, floor: Lsn, lsn: Lsn, isRetained: boolean): Generator<KeyStep, undefined> {
     const { firstKeys, newestLsns } = this.#index;
     let last: Key | undefined;
     for (let number = Math.max(0, firstKeys.lowerBound(range.start) - 1); number < firstKeys.count; number++) {
       if (firstKeys.compare(number, range.end) >= 0) return undefined;
       if (newestLsns[number]! <= floor) continue;
-      const block = this.#keyBlock(number, isRetained);
+      const block = yield* yieldingUncached(() => this.#keyBlock(number, isRetained));
       yield undefined;
       const { keys } = block;
       for (let i = keys.lowerBound(range.start); i < keys.count && keys.compare(i, range.end) < 0; i++) {

@@ -15,6 +15,7 @@ import type { BaseChoice, BasePoint, BaseRequest } from '../../api/bases.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { withoutUnseenXid } from '../ingest/checkpoint-state.ts';
+import { whenCached } from '../disk/kernel-cache.ts';
 import { CHECKPOINT_STATE_KEY } from '../key.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
 import type { Timeline } from '../timeline/timeline.ts';
@@ -54,7 +55,7 @@ export async function chooseBase(
     (point) => point.lsn >= timeline.versions.fromLsn && point.lsn <= (ends.get(point.timelineId) ?? -1),
   );
   for (const point of inherited.toSorted((a, b) => b.lsn - a.lsn)) {
-    const actual = unlessGone(() => pointAt(timeline, point.lsn));
+    const actual = await unlessGone(() => pointAt(timeline, point.lsn));
     if (actual?.stamp !== point.stamp || actual.timelineId !== point.timelineId) {
       obsolete.push(candidates.indexOf(point));
       continue;
@@ -63,7 +64,7 @@ export async function chooseBase(
     if (changed !== undefined) return { point, obsolete, changed };
     break;
   }
-  const earlier = unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
+  const earlier = await unlessGone(() => pointAt(timeline, earliestBranchPoint(timeline, lsn)));
   if (earlier !== undefined && earlier.lsn < lsn) {
     const changed = await changes.between(timeline, earlier.lsn, lsn, blocksMax / 2);
     // Create the base (shared page cache) at the earlier branch point only if the database was not much larger there. A
@@ -77,7 +78,7 @@ export async function chooseBase(
       return { point: earlier, obsolete, changed };
     }
   }
-  return { point: pointAt(timeline, lsn), obsolete, changed: new Uint32Array() };
+  return { point: await whenCached(() => pointAt(timeline, lsn)), obsolete, changed: new Uint32Array() };
 }
 
 /**
@@ -116,9 +117,9 @@ function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   return earliest;
 }
 
-function unlessGone<T>(read: () => T): T | undefined {
+async function unlessGone<T>(read: () => T): Promise<T | undefined> {
   try {
-    return read();
+    return await whenCached(read);
   } catch (error) {
     if (error instanceof WalIndexError || toStrataError(error).code === 'history-gone') return undefined;
     throw error;

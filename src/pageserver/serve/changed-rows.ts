@@ -16,6 +16,7 @@ import {
   pageIsNew,
   pageMaxOffset,
 } from '../../postgres/page.ts';
+import { whenCached } from '../disk/kernel-cache.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { ownerOf } from './changes.ts';
 import { openTransactions } from './open-transactions.ts';
@@ -53,12 +54,17 @@ export async function changedRows(timeline: Timeline, request: ChangedRowsReques
   for (const [start, end] of ranges) {
     for (let blk = start; blk < end; blk += BLOCKS_AT_ONCE) {
       const count = Math.min(BLOCKS_AT_ONCE, end - blk);
-      const [old, current] = [before(blk, count), after(blk, count)];
-      for (let at = 0; at < count; at++) {
-        const [was, is] = [old, current].map((pages) => pages.subarray(at * BLOCK_SIZE, (at + 1) * BLOCK_SIZE));
-        const changed = changedItems(was!, is!, isOpen);
+      const compared = await whenCached(() => {
+        const [old, current] = [before(blk, count), after(blk, count)];
+        return Array.from({ length: count }, (_, at) => {
+          const [was, is] = [old, current].map((pages) => pages.subarray(at * BLOCK_SIZE, (at + 1) * BLOCK_SIZE));
+          const changed = changedItems(was!, is!, isOpen);
+          return changed.length <= placesMax(was!, is!) ? changed : undefined;
+        });
+      });
+      for (const [at, changed] of compared.entries()) {
         const last = whole.at(-1);
-        if (changed.length <= placesMax(was!, is!)) for (const item of changed) places.push([blk + at, item]);
+        if (changed !== undefined) for (const item of changed) places.push([blk + at, item]);
         else if (last?.[1] === blk + at) last[1]++;
         else whole.push([blk + at, blk + at + 1]);
       }

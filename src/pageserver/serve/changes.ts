@@ -29,9 +29,11 @@ import type { BlockPosition } from '../../api/pageserver.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { UncachedError, whenCached, withoutWaiting } from '../disk/kernel-cache.ts';
 import { compareKeys, KEY_KIND, nextKey, prefixRange, relationBlockKey, relationSizeKey } from '../key.ts';
 import type { Key, KeyRange, RelationFork } from '../key.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
+import type { KeyStep } from '../layers/layer-section.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 
 /** The half-open range of blocks `[start, end)`. */
@@ -172,7 +174,7 @@ export class ChangeScan {
     const key = sizes.current;
     if (key === undefined) return undefined;
     sizes.advance();
-    return { before: this.#sizeAt(key, this.#fromLsn), after: this.#sizeAt(key, this.#toLsn) };
+    return this.#sizesOf(key);
   }
 
   /** Returns the number of SLRU pages that changed in the scanned LSN range. */
@@ -200,11 +202,12 @@ export class ChangeScan {
     const fork: RelationFork = { spc: key.spc, db: key.db, rel: key.rel, fork: key.fork };
     if (!isSized) return { fork, size: undefined };
     sizes.advance();
-    return { fork, size: { before: this.#sizeAt(key, this.#fromLsn), after: this.#sizeAt(key, this.#toLsn) } };
+    return { fork, size: await this.#sizesOf(key) };
   }
 
-  #sizeAt(key: Key, lsn: Lsn): number | undefined {
-    return ownerOf(this.#timeline, lsn).getImage(key, lsn)?.readUInt32LE(0);
+  #sizesOf(key: Key): Promise<NonNullable<ForkChanges['size']>> {
+    const sizeAt = (lsn: Lsn): number | undefined => ownerOf(this.#timeline, lsn).getImage(key, lsn)?.readUInt32LE(0);
+    return whenCached(() => ({ before: sizeAt(this.#fromLsn), after: sizeAt(this.#toLsn) }));
   }
 
   /**
@@ -339,7 +342,7 @@ class SliceClock {
 }
 
 interface Source {
-  readonly keys: Iterator<Key | undefined, undefined>;
+  readonly keys: Iterator<KeyStep, undefined>;
   /** The key at which this layer's iterator currently stands. */
   key: Key;
 }
@@ -355,13 +358,15 @@ class ChangedKeys {
   /** A min-heap of the layers' key iterators, ordered by their current key. */
   #heap: Source[] = [];
   /** The key iterators, one per layer, that are still searching for their next changed key. */
-  #searching: Iterator<Key | undefined, undefined>[] = [];
+  #searching: Iterator<KeyStep, undefined>[] = [];
   /**
    * Identifies the layers that the timelines had when the key iterators were created. A difference from the current
    * layers reveals a flush or compaction during the scan.
    */
   #version: readonly unknown[] = [];
   #isReady = false;
+  /** Set while a key iterator waits for a part of its layer file to be loaded from the disk. */
+  #loaded: Promise<void> | undefined;
   keyBlocksRead = 0;
 
   constructor(windows: readonly Window[], range: KeyRange, clock: SliceClock, budget: ScanBudget) {
@@ -406,6 +411,8 @@ class ChangedKeys {
 
   async prepare(): Promise<void> {
     do {
+      if (this.#loaded !== undefined) await this.#loaded;
+      this.#loaded = undefined;
       if (this.#clock.isOver) await this.#clock.pause();
       if (!this.#isUpToDate()) this.#begin();
       const searching = this.#searching;
@@ -415,7 +422,7 @@ class ChangedKeys {
         const key = this.#nextOf(keys);
         if (key === SEARCHING) searching.push(keys);
         else if (key !== undefined) rise(this.#heap, { keys, key });
-      } while (!this.#clock.isOver);
+      } while (!this.#clock.isOver && this.#loaded === undefined);
     } while (this.#searching.length > 0);
     this.#isReady = true;
   }
@@ -424,9 +431,13 @@ class ChangedKeys {
    * Returns the next key of one layer's iterator, or `SEARCHING` if the scan must yield to the event loop before one is
    * found.
    */
-  #nextOf(keys: Iterator<Key | undefined, undefined>): Key | typeof SEARCHING | undefined {
+  #nextOf(keys: Iterator<KeyStep, undefined>): Key | typeof SEARCHING | undefined {
     for (;;) {
-      const { value, done } = keys.next();
+      const { value, done } = withoutWaiting(() => keys.next());
+      if (value instanceof UncachedError) {
+        this.#loaded = value.loaded;
+        return SEARCHING;
+      }
       if (value !== undefined) return value;
       if (done === true) return undefined;
       this.keyBlocksRead++;
@@ -467,7 +478,7 @@ function* keysOfRun(
   range: KeyRange,
   floor: Lsn,
   lsn: Lsn,
-): Generator<Key | undefined, undefined> {
+): Generator<KeyStep, undefined> {
   for (const layer of layers) {
     const { keyStart, keyEnd } = layer.description;
     if (compareKeys(keyEnd, range.start) > 0 && compareKeys(keyStart, range.end) < 0) {

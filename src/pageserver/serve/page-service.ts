@@ -8,6 +8,9 @@
  * A large response is built in pieces, and each iteration of the event loop builds one piece for one connection. A
  * single-page request therefore waits for one piece at most, and a scan's previous response is sent meanwhile.
  *
+ * A request whose layer data must come from the disk or the object store waits without delaying other connections.
+ * Meanwhile, the data of the requests behind it is loaded too.
+ *
  * Worker threads build the responses of scans (page-threads.ts), and start on a connection's next requests ahead of
  * time.
  */
@@ -22,7 +25,7 @@ import {
   PAGE_REQUEST_BYTES,
   PAGE_RESPONSE_HEADER_BYTES,
 } from '../../api/pages.ts';
-import type { PageRequest } from '../../api/pages.ts';
+import type { PageRange, PageRequest } from '../../api/pages.ts';
 import { ownTurn } from '../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -33,14 +36,16 @@ import type { Identity } from '../../base/trust/identity.ts';
 import { authorize, TIMELINE_READERS } from '../../base/trust/scopes.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
+import { UncachedError, whenCached, withoutWaiting } from '../disk/kernel-cache.ts';
+import { LayerCorruptError } from '../layers/block.ts';
+import { isMiss } from '../timeline/read-ahead.ts';
 import { isRepairProgressing } from '../timeline/repair-progress.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
 import { setHintBits } from './hint-bits.ts';
 import type { PageThreads } from './page-threads.ts';
 import { ResponseMemory } from './response-memory.ts';
-import { RepairBound } from '../timeline/repairing-reads.ts';
+import { readWithRepair } from '../timeline/repairing-reads.ts';
 import type { Repair } from '../timeline/repairing-reads.ts';
 
 export interface PageServiceOptions {
@@ -79,6 +84,8 @@ const WAIT_LSN_TIMEOUT_MS = 60_000;
 const SLICE_MS = 5;
 /** The page service builds a large response in pieces of this many pages. One piece takes about half a millisecond. */
 const PIECE_PAGES = 16;
+/** While a page request waits for layer data, the data of about this many further pages is loaded concurrently. */
+const PAGES_AHEAD = 256;
 /** The most page requests of one connection that worker threads may work on at once. */
 const STARTED_READS_MAX = 4;
 /** The limit on buffered, unanswered requests, beyond which the socket is paused. */
@@ -251,7 +258,7 @@ class PageConnection {
     const built = await response;
     if (built === undefined) return this.#answerInPieces(timeline, request);
     try {
-      setHintBits(timeline, request, built, PAGE_RESPONSE_HEADER_BYTES);
+      await whenCached(() => setHintBits(timeline, request, built, PAGE_RESPONSE_HEADER_BYTES));
     } catch (error) {
       this.#fail(timeline, request, error);
       return;
@@ -281,13 +288,8 @@ class PageConnection {
           return;
         }
         at += PAGE_REQUEST_BYTES;
-        if (request.count > PIECE_PAGES) {
+        if (request.count > PIECE_PAGES || !this.#answerAtOnce(timeline, request)) {
           this.#after(this.#answerInPieces(timeline, request));
-          return;
-        }
-        const damage = this.#answer(timeline, request);
-        if (damage !== undefined) {
-          this.#repair(timeline, request, damage);
           return;
         }
         this.#takenUpMs = this.#countRead();
@@ -302,19 +304,24 @@ class PageConnection {
   }
 
   async #answerInPieces(timeline: Timeline, request: PageRequest): Promise<void> {
-    const { lsn, blk, count } = request;
+    const { blk, count } = request;
     const response = this.#memory.take(count);
     for (let done = 0; done < count; done += PIECE_PAGES) {
       await ownTurn();
       if (this.#socket.destroyed) return;
+      const piece = { ...request, blk: blk + done, count: Math.min(PIECE_PAGES, count - done) };
+      const read = (): void => {
+        try {
+          readPages(timeline, piece, response, PAGE_RESPONSE_HEADER_BYTES + done * BLOCK_SIZE);
+        } catch (error) {
+          if (isMiss(error)) this.#readAhead(timeline, { ...piece, count: count - done });
+          throw error;
+        }
+      };
       try {
-        const pieceCount = Math.min(PIECE_PAGES, count - done);
-        const offset = PAGE_RESPONSE_HEADER_BYTES + done * BLOCK_SIZE;
-        timeline.readPages(request, blk + done, pieceCount, lsn, response, offset);
-        setHintBits(timeline, { ...request, count: pieceCount }, response, offset);
+        await readWithRepair(read, (damage) => this.#repair(timeline, damage));
       } catch (error) {
-        if (error instanceof LayerCorruptError) return this.#repairNow(timeline, request, error);
-        this.#fail(timeline, request, error);
+        if (!this.#socket.destroyed) this.#fail(timeline, request, error);
         return;
       }
     }
@@ -322,56 +329,52 @@ class PageConnection {
     this.#countRead();
   }
 
+  /** Starts to load the layer data of the pages in `first`, and of the requests that are queued behind them. */
+  #readAhead(timeline: Timeline, first: PageRange): void {
+    const ranges = [first, ...this.#started.map(({ request }) => request)];
+    try {
+      for (let at = 0, pageCount = 0; pageCount < PAGES_AHEAD;) {
+        const range = ranges.shift() ?? decodePageRequest(this.#input, PAGE_REQUEST_BYTES * at++);
+        if (range === undefined) return;
+        timeline.readAhead(range, range.blk, range.count, range.lsn);
+        pageCount += range.count;
+      }
+    } catch {
+      // The request gets the same error when its turn comes.
+    }
+  }
+
   #waitFor(timeline: Timeline, request: PageRequest): void {
     const timeoutMs = this.#options.waitLsnTimeoutMs ?? WAIT_LSN_TIMEOUT_MS;
     this.#after(
-      timeline.waitLsn(request.lsn, timeoutMs, this.#gone.signal).then(() => this.#answerRepaired(timeline, request)),
+      timeline.waitLsn(request.lsn, timeoutMs, this.#gone.signal).then(() => this.#answerInPieces(timeline, request)),
       (error) =>
         timeline.isDetached ? this.destroy() : this.#socket.write(encodePageError(request.requestId, error.message)),
     );
   }
 
-  /** Answers the page request after the missing or corrupt layer has been restored, or sends an error if that fails. */
-  #repair(timeline: Timeline, request: PageRequest, damage: LayerCorruptError): void {
-    this.#after(this.#repairNow(timeline, request, damage));
-  }
-
-  async #repairNow(timeline: Timeline, request: PageRequest, damage: LayerCorruptError): Promise<void> {
-    try {
-      await this.#answerRepaired(timeline, request, damage);
-    } catch (error) {
-      if (this.#socket.destroyed) return;
-      this.#fail(timeline, request, damage instanceof LayerAbsentError ? error : damage);
-    }
-  }
-
-  async #answerRepaired(timeline: Timeline, request: PageRequest, known?: LayerCorruptError): Promise<void> {
-    const bound = new RepairBound(this.#options.repair ?? ((damage) => Promise.reject(damage)));
-    let damage = known ?? this.#answer(timeline, request);
-    while (damage !== undefined) {
-      repairWaits.set(timeline, (repairWaits.get(timeline) ?? 0) + 1);
-      await bound.repair(damage).finally(() => repairWaits.set(timeline, repairWaits.get(timeline)! - 1));
-      damage = this.#answer(timeline, request);
-    }
-    this.#countRead();
+  async #repair(timeline: Timeline, damage: LayerCorruptError): Promise<void> {
+    const { repair } = this.#options;
+    if (repair === undefined) throw damage;
+    repairWaits.set(timeline, (repairWaits.get(timeline) ?? 0) + 1);
+    await repair(damage).finally(() => repairWaits.set(timeline, repairWaits.get(timeline)! - 1));
   }
 
   /**
-   * Sends the requested pages to the compute. If a layer is corrupt or missing, sends nothing and returns the
-   * LayerCorruptError, so that the caller can have the layer restored.
+   * Sends the requested pages or an error. Sends nothing and returns false if layer data must first be loaded or
+   * repaired.
    */
-  #answer(timeline: Timeline, request: PageRequest): LayerCorruptError | undefined {
-    const { lsn, blk, count } = request;
+  #answerAtOnce(timeline: Timeline, request: PageRequest): boolean {
+    const response = this.#memory.take(request.count);
     try {
-      const response = this.#memory.take(count);
-      timeline.readPages(request, blk, count, lsn, response, PAGE_RESPONSE_HEADER_BYTES);
-      setHintBits(timeline, request, response, PAGE_RESPONSE_HEADER_BYTES);
+      withoutWaiting(() => readPages(timeline, request, response, PAGE_RESPONSE_HEADER_BYTES));
       this.#writePages(request, response);
     } catch (error) {
-      if (error instanceof LayerCorruptError) return error;
+      this.#memory.giveBack(response, request.count);
+      if (error instanceof UncachedError || error instanceof LayerCorruptError) return false;
       this.#fail(timeline, request, error);
     }
-    return undefined;
+    return true;
   }
 
   /** Records the latency of the request that was just answered, and returns the current time. */
@@ -426,10 +429,15 @@ class PageConnection {
   }
 }
 
+function readPages(timeline: Timeline, range: PageRange, response: Buffer, offset: number): void {
+  timeline.readPages(range, range.blk, range.count, range.lsn, response, offset);
+  setHintBits(timeline, range, response, offset);
+}
+
 function isScan(timeline: Timeline, request: PageRequest): boolean {
   try {
     const { count, lsn } = request;
-    return count > PIECE_PAGES && timeline.isVisible(lsn) && timeline.isScan(request, count, lsn);
+    return count > PIECE_PAGES && timeline.isVisible(lsn) && withoutWaiting(() => timeline.isScan(request, count, lsn));
   } catch {
     return false; // Leave the page request to the main thread, whose read hits the same error and handles it.
   }

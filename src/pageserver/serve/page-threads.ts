@@ -15,6 +15,7 @@ import type { PageRange } from '../../api/pages.ts';
 import type { Logger } from '../../base/log.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { WalVersions } from '../timeline/wal-versions.ts';
+import { withoutWaiting } from '../disk/kernel-cache.ts';
 import { WriteBuffer } from '../layers/write-buffer.ts';
 import { PlanWriter } from '../timeline/page-plan.ts';
 import type { Timeline } from '../timeline/timeline.ts';
@@ -87,7 +88,7 @@ export class PageThreads {
     const outBytes = range.count * BLOCK_SIZE;
     const written = new WriteBuffer(this.#freePlans.pop() ?? PLAN_BYTES);
     try {
-      timeline.collectPages(range, range.blk, range.count, range.lsn, new PlanWriter(written));
+      withoutWaiting(() => timeline.collectPages(range, range.blk, range.count, range.lsn, new PlanWriter(written)));
     } catch {
       // Collecting the pages' stored values failed. The caller now reads the pages on the main thread, and gets the
       // error from that read.

@@ -18,8 +18,10 @@ import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
+import type { WalRecord } from '../../postgres/wal/record.ts';
 import { deltaRuns } from '../upkeep/compaction-plan.ts';
 import type { LayerRun } from '../upkeep/compaction-plan.ts';
+import { whenCached } from '../disk/kernel-cache.ts';
 import { Ingest } from '../ingest/ingest.ts';
 import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 import { checkLayer } from '../layers/check-layer.ts';
@@ -245,9 +247,18 @@ export class Repairs {
       if (!(await fetchOnce(damage))) throw damage;
     };
     const reader = new WalReader(shadow.lastRecordLsn, timeline.pgVersion);
-    // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may come from an earlier
-    // release, which would leave it stale.
-    const ingest = new Ingest(shadow, () => false);
+    let ingest: Ingest | undefined;
+    const ingestRecord = async (record: WalRecord): Promise<void> => {
+      // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may come from an earlier
+      // release, which would leave it stale.
+      const current = ingest ?? new Ingest(shadow, () => false);
+      // An `Ingest` is unusable after an aborted record, so keep it only if this record succeeds.
+      ingest = undefined;
+      const preparing = current.prepare(record, { signal, repair });
+      if (preparing !== undefined) await preparing;
+      current.ingest(record);
+      ingest = current;
+    };
     for await (const { lsn, bytes } of this.#options.walOf(timeline, shadow.lastRecordLsn, signal)) {
       reader.push(lsn, bytes);
       this.#rebuiltWalBytes += bytes.length;
@@ -255,8 +266,7 @@ export class Repairs {
       while (shadow.lastRecordLsn < endLsn) {
         const record = reader.next();
         if (record === undefined) break;
-        await ingest.prepare(record, { signal, repair });
-        ingest.ingest(record);
+        await whenCached(() => ingestRecord(record));
         shadow.freezeIfFull();
       }
       if (shadow.lastRecordLsn >= endLsn) break;

@@ -13,6 +13,7 @@ import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { ChangeScan } from './changes.ts';
+import { whenCached } from '../disk/kernel-cache.ts';
 import { KEY_KIND, prefixRange } from '../key.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 
@@ -111,8 +112,8 @@ async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<num
 export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
   let blocks = 0;
   let sliceStartMs = performance.now();
-  for (const key of timeline.keys(SIZES, lsn)) {
-    blocks += timeline.getImage(key, lsn)?.readUInt32LE(0) ?? 0;
+  for (const key of await whenCached(() => timeline.keys(SIZES, lsn))) {
+    blocks += (await whenCached(() => timeline.getImage(key, lsn)))?.readUInt32LE(0) ?? 0;
     if (performance.now() - sliceStartMs < SLICE_MS) continue;
     await yieldToOthers();
     sliceStartMs = performance.now();

@@ -24,6 +24,7 @@ import { firstHash, secondHash } from '../layers/key-filter.ts';
 import type { KeyFilter } from '../layers/key-filter.ts';
 import type { LayerMap } from '../layers/layer-map.ts';
 import type { MemoryLayer } from '../layers/memory-layer.ts';
+import { BlockLoader, isMiss } from './read-ahead.ts';
 import { SMALL_VALUE_BYTES } from './page-cache.ts';
 import type { PageCache } from './page-cache.ts';
 import { IMAGE_HEADER_BYTES, VALUE_KIND } from '../value.ts';
@@ -93,6 +94,8 @@ const CACHED_CHANGES_MIN = 8;
  * The fewest pages in one request for it to count as part of a sequential scan, which bypasses the main block cache.
  */
 const SCAN_COUNT_MIN = 16;
+/** The most keys that a scan of a key range reads ahead after a miss. */
+const KEYS_AHEAD_MAX = 1024;
 
 export class HistoryReader {
   readonly #cache: PageCache;
@@ -298,11 +301,30 @@ export class HistoryReader {
   /** Returns the keys in the range that exist at `lsn`, with their values, in key order. */
   scan(lineage: Lineage, range: KeyRange, lsn: Lsn, versions: WalVersions): KeyImage[] {
     const found: KeyImage[] = [];
-    for (const key of candidateKeys(lineage, range, lsn)) {
-      const image = this.read(lineage, key, lsn, versions);
-      if (image !== undefined) found.push([key, image]);
+    const keys = candidateKeys(lineage, range, lsn);
+    let at = 0;
+    try {
+      for (; at < keys.length; at++) {
+        const image = this.read(lineage, keys[at]!, lsn, versions);
+        if (image !== undefined) found.push([keys[at]!, image]);
+      }
+    } catch (error) {
+      if (isMiss(error)) this.readAhead(lineage, keys.slice(at, at + KEYS_AHEAD_MAX), lsn);
+      throw error;
     }
     return found;
+  }
+
+  /** Starts to load the layer blocks that reads of the keys will need (read-ahead.ts). Never throws. */
+  readAhead(lineage: Lineage, keys: readonly Key[], lsn: Lsn): void {
+    const loader = new BlockLoader();
+    for (const key of keys) {
+      try {
+        this.#find(lineage, key, lsn, loader);
+      } catch {
+        // A miss has started its load. Any other error occurs again when the key is read.
+      }
+    }
   }
 }
 
@@ -358,15 +380,25 @@ function collect(history: History, key: Key, lsn: Lsn, floor: Lsn, chain: Collec
 export function candidateKeys(lineage: Lineage, range: KeyRange, lsn: Lsn): Key[] {
   const keys: Key[] = [];
   let sourceCount = 0;
+  let miss: Error | undefined;
   for (const { history, endLsn } of lineage) {
     const at = Math.min(lsn, endLsn);
     const sources = [
       ...history.memoryLayers.filter((layer) => layer.lsnStart <= at),
       ...history.layerMap.overlapping(range, at),
     ];
-    for (const source of sources) source.forEachKey(range, (key) => keys.push(key));
+    for (const source of sources) {
+      try {
+        source.forEachKey(range, (key) => keys.push(key));
+      } catch (error) {
+        if (!isMiss(error)) throw error;
+        // Visit the remaining layers too, so that all of them load concurrently.
+        miss ??= error;
+      }
+    }
     sourceCount += sources.length;
   }
+  if (miss !== undefined) throw miss;
   if (sourceCount <= 1) return keys;
   keys.sort(compareKeys);
   return keys.filter((key, i) => i === 0 || compareKeys(keys[i - 1]!, key) !== 0);

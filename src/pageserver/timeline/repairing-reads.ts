@@ -3,6 +3,7 @@
  * module catches the error, restores the layer and retries the read.
  */
 
+import { whenCached } from '../disk/kernel-cache.ts';
 import { LayerAbsentError, LayerCorruptError } from '../layers/block.ts';
 
 /** Restores a layer. Rejects with the reason if that is impossible. */
@@ -17,14 +18,14 @@ const REPAIRS_MAX = 16;
 const FETCHES_MAX = 100_000;
 
 /**
- * Runs `read`, restoring layers as needed. Throws the errors of `read`, the corruption error if a repair fails, or the
- * store's error if a download fails.
+ * Runs `read`, loading layer data from the disk and restoring layers as needed. Throws the errors of `read`, the
+ * corruption error if a repair fails, or the store's error if a download fails.
  */
 export async function readWithRepair<T>(read: () => T | Promise<T>, repair: Repair): Promise<T> {
   const bound = new RepairBound(repair);
   for (;;) {
     try {
-      return await read();
+      return await whenCached(read);
     } catch (error) {
       if (!(error instanceof LayerCorruptError)) throw error;
       await bound.repair(error);

@@ -27,7 +27,7 @@ import type { FrozenLayer } from './flush-queue.ts';
 import { Indexed } from './indexed-timeline.ts';
 import type { WalIndexChunk } from './wal-index.ts';
 import { chunkAt } from './wal-search.ts';
-import { type Key, type KeyRange, type RelationFork, slruPageKey } from '../key.ts';
+import { type Key, type KeyRange, relationBlockKey, type RelationFork, slruPageKey } from '../key.ts';
 import { replaceFile } from '../../base/disk/durable-file.ts';
 import { LayerFile } from '../layers/layer-file.ts';
 import type { LayerCache } from '../layers/layer-file.ts';
@@ -297,9 +297,9 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
 
   /** Throws `history-gone` if the state at `lsn` may have been garbage-collected. */
   assertReadable(lsn: Lsn): void {
-    // Reject reads of a timeline that was detached from this pageserver, because detaching has dropped its in-memory
-    // layers.
-    if (this.#stopped === 'detached') throw this.#stoppedError();
+    // Reject reads of a timeline that was deleted or detached from this pageserver, because that has dropped its
+    // in-memory layers.
+    if (this.#stopped === 'detached' || this.#stopped === 'deleted') throw this.#stoppedError();
     if (lsn >= (this.#horizon?.lsn ?? this.#index.startLsn)) return;
     const timeline = this.ownerOf(lsn);
     if (lsn >= timeline.#index.startLsn) {
@@ -452,6 +452,16 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   collectPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, collector: PageCollector): void {
     this.assertReadable(lsn);
     this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.versions, collector);
+  }
+
+  /** Starts to load the layer blocks that `readPages` will need for these pages. */
+  readAhead({ spc, db, rel, fork }: RelationFork, firstBlk: number, count: number, lsn: Lsn): void {
+    if (!this.isVisible(lsn)) return;
+    this.assertReadable(lsn);
+    const keys = Array.from({ length: count }, (_, page) =>
+      spc === 0 ? slruPageKey(db, rel, firstBlk + page) : relationBlockKey(spc, db, rel, fork, firstBlk + page),
+    );
+    this.#options.reader.readAhead(this.lineage, keys, lsn);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {

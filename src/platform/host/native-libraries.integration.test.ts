@@ -9,6 +9,7 @@ import { TRIM_SOURCES } from '../../base/heap/trim.ts';
 import { buildNativeLibrary, type NativeSources } from '../../base/native-library.ts';
 import { findInstallation } from '../../compute/process/installation.ts';
 import { SHIM_SOURCES } from '../../compute/shim/build.ts';
+import { KERNEL_CACHE_SOURCES } from '../../pageserver/disk/kernel-cache.ts';
 import { SOCKETS_SOURCES } from '../../proxy/native/native.ts';
 import { noOldestSysroot, OLDEST_SYSROOT } from '../../../test/clients/programs.ts';
 
@@ -38,7 +39,7 @@ test('the shim compiles with glibc 2.28, and loads with its dynamic linker', { s
 });
 
 test('the Node addons compile with glibc 2.28', { skip: noOldestSysroot }, async () => {
-  for (const sources of [SOCKETS_SOURCES, TRIM_SOURCES]) {
+  for (const sources of [SOCKETS_SOURCES, TRIM_SOURCES, KERNEL_CACHE_SOURCES]) {
     const undefinedSymbols = execFileSync('nm', ['-Du', await buildForOldest(sources)], { encoding: 'utf8' });
     // Check that this glibc provides every function that the addon needs. Symbols found in it have a version suffix.
     // Only Node-API and libuv symbols may lack one, because Node provides them at load time.
