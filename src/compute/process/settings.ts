@@ -58,6 +58,8 @@ export function computeSettings(options: {
     // `effective_io_concurrency` sets how many page requests can be in flight to the pageserver. Raise it, because its
     // default is only 1 up to Postgres 17.
     effective_io_concurrency: '64',
+    // The same limit for the pages that VACUUM, ANALYZE and a replica's replay announce.
+    maintenance_io_concurrency: '64',
     // Let a role use SET ROLE to become the roles that it creates, as a superuser could. From Postgres 16 on,
     // CREATEROLE alone does not allow that.
     ...(pgVersion >= 16 ? { createrole_self_grant: 'set, inherit' } : {}),

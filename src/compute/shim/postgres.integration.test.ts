@@ -211,7 +211,7 @@ test("only Strata's own Postgres role can ask the shim to prefetch pages", async
 
 test('repeated random reads in one part of a table prefetch that part, if the cache has room', async () => {
   for (const [extra, densePages] of [
-    [{}, 128],
+    [{}, 128 - 6],
     [{ STRATA_CACHE_SIZE: String(1024 ** 2) }, 1],
   ] as const) {
     const running = await startCold(extra);
@@ -233,6 +233,23 @@ test('repeated random reads in one part of a table prefetch that part, if the ca
     await other.end();
     await stop(running);
   }
+});
+
+test('concurrent random reads of a cold table fetch no page twice', async () => {
+  const running = await startCold();
+  const clients = await Promise.all(Array.from({ length: 6 }, () => connectTo(running.cluster)));
+  const blockCount = Number(await one(running.client, `select pg_relation_size('accounts') / 8192`));
+  const readAll = (count: number, seed: number): string =>
+    `select count((select aid from accounts where ctid = format('(%s,1)', (i * 389 + ${seed}) % ${blockCount})::tid))
+       from generate_series(1, ${count}) i`;
+  // Run the query once in each session first, so that its catalog pages are not counted below.
+  for (const client of clients) await one(client, readAll(1, 0));
+  const before = server.pageCount;
+  await Promise.all(clients.map((client, number) => one(client, readAll(blockCount, number * 57))));
+  assert(server.pageCount - before <= blockCount, `${server.pageCount - before} fetches of ${blockCount} pages`);
+  assert.deepEqual(await digestTables(running.client), digests);
+  for (const client of clients) await client.end();
+  await stop(running);
 });
 
 test('a page is fetched only once, even across a restart with the kept cache', async () => {

@@ -44,6 +44,8 @@
  */
 #define DENSE_RUNS 6
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
+/* How long a process stops reading ahead after other processes have fetched the pages that it requested. */
+#define SHARED_SCAN_MS 1000
 
 struct open_file open_files[MAX_TRACKED_FD];
 
@@ -63,7 +65,7 @@ static struct asked ring[MAX_ASKED];
 static unsigned ring_start, ring_length;
 static uint64_t ring_generation;
 static uint32_t last_request_id;
-static int64_t no_prefetch_before_ms;
+static int64_t no_prefetch_before_ms, no_read_ahead_before_ms;
 static char refusal[256];
 bool fetches_exactly;
 
@@ -244,6 +246,15 @@ bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t en
 /* Stores the pages of a prefetch response that are still absent. */
 static void store_unclaimed(const struct asked *asked)
 {
+	/*
+	 * If a large prefetch has pages that are no longer missing, several processes share the scan. Each would fetch the
+	 * others' pages again by reading ahead, and their reads overlap without it.
+	 */
+	for (uint32_t block = asked->block; asked->count > SMALL_STEP && block < asked->block + asked->count; block++)
+		if (!is_missing(pages_place(asked->entry, block))) {
+			no_read_ahead_before_ms = now_ms() + SHARED_SCAN_MS;
+			break;
+		}
 	if (asked->for_base) {
 		base_store(asked->entry, asked->block, asked->count, buffer);
 		return;
@@ -293,6 +304,17 @@ static const struct asked *find_asked(const struct map_entry *entry, uint32_t bl
 			return asked;
 	}
 	return NULL;
+}
+
+/* Shortens a run of `count` blocks, so that it ends before the first block of any pending request. */
+static uint32_t unasked_run(const struct map_entry *entry, uint32_t first, uint32_t count)
+{
+	for (unsigned i = 0; i < ring_length; i++) {
+		const struct asked *asked = ring_at(i);
+		if (asked->entry == entry && asked->fd >= 0 && asked->block > first && asked->block - first < count)
+			count = asked->block - first;
+	}
+	return count;
 }
 
 static uint32_t asked_pages(void)
@@ -394,15 +416,25 @@ static enum wire_result receive_prefetched(int64_t deadline_ms)
 }
 
 /*
- * Stores fetched pages in the base and releases this process's claims on them. Pages that the base cannot take are
- * marked so that the next attempt fetches them into the local file.
+ * Releases this process's claims on blocks that it has requested, and first stores them if `result` says that they are
+ * in `buffer`. Pages that the base cannot take are marked so that the next attempt fetches them into the local file.
+ * Sets `*error` if the local write fails.
  */
-static enum wire_result store_in_base(const struct map_entry *entry, uint32_t block, uint32_t count,
-                                      enum wire_result result)
+static enum wire_result store_claimed(int fd, const struct map_entry *entry, uint32_t block, uint32_t count,
+                                      enum page_place missing, enum wire_result result, int *error)
 {
-	bool stays_shared = result == WIRE_LOST || (result == WIRE_OK && base_store(entry, block, count, buffer));
-	pages_set_states(entry, block, block + count, stays_shared ? PAGE_ABSENT : PAGE_UNSHARED);
-	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
+	if (missing == MISSING_FROM_BASE) {
+		bool stays_shared = result == WIRE_LOST || (result == WIRE_OK && base_store(entry, block, count, buffer));
+		pages_set_states(entry, block, block + count, stays_shared ? PAGE_ABSENT : PAGE_UNSHARED);
+		return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
+	}
+	if (result == WIRE_OK && checksums_store(fd, block, count, buffer) != 0)
+		*error = errno;
+	bool stored = result == WIRE_OK && *error == 0;
+	pages_set_states(entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(entry));
+	if (stored)
+		evict_count(count);
+	return result;
 }
 
 /*
@@ -427,15 +459,7 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 		else if (result == WIRE_REFUSED)
 			result = WIRE_OK; /* the pageserver's rejection of a prefetch request must not fail this read */
 	}
-	if (missing == MISSING_FROM_BASE)
-		return store_in_base(entry, block, count, result);
-	if (result == WIRE_OK && checksums_store(fd, block, count, buffer) != 0)
-		*error = errno;
-	bool stored = result == WIRE_OK && *error == 0;
-	pages_set_states(entry, block, block + count, stored ? PAGE_CLEAN : map_absent_state(entry));
-	if (stored)
-		evict_count(count);
-	return result;
+	return store_claimed(fd, entry, block, count, missing, result, error);
 }
 
 /*
@@ -469,7 +493,7 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 			continue;
 		}
 		enum page_place missing;
-		uint32_t count = missing_run(file->entry, block, MAX_RUN, &missing);
+		uint32_t count = missing_run(file->entry, block, unasked_run(file->entry, block, MAX_RUN), &missing);
 		if (count == 0 || ask(fd, file->entry, block, count, missing, false, deadline_ms) != WIRE_OK)
 			return;
 		block += count;
@@ -557,24 +581,38 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 }
 
 /*
- * Fetches the whole aligned chunk of MAX_RUN blocks that contains `block`. One request for the chunk is cheaper than
- * one for each uncached gap in it. The chunk's pages are not claimed, so no other process waits for them.
+ * Fetches the missing pages of the aligned chunk of MAX_RUN blocks that contains `block`, with one request for each gap
+ * and all requests in flight at once. The pages are claimed, so that no other process fetches them too.
  */
 static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing,
                                     int64_t deadline_ms)
 {
-	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN);
-	if (missing == MISSING_FROM_BASE && end > entry->base_blocks)
-		/* Stop at the file's last block in the base, because the file may have grown since the base was created. */
-		end = entry->base_blocks;
 	enum wire_result result = WIRE_OK;
-	while (result == WIRE_OK && ring_length == MAX_ASKED)
-		result = receive_prefetched(deadline_ms);
-	if (result == WIRE_OK)
-		result = ask(fd, entry, first, end - first, missing, false, deadline_ms);
 	while (result == WIRE_OK && ring_length > 0)
 		result = receive_prefetched(deadline_ms);
-	return result;
+	struct {
+		uint32_t block, count;
+	} gaps[MAX_ASKED];
+	unsigned gap_count = 0;
+	uint32_t at = block - block % MAX_RUN, end = map_within(entry, at + MAX_RUN);
+	while (result == WIRE_OK && at < end && gap_count < MAX_ASKED) {
+		uint32_t count = claim_run(entry, at, end - at, missing);
+		if (count > 0) {
+			gaps[gap_count].block = at;
+			gaps[gap_count++].count = count;
+			result = ask(fd, entry, at, count, missing, true, deadline_ms);
+		}
+		at += count + 1;
+	}
+	/* Every gap must be released, even after the connection is lost. Other failures affect only their own gap. */
+	for (unsigned i = 0; i < gap_count; i++) {
+		struct asked asked;
+		int error = 0;
+		if (result != WIRE_LOST)
+			result = receive(&asked, deadline_ms);
+		store_claimed(fd, entry, gaps[i].block, gaps[i].count, missing, result, &error);
+	}
+	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
 }
 
 /* Makes one attempt to fetch the absent block `block` and the blocks after it. */
@@ -612,14 +650,14 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 				return result;
 			missing = pages_place(entry, block);
 		}
-		uint32_t count = is_missing(missing) ? claim_run(entry, block, limit, missing) : 0;
+		uint32_t count = is_missing(missing) ? claim_run(entry, block, unasked_run(entry, block, limit), missing) : 0;
 		if (count == 0)
 			return WIRE_OK;
 		result = fetch_claimed(fd, entry, block, count, missing, deadline_ms, error);
 		file->miss_end = block + count;
 		file->run = limit;
 	}
-	if (streaming && file->run == MAX_RUN && result == WIRE_OK && *error == 0)
+	if (streaming && file->run == MAX_RUN && result == WIRE_OK && *error == 0 && now_ms() >= no_read_ahead_before_ms)
 		read_ahead(fd, file, deadline_ms);
 	return result;
 }
@@ -765,7 +803,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 			block++;
 			continue;
 		}
-		sync_ring();
+		count = unasked_run(entry, block, count);
 		while (result == WIRE_OK && ring_length > 0 &&
 		       (ring_length == MAX_ASKED || asked_pages() + count > MAX_ASKED_PAGES))
 			result = receive_prefetched(deadline_ms);
