@@ -62,6 +62,8 @@ export interface StoreLimits {
   readonly memoryBytesMax: number;
   /** The most full in-memory layers of one timeline that may await their flush before its ingest pauses. */
   readonly frozenLayersMax: number;
+  /** A timeline is compacted early once its descendants have replayed this many records in long chains. */
+  readonly inheritedReplayMax: number;
   readonly blockCacheBytes: number;
   readonly pageCacheBytes: number;
   readonly openFilesMax: number;
@@ -90,6 +92,7 @@ export const DEFAULT_LIMITS: StoreLimits = {
   flushAgeMs: 5 * 60_000,
   memoryBytesMax: 384 * 1024 * 1024,
   frozenLayersMax: 1,
+  inheritedReplayMax: 100_000,
   blockCacheBytes: 180 * 1024 * 1024,
   pageCacheBytes: 128 * 1024 * 1024,
   openFilesMax: 512,
@@ -224,6 +227,7 @@ export class Timelines {
         this.#remote?.of(timeline).changed(timeline);
       },
       onRemote: (timeline) => this.moved(timeline),
+      onInheritedReplay: (timeline, lsn) => this.compaction.requestImages(timeline, lsn),
       onHorizon: (timeline) => this.#horizonMoved(timeline),
       ...(options.onStep === undefined ? {} : { onStep: options.onStep }),
     };

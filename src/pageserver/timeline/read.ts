@@ -39,6 +39,8 @@ export interface History {
   /** The timeline's memory layers, newest first. */
   readonly memoryLayers: readonly MemoryLayer[];
   readonly layerMap: LayerMap;
+  /** Called when a descendant has replayed a long chain of `count` records to read a page of this history at `lsn`. */
+  noteInheritedReplay?(count: number, lsn: Lsn): void;
 }
 
 /**
@@ -90,6 +92,8 @@ interface KnownSize extends RelationFork {
 
 /** A page is cached if at least this many stored images and WAL records were needed to build it. */
 const CACHED_CHANGES_MIN = 8;
+/** A page counts as having a long chain of records above this length. Compaction would store an image of it. */
+const LONG_CHAIN_RECORDS = 20;
 /**
  * The fewest pages in one request for it to count as part of a sequential scan, which bypasses the main block cache.
  */
@@ -241,8 +245,15 @@ export class HistoryReader {
       this.#find(lineage, key, lsn, chain);
       buildPage(page, chain, this.#base, this.#replay, versions);
       if (chain.length >= CACHED_CHANGES_MIN) this.#keep(key, Buffer.from(page));
+      this.#noteChain(lineage, chain.length);
     }
     out.fill(0, at, offset + count * BLOCK_SIZE);
+  }
+
+  /** Call after a search that collected `length` values. */
+  #noteChain(lineage: Lineage, length: number): void {
+    if (length <= LONG_CHAIN_RECORDS || this.#owner === lineage[0]!.history) return;
+    this.#owner?.noteInheritedReplay?.(length, this.#ownerLsn);
   }
 
   /** Searches as `readPages` does, but passes each page's values to `collector` instead of building the page. */
@@ -260,6 +271,7 @@ export class HistoryReader {
     for (let blk = firstBlk; blk < firstBlk + count; blk++) {
       const key = makeKey(KEY_KIND.relationBlock, spc, db, rel, forkNumber, blk);
       if (blk < size) this.#find(lineage, key, lsn, collector);
+      if (blk < size) this.#noteChain(lineage, collector.length);
       collector.endPage(blk < size ? this.#base : undefined);
     }
   }

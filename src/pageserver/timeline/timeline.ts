@@ -75,6 +75,11 @@ export interface TimelineOptions {
   readonly onRemote?: (timeline: Timeline) => void;
   /** Called when the timeline's garbage collection horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
+  /**
+   * Called each time that descendants have replayed `limits.inheritedReplayMax` more of the timeline's records. The
+   * call comes from within a read, which is at `lsn`.
+   */
+  readonly onInheritedReplay?: (timeline: Timeline, lsn: Lsn) => void;
   readonly onStep?: OnStep;
 }
 
@@ -88,6 +93,8 @@ export interface TimelineLimits {
   readonly flushWalBytes: number;
   /** The most full in-memory layers that may await their flush before ingest pauses. */
   readonly frozenLayersMax: number;
+  /** The timeline is compacted early once its descendants have replayed this many records in long chains. */
+  readonly inheritedReplayMax: number;
 }
 
 /** An LSN above all others. A read at this LSN includes the values that ingest has stored but not yet made visible. */
@@ -119,6 +126,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #bulkWriting: Promise<void> | undefined;
   #lineage: Lineage | undefined;
   #areAncestorsVisible = false;
+  #inheritedReplayCount = 0;
   /** The requests that are waiting for ingest to reach an LSN. */
   readonly waiters: LsnWaiters;
   #indexWritten: Promise<void> = Promise.resolve();
@@ -462,6 +470,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
       spc === 0 ? slruPageKey(db, rel, firstBlk + page) : relationBlockKey(spc, db, rel, fork, firstBlk + page),
     );
     this.#options.reader.readAhead(this.lineage, keys, lsn);
+  }
+
+  noteInheritedReplay(count: number, lsn: Lsn): void {
+    if ((this.#inheritedReplayCount += count) < this.#options.limits.inheritedReplayMax) return;
+    this.#inheritedReplayCount = 0;
+    this.#options.onInheritedReplay?.(this, lsn);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {

@@ -75,6 +75,17 @@ export function planMerge(runs: readonly LayerRun[]): readonly LayerRun[] | unde
   return runs.length - first >= RUNS_TO_MERGE ? runs.slice(first) : undefined;
 }
 
+/**
+ * Returns the consecutive sorted runs of layers to compact so that reads at `lsn` find page images: from the first to
+ * the last run that starts at or before `lsn` and was never compacted.
+ */
+export function planImages(runs: readonly LayerRun[], lsn: Lsn): readonly LayerRun[] | undefined {
+  const lacksImages = ({ lsnStart, layers }: LayerRun): boolean =>
+    lsnStart <= lsn && layers.every(({ revision = 0 }) => revision === 0);
+  const first = runs.findIndex(lacksImages);
+  return first < 0 ? undefined : runs.slice(first, runs.findLastIndex(lacksImages) + 1);
+}
+
 /** Returns true if compacting these sorted runs of layers should wait until the timeline's ingest slows down. */
 export function mayWait(runs: readonly LayerRun[]): boolean {
   const { lsnStart, lsnEnd } = runs.at(-1)!;

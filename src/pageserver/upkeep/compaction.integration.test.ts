@@ -20,14 +20,14 @@ import {
 import type { LayerRun } from './compaction-plan.ts';
 import { inlineCompactor, ThreadCompactor } from './compactor.ts';
 import type { Compactor } from './compactor.ts';
-import { ALL_KEYS, databaseKey, relationBlockKey } from '../key.ts';
+import { ALL_KEYS, databaseKey, relationBlockKey, relationSizeKey } from '../key.ts';
 import { layerFileName } from '../layers/layer-format.ts';
 import { HOT_CHANGES_MAX } from '../layers/memory-layer.ts';
 import { CHAIN_RECORDS_MAX, TAIL_RECORDS_MAX } from './merge.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { Timelines } from '../store/timelines.ts';
 import type { StoreLimits } from '../store/timelines.ts';
-import { encodeImage } from '../value.ts';
+import { encodeImage, encodeCountImage } from '../value.ts';
 
 const ID = 'c'.repeat(32);
 const LSN = 0x1000000;
@@ -258,6 +258,36 @@ describe('compaction bounds the cost of reads and does not change their results'
     assert(await timelines.compaction.merge(root, (runs) => runs));
     assert.deepEqual(readFileSync(join(root.directory, written[0]!)), content);
     assert(!root.index.layers.some((layer) => layerFileName(layer) === written[0]));
+  });
+
+  test('a parent is compacted once when its branch reads pages with long chains of records', async () => {
+    await open(undefined, { inheritedReplayMax: 500 });
+    const root = await importRoot();
+    const fork = { spc: 1663, db: 5, rel: 100, fork: 0 };
+    root.put(relationSizeKey(1663, 5, 100, 0), LSN + 8, encodeCountImage(20));
+    for (let i = 0; i < 20 * 60; i++) {
+      const lsn = root.lastRecordLsn + 8;
+      root.put(relationBlockKey(1663, 5, 100, 0, i % 20), lsn, encodePoke('record', i, i % 200));
+      root.advance(lsn, lsn - 8);
+      if (i === 20 * 30) await root.flush();
+    }
+    const lsn = root.lastRecordLsn;
+    const pages = root.getPages(fork, 0, 20, lsn);
+    await timelines.compaction.settled();
+    assert(root.diskConsistentLsn < lsn, "the parent's own reads start no flush or compaction");
+    const ancestor = { ancestorTimelineId: ID, ancestorLsn: lsn, ancestorRecordLsn: lsn - 8 };
+    const branch = await timelines.create({ tenantId: ID, timelineId: 'b'.repeat(32), ...ancestor });
+    assert(branch.getPages(fork, 0, 20, lsn).equals(pages));
+    await timelines.compaction.settled();
+    const { layers } = root.index;
+    replayCount = 0;
+    assert(branch.getPages(fork, 0, 20, lsn).equals(pages));
+    assert.equal(replayCount, 0);
+    // Reads at an earlier LSN still replay long chains, but the same layers are not compacted again.
+    for (let i = 0; i < 3; i++) branch.getPages(fork, 0, 20, lsn - 800);
+    await timelines.compaction.settled();
+    assert(replayCount > 500);
+    assert.equal(root.index.layers, layers);
   });
 
   test('compaction in a worker thread leaves no unreferenced layer files', async () => {

@@ -17,8 +17,8 @@
 
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/concurrency/single-run.ts';
-import { formatLsn } from '../../postgres/lsn.ts';
-import { deltaRuns, mayWait, planMerge } from './compaction-plan.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { deltaRuns, mayWait, planImages, planMerge } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
@@ -60,6 +60,8 @@ export class Compaction {
   readonly #waiting = new Set<Timeline>();
   /** The timelines whose compaction is deferred until their ingest next pauses. */
   readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
+  /** The unfinished work of `requestImages`, by timeline. */
+  readonly #imaging = new Map<Timeline, Promise<void>>();
   readonly #runs = new SingleRun(
     () => this.#run(),
     () => this.#waiting.size > 0,
@@ -93,6 +95,24 @@ export class Compaction {
     else if (!this.#putOff.has(timeline)) this.#awaitPause(timeline);
   }
 
+  /**
+   * Flushes and compacts the timeline's history up to `lsn`, unless that was done before. Call it when branches replay
+   * long chains of records there. It is safe to call during a read, because the work starts afterwards.
+   */
+  requestImages(timeline: Timeline, lsn: Lsn): void {
+    if (this.#imaging.has(timeline)) return;
+    const work = async (): Promise<void> => {
+      if (timeline.isStopped || this.#isClosed) return;
+      if (timeline.diskConsistentLsn < lsn) await timeline.flush();
+      await this.merge(timeline, (runs) => planImages(runs, lsn));
+    };
+    const done = Promise.resolve()
+      .then(work)
+      .catch((error: unknown) => this.#failed(timeline, error))
+      .finally(() => this.#imaging.delete(timeline));
+    this.#imaging.set(timeline, done);
+  }
+
   #awaitPause(timeline: Timeline): void {
     const { lastRecordLsn } = timeline;
     const look = (): void => {
@@ -113,6 +133,7 @@ export class Compaction {
   /** Resolves when no compaction is running or pending. Starts deferred compactions immediately. */
   async settled(): Promise<void> {
     do {
+      await Promise.all(this.#imaging.values());
       for (const timeline of this.#putOff.keys()) this.#hurry(timeline);
       await this.#runs.settled();
       await this.#last;
