@@ -18,6 +18,7 @@ import type { Contenders } from './harness/contenders.ts';
 import { controlPlane } from './branches/control-plane.ts';
 import { decode } from './storage/decode.ts';
 import { durableCommits } from './storage/durable-commits.ts';
+import { emptyDisk } from './storage/empty-disk.ts';
 import { failover } from './storage/failover.ts';
 import { fastForward } from './branches/fast-forward.ts';
 import { follow, followBranch } from './branches/follow.ts';
@@ -82,6 +83,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   ingest,
   'get-page': getPage,
   'slow-reads': slowReads,
+  'empty-disk': emptyDisk,
   'nested-branches': nestedBranches,
   'new-branch': newBranch,
   changes,
@@ -147,7 +149,7 @@ const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
   names.some((name) => name.startsWith('shard-')) ||
-  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
+  ['space', 'proxy-overhead', 'pool', 'new-branch', 'empty-disk', 'cluster'].some((name) => names.includes(name))
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);

@@ -148,6 +148,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       log,
     });
     timelines.repair = (damage) => repairs.repair(damage);
+    timelines.layerCache.onAbsent = (absent) => repairs.prefetch(absent);
     timelines.fetch = (damage) => repairs.fetch(damage);
     if (remote !== undefined) remote.onDamage = (damage) => void repairs.repair(damage).catch(() => {});
     const restoring = { repair: timelines.repair, log };

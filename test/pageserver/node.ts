@@ -109,6 +109,7 @@ export class TestNode {
     const repairs = new Repairs({ timelines, remote, walOf, log: silent, ...pieces, ...step });
     timelines.repair = (damage) => repairs.repair(damage);
     remote.onDamage = (damage) => void repairs.repair(damage).catch(() => {});
+    timelines.layerCache.onAbsent = (absent) => repairs.prefetch(absent);
     timelines.fetch = (damage) => repairs.fetch(damage);
     const limitBytes = options.cacheBytes ?? Infinity;
     const restoring = { remote, repair: timelines.repair, log: silent };

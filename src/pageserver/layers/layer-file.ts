@@ -31,7 +31,7 @@ import { decodeFooter, decodeIndex, LAYER_FOOTER_BYTES } from './layer-format.ts
 import type { LayerDescription, LayerFooter } from './layer-format.ts';
 import { LayerSection, mergeByKey } from './layer-section.ts';
 import type { KeyEntries, KeyStep, SectionSource } from './layer-section.ts';
-import type { PartialLayer } from './partial-layer.ts';
+import type { ByteRange, PartialLayer } from './partial-layer.ts';
 
 const BLOCKS_PER_LAYER_MAX = 2 ** 24;
 /**
@@ -57,6 +57,11 @@ export class LayerCache {
   readonly #open = new Set<LayerFile>();
   /** A coarse clock that eviction.ts increments, so that a layer can record its last use cheaply. */
   tick = 0;
+  /**
+   * Called before a read is aborted for data that is not on the local disk, to start its download. A read that looks
+   * ahead can thus start many downloads, although it fails with only one error.
+   */
+  onAbsent: ((absent: LayerAbsentError) => void) | undefined;
 
   constructor(options: LayerCacheOptions) {
     this.blocks = new BlockCache(options.blockBytesMax * 0.4);
@@ -269,8 +274,14 @@ export class LayerFile implements ValueSource {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
       this.isLocal = false;
       this.partial = undefined;
-      throw new LayerAbsentError(this.path);
+      throw this.#absent();
     }
+  }
+
+  #absent(missing?: ByteRange): LayerAbsentError {
+    const absent = new LayerAbsentError(this.path, missing);
+    this.#cache.onAbsent?.(absent);
+    return absent;
   }
 
   #assertPresent({ path, mapping }: OpenFile, offset: number, length: number): void {
@@ -284,7 +295,7 @@ export class LayerFile implements ValueSource {
       );
     }
     const missing = this.partial?.missing(offset, length);
-    if (missing !== undefined) throw new LayerAbsentError(this.path, missing);
+    if (missing !== undefined) throw this.#absent(missing);
     assertCached(path, mapping, offset, length);
   }
 

@@ -15,13 +15,15 @@ export interface ByteRange {
 }
 
 const CHUNK_BYTES = 256 * 1024;
+const TAIL_BYTES = 128 * 1024;
 
 export class PartialLayer {
   readonly path: string;
   readonly #sizeBytes: number;
   readonly #filled: Uint8Array;
+  /** The downloads in progress, by the number of each chunk that they will fill. */
+  readonly #filling = new Map<number, Promise<boolean>>();
   #presentBytes = 0;
-  #fillCount = 0;
 
   private constructor(path: string, sizeBytes: number) {
     this.path = path;
@@ -41,11 +43,6 @@ export class PartialLayer {
     return this.#presentBytes;
   }
 
-  /** The number of byte ranges of the layer that have been downloaded and stored by `fill`. */
-  get fillCount(): number {
-    return this.#fillCount;
-  }
-
   /**
    * Returns the byte range to download before `length` bytes at `offset` of the layer can be read. It runs from the
    * first missing chunk to the last. Returns undefined if no chunk is missing.
@@ -62,19 +59,38 @@ export class PartialLayer {
     return { start: first * CHUNK_BYTES, end: Math.min(this.#sizeBytes, (last + 1) * CHUNK_BYTES) };
   }
 
-  /**
-   * The byte range to download for the layer's footer, which every read needs first. Empty if the footer is already on
-   * disk.
-   */
-  get lastChunk(): ByteRange {
-    return this.missing(this.#sizeBytes - 1, 1) ?? { start: this.#sizeBytes, end: this.#sizeBytes };
+  /** The byte range to download first. It has the layer's footer, and usually its index. */
+  get tail(): ByteRange {
+    const start = Math.max(0, this.#sizeBytes - TAIL_BYTES);
+    return { start: start - (start % CHUNK_BYTES), end: this.#sizeBytes };
   }
 
   /**
-   * Stores a downloaded byte range of the layer, as returned by `missing`. Returns false if the local file has been
-   * removed, such as by eviction.
+   * Makes a byte range present. `download` is called concurrently for each part that is neither present nor being
+   * downloaded, and returns undefined if the object store lacks the layer. Returns false in that case, and if the local
+   * file has been removed, such as by eviction.
    */
-  async fill({ start, end }: ByteRange, bytes: Buffer): Promise<boolean> {
+  async fill({ start, end }: ByteRange, download: (range: ByteRange) => Promise<Buffer | undefined>): Promise<boolean> {
+    const isWanted = (chunk: number): boolean =>
+      chunk * CHUNK_BYTES < end && this.#filled[chunk] === 0 && !this.#filling.has(chunk);
+    const pending: Promise<boolean>[] = [];
+    for (let first = Math.floor(start / CHUNK_BYTES); first * CHUNK_BYTES < end; first++) {
+      const chunks: number[] = [];
+      while (isWanted(first + chunks.length)) chunks.push(first + chunks.length);
+      if (chunks.length > 0) {
+        const rangeEnd = Math.min(this.#sizeBytes, (first + chunks.length) * CHUNK_BYTES);
+        const range = { start: first * CHUNK_BYTES, end: rangeEnd };
+        const filling = download(range)
+          .then((bytes) => bytes !== undefined && this.#store(range, bytes))
+          .finally(() => chunks.forEach((chunk) => this.#filling.delete(chunk)));
+        for (const chunk of chunks) this.#filling.set(chunk, filling);
+      }
+      if (this.#filling.has(first)) pending.push(this.#filling.get(first)!);
+    }
+    return (await Promise.all(pending)).every(Boolean);
+  }
+
+  async #store({ start, end }: ByteRange, bytes: Buffer): Promise<boolean> {
     await using file = await open(this.path, 'r+').catch((error: NodeJS.ErrnoException) => {
       if (error.code !== 'ENOENT') throw error;
       return undefined;
@@ -84,7 +100,6 @@ export class PartialLayer {
       at += (await file.write(bytes, at, bytes.length - at, start + at)).bytesWritten;
     for (let chunk = start / CHUNK_BYTES; chunk * CHUNK_BYTES < end; chunk++) this.#filled[chunk] = 1;
     this.#presentBytes += end - start;
-    this.#fillCount++;
     return true;
   }
 

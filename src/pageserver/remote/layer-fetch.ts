@@ -1,19 +1,26 @@
 /**
  * Downloads layers from the object store. A read of a large layer downloads only the pieces that it needs
- * (layers/partial-layer.ts). After several such reads, the whole layer is downloaded.
+ * (layers/partial-layer.ts), and different pieces download concurrently. Once reads have needed a good part of a layer,
+ * the whole layer is downloaded in the background, while reads continue with pieces.
  */
 
 import { LayerAbsentError } from '../layers/block.ts';
 import type { LayerCorruptError } from '../layers/block.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
-import { PartialLayer } from '../layers/partial-layer.ts';
+import { type ByteRange, PartialLayer } from '../layers/partial-layer.ts';
 import type { Remote } from './remote.ts';
 import type { UploadedTimeline } from './timeline-upload.ts';
 
 /** Layers smaller than this are always downloaded whole. */
 export const PIECES_FROM_BYTES = 8 * 1024 * 1024;
-/** The number of partial downloads after which the whole layer is downloaded. */
-const FILLS_MAX = 8;
+/** The whole layer is downloaded once its pieces amount to both this fraction of it and this many bytes. */
+const WHOLE_FROM_FRACTION = 1 / 16;
+const WHOLE_FROM_BYTES = 2 * 1024 * 1024;
+
+/** The layers whose first piece is being downloaded. */
+const opening = new WeakMap<LayerFile, Promise<boolean>>();
+/** The partly downloaded layers that are being downloaded whole. */
+const completing = new WeakSet<PartialLayer>();
 
 /** Downloads the whole layer. Returns false if the store lacks it, and propagates the store's errors. */
 export async function fetchWhole(remote: Remote, timeline: UploadedTimeline, layer: LayerFile): Promise<boolean> {
@@ -34,19 +41,51 @@ export async function fetchWanted(
   piecesFromBytes = PIECES_FROM_BYTES,
 ): Promise<boolean> {
   const { sizeBytes } = layer.description;
-  const isRest = (layer.partial?.fillCount ?? 0) >= FILLS_MAX;
-  if (!(damage instanceof LayerAbsentError) || sizeBytes < piecesFromBytes || isRest) {
-    return fetchWhole(remote, timeline, layer);
+  if (!(damage instanceof LayerAbsentError) || sizeBytes < piecesFromBytes) return fetchWhole(remote, timeline, layer);
+  let isStored = true;
+  const download = async ({ start, end }: ByteRange): Promise<Buffer | undefined> => {
+    const bytes = await remote.fetchRange(timeline, layer.description, start, end);
+    if (bytes === undefined) isStored = false;
+    return bytes;
+  };
+  const { partial } = layer;
+  if (damage.missing === undefined && partial === undefined) {
+    if (!opening.has(layer)) {
+      opening.set(
+        layer,
+        fetchTail(layer, download).finally(() => opening.delete(layer)),
+      );
+    }
+    return opening.get(layer)!;
   }
-  const partial = layer.partial ?? (await PartialLayer.create(layer.path, sizeBytes));
-  const range = damage.missing ?? partial.lastChunk;
-  const bytes = await remote.fetchRange(timeline, layer.description, range.start, range.end);
-  if (bytes === undefined) {
-    if (layer.partial === undefined) partial.remove();
-    return false;
+  // If the pieces were created, evicted or completed since the read failed, the next read finds out what it needs.
+  if (damage.missing === undefined || partial === undefined) return true;
+  if (!(await partial.fill(damage.missing, download))) {
+    // The next read opens the layer again, and so notices if its file is gone.
+    layer.close();
+    return isStored;
   }
-  const isFilled = await partial.fill(range, bytes);
-  if (layer.isLocal) partial.remove(); // Discard the partial file, because the whole layer was downloaded concurrently.
-  else if (isFilled) layer.partial = partial;
+  const isMuchRead = partial.presentBytes >= Math.max(WHOLE_FROM_BYTES, sizeBytes * WHOLE_FROM_FRACTION);
+  if (isMuchRead && layer.partial === partial && !completing.has(partial)) {
+    completing.add(partial);
+    // After a failure, reads continue with pieces, and the next piece starts another attempt.
+    fetchWhole(remote, timeline, layer).catch(() => completing.delete(partial));
+  }
   return true;
+}
+
+/** Starts a partial download of the layer with its last piece. Returns false if the store lacks the layer. */
+async function fetchTail(
+  layer: LayerFile,
+  download: (range: ByteRange) => Promise<Buffer | undefined>,
+): Promise<boolean> {
+  const partial = await PartialLayer.create(layer.path, layer.description.sizeBytes);
+  try {
+    const isFilled = await partial.fill(partial.tail, download);
+    // The layer is local if it was downloaded whole meanwhile.
+    if (isFilled && !layer.isLocal) layer.partial = partial;
+    return isFilled;
+  } finally {
+    if (layer.partial !== partial) partial.remove();
+  }
 }

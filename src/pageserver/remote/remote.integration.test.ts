@@ -14,6 +14,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { waitUntil } from '../../../test/harness/platform.ts';
 import { encodePoke, ModelTimeline } from '../../../test/pageserver/history-model.ts';
 import { remoteStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import type { NodeOptions } from '../../../test/pageserver/node.ts';
@@ -650,8 +651,22 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await node.eviction.run();
     assert.deepEqual(files(), [], 'pieces are evicted as layers are');
     for (let blk = 0; blk < 600; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
+    await waitUntil(() => [...node.timelines.get(id(9)).layerMap.all()][0]!.isLocal, 'the whole layer is downloaded');
     assert.equal(store.calls.filter(({ operation }) => operation === 'getToFile').length, 1);
     assert.match(files().join(), /^[^,.]*$/);
+    // Check that read-ahead downloads the pieces of several pages at once, and each piece only once.
+    await start('d', { piecesFromBytes: 1_000_000 });
+    assert.deepEqual(await page(599), blocks[599]);
+    store.calls.length = 0;
+    const scattered = [45, 46, 140, 270, 400];
+    for (const blk of [...scattered, ...scattered]) node.timelines.get(id(9)).readAhead(fork, blk, 1, LSN);
+    const rangeCount = (): number => store.calls.filter(({ operation }) => operation === 'getRange').length;
+    await waitUntil(() => rangeCount() >= 4, 'the pieces are requested before any read waits for them');
+    assert.deepEqual(
+      await Promise.all(scattered.map(page)),
+      scattered.map((blk) => blocks[blk]),
+    );
+    assert.equal(rangeCount(), 4);
     // Check that a restart after a crash discards a partly downloaded layer.
     await start('c', { piecesFromBytes: 1_000_000 });
     assert.deepEqual(await page(5), blocks[5]);

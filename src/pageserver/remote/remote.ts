@@ -79,6 +79,8 @@ export interface Remotes {
 export class Transfers {
   readonly uploads = new Semaphore(LAYER_UPLOADS_MAX);
   readonly fetches = new Semaphore(FETCHES_MAX);
+  /** Reads wait for byte ranges, so these do not queue behind the downloads of whole layers. */
+  readonly ranges = new Semaphore(RANGES_MAX);
 }
 
 const PASSES_MAX = 4;
@@ -89,6 +91,7 @@ const PASSES_MAX = 4;
 const URGENT_PASSES_MAX = 16;
 const LAYER_UPLOADS_MAX = 4;
 const FETCHES_MAX = 16;
+const RANGES_MAX = 32;
 const RETRY_DELAY_MS = 1_000;
 const RETRY_DELAY_MAX_MS = 15_000;
 const STORED_WAIT_MS = 25_000;
@@ -351,7 +354,7 @@ export class Remote implements Remotes {
     if (stored === undefined) return undefined;
     const name = objectNameOf(timeline.index, stored);
     const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS };
-    return this.#transfers.fetches.run(() => this.#options.store.getRange(name, start, end, options));
+    return this.#transfers.ranges.run(() => this.#options.store.getRange(name, start, end, options));
   }
 
   /**

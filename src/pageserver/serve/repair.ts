@@ -95,6 +95,17 @@ export class Repairs {
     return repair;
   }
 
+  /** Starts to download missing layer data. Failures are left to the `repair` of a read that needs the data. */
+  prefetch(absent: LayerAbsentError): void {
+    const { timelines, remote, piecesFromBytes } = this.#options;
+    const timeline = timelines.find(basename(dirname(absent.file)));
+    const layer = timeline?.isStopped === false ? timeline.findLayer(absent.file) : undefined;
+    if (remote === undefined || timeline === undefined || layer === undefined) return;
+    const fetch = async (): Promise<boolean> =>
+      fetchWanted(remote.of(timeline), timeline, layer, absent, piecesFromBytes);
+    fetch().catch(() => {});
+  }
+
   /**
    * Forgets a timeline's failed layer repairs when it is loaded again, because they date from the last time that this
    * pageserver served it.
