@@ -9,6 +9,7 @@ import { append } from './storage/append.ts';
 import { awakeEndpoints } from './compute/awake-endpoints.ts';
 import { branchCreation } from './branches/branch-creation.ts';
 import { bulkInsert } from './storage/bulk-insert.ts';
+import { catchUp } from './storage/catch-up.ts';
 import { changes } from './storage/changes.ts';
 import { cluster } from './cluster/cluster.ts';
 import { commitLatency } from './storage/commit-latency.ts';
@@ -81,6 +82,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   decode,
   redo,
   ingest,
+  'catch-up': catchUp,
   'get-page': getPage,
   'slow-reads': slowReads,
   'empty-disk': emptyDisk,

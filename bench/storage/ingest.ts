@@ -53,7 +53,7 @@ export async function ingest({ quick }: { readonly quick: boolean }): Promise<Ro
 }
 
 /** Creates a child timeline at the LSN where the recorded WAL starts, so that a round can ingest that WAL into it. */
-function branchOf({ store, timeline, startLsn }: RecordedCluster, round: number): Promise<Timeline> {
+export function branchOf({ store, timeline, startLsn }: RecordedCluster, round: number): Promise<Timeline> {
   return store.create({
     tenantId: TIMELINE_ID,
     timelineId: `${round}`.padStart(32, '0'),

@@ -13,7 +13,7 @@ import { Ingest } from '../../src/pageserver/ingest/ingest.ts';
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
-import type { StoreLimits } from '../../src/pageserver/store/timelines.ts';
+import type { StoreLimits, TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
 import { segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../src/postgres/lsn.ts';
 import type { Lsn } from '../../src/postgres/lsn.ts';
 import { WalReader } from '../../src/postgres/wal/reader.ts';
@@ -36,8 +36,11 @@ export interface RecordedCluster {
    * `pagesOfTenRecords`.
    */
   readonly tenRecords: RecordedTable | undefined;
-  /** Closes the pageserver's store, and opens it again with the given limits. */
-  readonly reopen: (limits: Partial<StoreLimits>) => Promise<{ store: Timelines; timeline: Timeline }>;
+  /** Closes the pageserver's store, and opens it again with the given limits and flush function. */
+  readonly reopen: (
+    limits: Partial<StoreLimits>,
+    flush?: TimelinesOptions['flush'],
+  ) => Promise<{ store: Timelines; timeline: Timeline }>;
 }
 
 /** Identifies a table that the recorded workload wrote to. `blocks` is its size at the end of the workload. */
@@ -68,9 +71,15 @@ export async function withRecordedCluster<T>(
   try {
     cluster.initdb();
     const { lsn: startLsn, recordStartLsn, pgVersion } = inspectDataDirectory(cluster.dataDir);
-    const open = (limits: Partial<StoreLimits>): Promise<Timelines> => {
+    const open = (limits: Partial<StoreLimits>, flush?: TimelinesOptions['flush']): Promise<Timelines> => {
       const log = createLog({ name: 'bench', level: 'error' });
-      return Timelines.open(directory, { replay: replayValue, log, compactor: new ThreadCompactor(), limits });
+      return Timelines.open(directory, {
+        replay: replayValue,
+        log,
+        compactor: new ThreadCompactor(),
+        limits,
+        ...(flush && { flush }),
+      });
     };
     store = await open({});
     const ids = { tenantId: TIMELINE_ID, timelineId: TIMELINE_ID };
@@ -81,10 +90,10 @@ export async function withRecordedCluster<T>(
     const { table, tenRecords } = await runWorkload(cluster, workload);
     await cluster.stop();
     const { wal, recordCount } = readWal(cluster, startLsn);
-    const reopen: RecordedCluster['reopen'] = async (limits) => {
+    const reopen: RecordedCluster['reopen'] = async (limits, flush) => {
       await store?.close();
       store = undefined;
-      store = await open(limits);
+      store = await open(limits, flush);
       return { store, timeline: store.get(TIMELINE_ID) };
     };
     return await use({ store, timeline, startLsn, wal, recordCount, table, tenRecords, reopen });

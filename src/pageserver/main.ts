@@ -17,6 +17,7 @@ import type { SafekeeperAddress } from '../api/safekeeper.ts';
 import { runServiceProcess } from '../base/process/service-process.ts';
 import { enableBackgroundReads } from './disk/kernel-cache.ts';
 import { ThreadCompactor } from './upkeep/compactor.ts';
+import { ThreadFlusher } from './upkeep/flusher.ts';
 import { Indexed, lsnAtTime } from './timeline/indexed-timeline.ts';
 import { slotLsnsAt } from './ingest/decoding-files.ts';
 import { pageserverMethods } from './serve/methods/methods.ts';
@@ -118,6 +119,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
   try {
     const limits = config.limits ?? {};
     const compactor = new ThreadCompactor();
+    const flusher = new ThreadFlusher(log);
     const readsEnabled = enableBackgroundReads(config.libraryDirs ?? []).catch((error: unknown) =>
       log.warn({ err: error }, 'could not load the addon for background disk reads; a slow read delays all projects'),
     );
@@ -126,6 +128,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       log,
       limits,
       compactor,
+      flush: (layer, options) => flusher.flush(layer, options),
       lsnAt: (timeline, timeMs) => lsnAtTime(new Indexed(timeline), timeMs),
       slotLsnsOf: (timeline) => slotLsnsAt(timeline, timeline.timelineId, timeline.lastRecordLsn),
       repair: (damage) => repairs.repair(damage),
@@ -212,6 +215,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         dropCaches: async () => {
           await timelines.rest();
           await compactor.rest();
+          await flusher.rest();
           await pages.rest();
         },
         // The caches consist of many small allocations, so trim the heap to return their memory to the system.
@@ -229,6 +233,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         await receiver.stop();
         await eviction?.stop();
         await timelines.close();
+        await flusher.rest();
         await Promise.all((remote instanceof TenantRemotes ? remote.all() : [remote]).map(closeRemote));
         await looked;
         lock.release();

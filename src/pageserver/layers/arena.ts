@@ -41,8 +41,12 @@ export function takeArena(bytesMin: number, bytesWanted: number): Arena {
     const used = free.pop();
     if (used !== undefined) return used;
   }
-  const bytes = Buffer.allocUnsafeSlow(size);
-  return { bytes, view: viewOf(bytes), words: new Int32Array(bytes.buffer, 0, size >>> 2) };
+  return arenaOf(Buffer.allocUnsafeSlow(size).buffer);
+}
+
+export function arenaOf(memory: ArrayBuffer): Arena {
+  const bytes = Buffer.from(memory);
+  return { bytes, view: viewOf(bytes), words: new Int32Array(memory) };
 }
 
 /** Returns a memory block to the pool, or frees it if it cannot be pooled. The caller must hold no views of it. */

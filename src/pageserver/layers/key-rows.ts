@@ -47,6 +47,15 @@ interface Fork extends ForkKey {
   readonly next: Fork | undefined;
 }
 
+/** The contents of a `KeyRows`, in a form that can be sent to another thread. */
+export interface KeyRowsCopy {
+  readonly count: number;
+  readonly rows: Int32Array<ArrayBuffer>;
+  readonly table: Int32Array<ArrayBuffer>;
+  /** The relation forks, in the order of their numbers. */
+  readonly forks: readonly ForkKey[];
+}
+
 export class KeyRows {
   #count = 0;
   #rows = new Int32Array(ROWS_MIN * ROW_WORDS);
@@ -66,6 +75,20 @@ export class KeyRows {
    */
   constructor(expectedCount: number) {
     this.#expectedCount = expectedCount;
+  }
+
+  static from({ count, rows, table, forks }: KeyRowsCopy): KeyRows {
+    const keys = new KeyRows(0);
+    for (const { kind, spc, db, rel, fork } of forks) keys.#forkOf(kind, spc, db, rel, fork);
+    keys.#count = count;
+    keys.#rows = rows;
+    keys.#table = table;
+    return keys;
+  }
+
+  copy(): KeyRowsCopy {
+    const forks = this.#forkList.map(({ kind, spc, db, rel, fork }) => ({ kind, spc, db, rel, fork }));
+    return { count: this.#count, rows: this.#rows.slice(), table: this.#table.slice(), forks };
   }
 
   get count(): number {

@@ -20,17 +20,18 @@
  */
 
 import assert from 'node:assert/strict';
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
 import { compareKeys, KEY_KIND, makeKey } from '../key.ts';
 import type { Key, KeyRange } from '../key.ts';
 import { clearRecordLinks, needsNoPrior, RECORD_HEADER_BYTES, writeRecordHeader } from '../value.ts';
 import type { Collector, ValueSource } from './chain.ts';
-import { ARENA_BYTES_MAX, releaseArena, takeArena } from './arena.ts';
+import { ARENA_BYTES_MAX, arenaOf, releaseArena, takeArena } from './arena.ts';
 import type { Arena } from './arena.ts';
 import { copyBytes } from './copy-bytes.ts';
 import { KEY_ROW_BYTES, KeyRows, NO_ROW } from './key-rows.ts';
-import type { ForkKey } from './key-rows.ts';
+import type { ForkKey, KeyRowsCopy } from './key-rows.ts';
 import type { LayerWriter } from './layer-writer.ts';
 
 /**
@@ -73,11 +74,21 @@ export interface KeyEntries {
   readonly end: number;
 }
 
+/** What a flush needs of an in-memory layer, in a form that can be sent to another thread. */
+export interface MemoryLayerCopy {
+  readonly lsnStart: Lsn;
+  readonly keys: KeyRowsCopy;
+  /** The number of entries, excluding discarded ones. */
+  readonly entryCount: number;
+  /** The used part of each arena. */
+  readonly arenas: readonly ArrayBuffer[];
+}
+
 export class MemoryLayer implements ValueSource {
   /** A lower bound on the LSNs of all entries in this in-memory layer. */
   readonly lsnStart: Lsn;
   readonly createdAtMs: number;
-  readonly #keys: KeyRows;
+  #keys: KeyRows;
   #hot: number[] = [];
   /** The size of the previous in-memory layer, which is used to choose the size of this layer's memory blocks. */
   readonly #expectedBytes: number;
@@ -105,6 +116,28 @@ export class MemoryLayer implements ValueSource {
     this.createdAtMs = nowMs;
     this.#expectedBytes = before === undefined ? 0 : before.#sizeBytes;
     this.#keys = new KeyRows(before === undefined ? 0 : before.#keys.count);
+  }
+
+  /** Makes a layer from the result of `copy`. The layer can only be flushed. */
+  static from({ lsnStart, keys, entryCount, arenas }: MemoryLayerCopy): MemoryLayer {
+    const layer = new MemoryLayer(lsnStart, 0);
+    layer.#keys = KeyRows.from(keys);
+    layer.#entryCount = entryCount;
+    layer.#arenas = arenas.map(arenaOf);
+    layer.#arenaEnds.push(...layer.#arenas.map(({ words }) => words.length));
+    layer.#arenaWords = layer.#arenaEnds.pop() ?? 0;
+    return layer;
+  }
+
+  /** Copies the layer, and yields to the event loop after each arena. The layer must not change meanwhile. */
+  async copy(): Promise<MemoryLayerCopy> {
+    const arenas: ArrayBuffer[] = [];
+    for (const [number, { words }] of this.#arenas.entries()) {
+      arenas.push(words.slice(0, this.#arenaEnds[number] ?? this.#arenaWords).buffer);
+      await yieldToOthers();
+    }
+    const entryCount = this.#entryCount - this.#discardedCount;
+    return { lsnStart: this.lsnStart, keys: this.#keys.copy(), entryCount, arenas };
   }
 
   get isEmpty(): boolean {

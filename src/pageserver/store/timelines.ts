@@ -29,6 +29,7 @@ import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import type { LayerCorruptError } from '../layers/block.ts';
 import { LayerCache } from '../layers/layer-file.ts';
 import { freeArenas } from '../layers/arena.ts';
+import { flushMemoryLayer } from '../timeline/flush.ts';
 import { PageCache } from '../timeline/page-cache.ts';
 import { HistoryReader } from '../timeline/read.ts';
 import type { Replay } from '../timeline/read.ts';
@@ -110,6 +111,8 @@ export interface TimelinesOptions {
    * Runs compactions. The default compactor runs them on this thread. Closing `Timelines` also closes the compactor.
    */
   readonly compactor?: Compactor;
+  /** Writes a frozen in-memory layer to layer files. By default, this thread does. */
+  readonly flush?: TimelineOptions['flush'];
   /**
    * Returns a timeline's LSN at a time in milliseconds since 1970. If this option is omitted, garbage collection is
    * disabled.
@@ -215,6 +218,7 @@ export class Timelines {
       layerCache,
       limits,
       now: options.now ?? Date.now,
+      flush: options.flush ?? flushMemoryLayer,
       memory: { bytes: 0 },
       retainedLsns: ({ timelineId }) => [
         ...(this.#children.get(timelineId)?.values() ?? []),

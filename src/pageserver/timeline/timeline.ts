@@ -21,7 +21,7 @@ import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
 import { writeBulkLayers } from './bulk-layers.ts';
-import { flushMemoryLayer } from './flush.ts';
+import type { flushMemoryLayer } from './flush.ts';
 import { FlushQueue } from './flush-queue.ts';
 import type { FrozenLayer } from './flush-queue.ts';
 import { Indexed } from './indexed-timeline.ts';
@@ -60,6 +60,8 @@ export interface TimelineOptions {
   readonly layerCache: LayerCache;
   readonly limits: TimelineLimits;
   readonly now: () => number;
+  /** Writes a frozen in-memory layer to layer files. */
+  readonly flush: typeof flushMemoryLayer;
   /** The total size of all timelines' memory layers. Each timeline updates it. */
   readonly memory: { bytes: number };
   /** Called after each flush, with the error if it failed. A failed flush is retried. */
@@ -709,7 +711,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     let written: readonly LayerDescription[] = [];
     if (!layer.isEmpty) {
       this.#options.onStep?.('flush begins');
-      written = await flushMemoryLayer(layer, {
+      written = await this.#options.flush(layer, {
         directory: this.directory,
         timelineId: this.timelineId,
         lsnEnd: lastRecordLsn + 1,
