@@ -31,6 +31,7 @@ import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
 import type { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
+import { Lenders } from './lenders.ts';
 import { replicaLagBytes } from './replica-lag.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
 import { Remover } from './resources/remover.ts';
@@ -113,6 +114,7 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #closing = new AbortController();
   readonly #exitListeners: ComputeExitListener[] = [];
   readonly #sealer: WalSealer;
+  readonly #lenders: Lenders;
   readonly #memory: MemoryMeter;
   readonly #remover = new Remover();
   #filesChanged: (endpointId: string) => void = () => {};
@@ -130,6 +132,17 @@ export class LocalComputes implements ComputeLifecycle {
       );
     };
     this.#sealer = new WalSealer(seal, this.#closing.signal, log);
+    const endsAt = (timelineId: string, lsn: Lsn): Promise<boolean> =>
+      tokens.during(timelineId, async ({ read }) => {
+        await pageserver.withToken(read).waitLsn(timelineId, lsn, INGEST_STALL_MS);
+        return (await pageserver.withToken(read).timelineStatus(timelineId)).lastRecordLsn === lsn;
+      });
+    this.#lenders = new Lenders({
+      computesDir: options.directory.computesDir,
+      primaryOf: (timelineId) => this.#settledWriterOf(timelineId),
+      endsAt: options.clusterStorage === undefined ? endsAt : undefined,
+      log,
+    });
     const present = (): AnyCompute[] => [...this.#computes.values(), ...this.#ending.keys()];
     this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
     options.certificates.watch(() => {
@@ -227,6 +240,7 @@ export class LocalComputes implements ComputeLifecycle {
     });
     const started = { ...toRunning(spec.endpointId, compute), isCold: compute.isCold };
     if (compute instanceof Replica) return started;
+    if (!environment.isForTests) void this.#lenders.serve(compute);
     const { adoption, disabledSubscriptions, startCatalog } = compute;
     return {
       ...started,
@@ -282,6 +296,14 @@ export class LocalComputes implements ComputeLifecycle {
       await writer.checkpoint();
       await ingested();
     }
+  }
+
+  /** Like `#writerOf`, but first waits for a primary of the timeline that is stopping or starting. */
+  async #settledWriterOf(timelineId: string): Promise<Compute | undefined> {
+    for (const [compute, ended] of this.#ending) {
+      if (compute.timelineId === timelineId && compute instanceof Compute) await ended.catch(() => {});
+    }
+    return (await this.#starting.get(timelineId)?.catch(() => undefined)) ?? this.#writerOf(timelineId);
   }
 
   #writerOf(timelineId: string): Compute | undefined {
@@ -359,6 +381,7 @@ export class LocalComputes implements ComputeLifecycle {
   async kill(endpointId: string, forget: boolean): Promise<void> {
     await this.#end(endpointId, (compute) => compute.kill());
     if (!forget) return;
+    this.#lenders.forget(endpointId);
     const { directory, ownWal } = this.#options;
     await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));
     const logFile = join(directory.logsDir, `${endpointId}.log`);

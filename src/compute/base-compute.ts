@@ -124,6 +124,11 @@ export abstract class BaseCompute {
     return this.#base?.id;
   }
 
+  /** The base from which the compute reads shared pages. */
+  get sharedBase(): Pick<BaseUse, 'id' | 'point'> | undefined {
+    return this.#base;
+  }
+
   /**
    * True if the compute prewarms its cache and its base was newly created for it. In that case, no earlier compute on
    * this host has fetched its pages.

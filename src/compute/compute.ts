@@ -44,9 +44,10 @@ import { dropFollowState } from './admin/follow-state.ts';
 import { Maintenance } from './admin/maintenance.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
 import { BASEBACKUP_TIMEOUT_MS, type ComputeOptions, shimEnvironment, SOCKET_NAME } from './compute-options.ts';
+import { RunningLender } from './lending.ts';
 import type { BaseUse } from './pgdata/bases.ts';
 import { discardInstance, keepCache, newInstance, takeCache } from './pgdata/cache.ts';
-import { checkManifest, writeManifest } from './pgdata/cache-manifest.ts';
+import { checkManifest, PAGE_MAP_FILE, writeManifest } from './pgdata/cache-manifest.ts';
 import {
   createDataDirectory,
   type InstanceTarget,
@@ -65,6 +66,7 @@ import { LsnLease } from './pgdata/lsn-lease.ts';
 import { grantOwnerPrivileges } from './admin/owner-privileges.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
+import { beginBorrowing, beginStamps, endStamps, sealStamps } from './pgdata/stamps.ts';
 import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
@@ -99,6 +101,7 @@ const LOGGED_PATHS_MAX = 10;
 
 export class Compute extends BaseCompute {
   readonly maintenance: Maintenance;
+  readonly lender: RunningLender;
   readonly #wal: WalStream;
   readonly #startLsn: Lsn;
   readonly #earlierWal: EarlierWal | undefined;
@@ -121,6 +124,8 @@ export class Compute extends BaseCompute {
    */
   #pgSettings: PgSettings;
   #naptime: string | undefined;
+  /** True once a suspend has marked the compute's directory as the kept cache. */
+  #hasKeptCache = false;
 
   private constructor(options: ComputeOptions, parts: Instance, wal: WalStream) {
     const prewarms = !parts.isKept && options.spec.hasNoClients === undefined && !options.environment.isForTests;
@@ -142,6 +147,13 @@ export class Compute extends BaseCompute {
       },
       signal: this.closing,
       log: options.log,
+    });
+    this.lender = new RunningLender({
+      instanceDir: this.instanceDir,
+      startLsn: parts.lsn,
+      commitLsn: () => this.commitLsn,
+      sessions: this.sessions,
+      signal: this.closing,
     });
     void wal.ended.then((reason) => this.die(reason));
   }
@@ -310,6 +322,16 @@ export class Compute extends BaseCompute {
     await withAdminSession(this.sessions.address, ADMIN_DATABASE, (client) => client.query('CHECKPOINT'));
   }
 
+  /** Starts borrowing pages from the compute with this page map. Returns false if this compute is stopping. */
+  borrowFrom(lendersMap: string): boolean {
+    if (!this.isStopping) beginBorrowing(this.#pageMap, lendersMap, this.options.environment.user);
+    return !this.isStopping;
+  }
+
+  get #pageMap(): string {
+    return join(this.instanceDir, PAGE_MAP_FILE);
+  }
+
   async applyCatalog(catalog: CatalogSpec): Promise<ClusterCatalog> {
     const client = await this.sessions.open();
     return this.#applyCatalog(client, catalog, false).finally(() => client.end());
@@ -438,7 +460,9 @@ export class Compute extends BaseCompute {
       isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
         if (keptLsn !== undefined && !isTooLarge) {
+          sealStamps(this.#pageMap);
           keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, await writeManifest(this.instanceDir));
+          this.#hasKeptCache = true;
         }
       } catch (error) {
         log.warn({ err: error }, 'could not keep the compute cache');
@@ -491,6 +515,11 @@ export class Compute extends BaseCompute {
   }
 
   protected override async close(): Promise<void> {
+    try {
+      if (!this.#hasKeptCache) endStamps(this.#pageMap);
+    } catch {
+      // The page map is gone or unwritable. Borrowers stay correct, because the shim stamps a page before writing it.
+    }
     this.#earlierWal?.close();
     await super.close();
     await this.#wal.close();
@@ -655,6 +684,9 @@ async function startInstance(
   let earlierWal: EarlierWal | undefined;
   try {
     signal.throwIfAborted();
+    // A platform for tests lends no pages. Its databases are small, and its branches share their template's base.
+    if (options.environment.isForTests) endStamps(join(directory.instanceDir, PAGE_MAP_FILE));
+    else beginStamps(join(directory.instanceDir, PAGE_MAP_FILE), directory.lsn, user);
     access.follow((token) => renewToken(directory.instanceDir, token, user));
     if (walSocket !== undefined) {
       const { instanceDir, lsn: endLsn } = directory;

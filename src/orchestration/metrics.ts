@@ -115,6 +115,11 @@ export async function computeMetrics(
     cached('strata_compute_cache_hits_total', 'Pages read from the local disk cache', ({ hits }) => hits),
     cached('strata_compute_cache_misses_total', 'Pages fetched from the pageserver', ({ misses }) => misses),
     cached(
+      'strata_compute_cache_borrowed_total',
+      "Cache hits that were read from the files of the parent branch's compute",
+      ({ borrowed }) => borrowed,
+    ),
+    cached(
       'strata_compute_cache_evictions_total',
       'Pages evicted from the local disk cache',
       ({ evictions }) => evictions,

@@ -32,6 +32,12 @@ import { DEBIAN_BIN_DIR } from '../clients/programs.ts';
 import { type CommandResult, executable, runCommand } from './cli.ts';
 import { cachePath } from './run-cache.ts';
 
+/**
+ * Many tests check storage by reading a new branch. By default, that branch must therefore fetch its pages instead of
+ * borrowing them from its parent.
+ */
+const NO_BORROWING = { STRATA_BORROWING: 'off' };
+
 const START_TIMEOUT_MS = 60_000;
 const run = promisify(execFile);
 
@@ -144,7 +150,7 @@ export class TestPlatform {
       stdio: ['ignore', 'pipe', 'pipe'],
       // Use a private XDG_STATE_HOME, where the platform registers itself, so that the developer's own commands do not
       // find it.
-      env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
+      env: { ...NO_BORROWING, ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
     });
     this.#child = child;
     this.#output = '';

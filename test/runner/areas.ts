@@ -155,6 +155,11 @@ export const ROWS: readonly Row[] = [
     tests: [],
     onEveryMajor: endToEnd('branches/rehearse-locks'),
   },
+  {
+    paths: ['src/compute/shim/lending/', 'src/compute/shim/pages/', 'src/compute/lending', 'src/compute/pgdata/stamps'],
+    tests: [],
+    onEveryMajor: endToEnd('branches/borrowed-pages'),
+  },
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
   { paths: ['src/orchestration/', 'src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
 

@@ -53,6 +53,7 @@ export interface BaseStatus {
 export interface BaseUse {
   readonly id: string;
   readonly directory: string;
+  readonly point: BasePoint;
   /** True if the base was created for this compute. */
   readonly isNew: boolean;
   release(): void;
@@ -277,6 +278,7 @@ export class Bases {
     return {
       id: base.id,
       directory: base.directory,
+      point: base.point,
       isNew,
       release: () => {
         if (isReleased) return;

@@ -9,6 +9,8 @@
  *   <instance>/pg_control            the control file, visible only through the shim (shim/pages/control.c)
  *   <instance>/pages.map             which pages are present (page-map.ts)
  *   <instance>/pages.map.checksums/  their checksums (page-checksums.ts)
+ *   <instance>/pages.map.stamps      when each page was last written, for branches that borrow it (stamps.ts)
+ *   <instance>/pages.map.lender      the compute from which this one borrows pages (stamps.ts)
  *   <instance>/manifest.json         the files at the last suspend (cache-manifest.ts)
  *   <instance>/compute-nodes.json    the project's computes, for clients (compute-nodes.ts)
  *   <instance>/token                 the compute's token for the pageserver, 0600

@@ -152,7 +152,7 @@ test('reusing a page map recounts the cached pages', () => {
   const [entry] = readPageMap(path).entries;
   damage((bytes) => [2, 6, 14, 18, 1, 3].forEach((state, i) => (bytes[entry!.statesOffset + i] = state)));
   assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
-  assert.deepEqual(readCacheUse(path), { pages: 3, hits: 0, misses: 0, evictions: 0, writtenBeyond: 0 });
+  assert.deepEqual(readCacheUse(path), { pages: 3, hits: 0, misses: 0, evictions: 0, borrowed: 0, writtenBeyond: 0 });
   assert.equal(countPresentPages(path).present, 4);
 });
 

@@ -46,6 +46,8 @@
  *                   8 pages evicted
  *                  16 the LSN at which absent pages are now fetched (0: the start LSN)
  *                  24 the LSN at which the kept cache was restarted (0: a new cache)
+ *                  40 the first LSN of the stamps (stamps.ts; 0: the compute lends no pages), 48 pages borrowed
+ *                  56 CRC-32 of the stamps at the last suspend, u32; 60 1 if the compute has a lender, u32
  *                  64 cached pages, 72 page reads, 80 cache misses
  *                 112 pages written outside the map since it last grew; the rest is private to the shim
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64 (see shim/format.h):
@@ -122,6 +124,8 @@ const USE_OFFSET = 104;
 const USE_BYTES = 128;
 const FETCH_LSN_OFFSET = 16;
 const KEPT_LSN_OFFSET = 24;
+const BORROWED_OFFSET = 48;
+const LENDING_OFFSETS = { stampsLsn: 40, stampsCrc: 56, isBorrowing: 60 } as const;
 const WRITTEN_BEYOND_OFFSET = 112;
 const SCAN_CHUNK_BYTES = 1 << 20;
 
@@ -390,6 +394,8 @@ export interface CacheUse {
   readonly hits: number;
   readonly misses: number;
   readonly evictions: number;
+  /** The number of `hits` that were read from the files of another compute. */
+  readonly borrowed: number;
   /**
    * The number of writes to pages that the page map does not cover yet. `pages` does not count those pages until the
    * page map has grown.
@@ -415,8 +421,43 @@ export function readCacheUse(path: string): CacheUse | undefined {
       hits: readLsn(bytes, 72) - misses,
       misses,
       evictions: readLsn(bytes, 8),
+      borrowed: readLsn(bytes, BORROWED_OFFSET),
       writtenBeyond: readLsn(bytes, WRITTEN_BEYOND_OFFSET),
     };
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** The fields of a page map that control the lending and borrowing of pages (stamps.ts). */
+export type Lending = Readonly<Record<keyof typeof LENDING_OFFSETS, number>> & Pick<PageMap, 'baseId'>;
+
+export function readLending(path: string): Lending {
+  const file = openSync(path, 'r');
+  try {
+    const header = readAt(file, 0, HEADER_BYTES);
+    const use = readAt(file, readLsn(header, USE_OFFSET), USE_BYTES);
+    const baseId = header.toString('hex', BASE_ID_OFFSET, BASE_ID_OFFSET + 16);
+    return {
+      stampsLsn: readLsn(use, LENDING_OFFSETS.stampsLsn),
+      stampsCrc: use.readUInt32LE(LENDING_OFFSETS.stampsCrc),
+      isBorrowing: use.readUInt32LE(LENDING_OFFSETS.isBorrowing),
+      baseId: baseId === NO_BASE ? undefined : baseId,
+    };
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** Sets one of the `Lending` fields. Running processes that have mapped the page map see the change at once. */
+export function writeLending(path: string, field: keyof typeof LENDING_OFFSETS, value: number): void {
+  const bytes = Buffer.alloc(8);
+  writeU64(bytes, value, 0);
+  const file = openSync(path, 'r+');
+  try {
+    const useOffset = readLsn(readAt(file, USE_OFFSET, 8), 0);
+    if (useOffset === 0) throw new Error(`the page map ${path} has no usage block`);
+    writeAt(file, field === 'stampsLsn' ? bytes : bytes.subarray(0, 4), useOffset + LENDING_OFFSETS[field]);
   } finally {
     closeSync(file);
   }
@@ -605,13 +646,14 @@ function encodeTable(
 }
 
 /**
- * Resets the cache counters in the page map file. Preserves the LSNs stored next to them, and the count of written
- * pages that have not been added to the page map yet.
+ * Resets the cache counters in the page map file. Preserves the LSNs and the CRC stored next to them, and the count of
+ * written pages that have not been added to the page map yet.
  */
 function writeUse(file: number, offset: number, pages: number, keptLsn: Lsn | undefined): void {
   const bytes = Buffer.alloc(USE_BYTES);
-  for (const kept of [FETCH_LSN_OFFSET, KEPT_LSN_OFFSET, WRITTEN_BEYOND_OFFSET])
+  for (const kept of [FETCH_LSN_OFFSET, KEPT_LSN_OFFSET, LENDING_OFFSETS.stampsLsn, WRITTEN_BEYOND_OFFSET])
     readAt(file, offset + kept, 8).copy(bytes, kept);
+  readAt(file, offset + LENDING_OFFSETS.stampsCrc, 4).copy(bytes, LENDING_OFFSETS.stampsCrc);
   if (keptLsn !== undefined) writeLsn(bytes, keptLsn, KEPT_LSN_OFFSET);
   writeU64(bytes, pages, 64);
   writeSync(file, bytes, 0, bytes.length, offset);

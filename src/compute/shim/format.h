@@ -125,11 +125,15 @@ struct map_use {
 	/* LSN at which the compute started from a kept cache; 0 if it started with a new cache */
 	uint64_t kept_lsn;
 	_Atomic uint64_t written_lsn; /* highest LSN of any page written since the compute started */
-	uint8_t zero[24];
-	_Atomic uint64_t pages;    /* number of locally cached pages in the files of the page map */
-	_Atomic uint64_t reads;    /* number of page reads */
-	_Atomic uint64_t misses;   /* number of page reads that missed the cache */
-	_Atomic uint64_t evict_at; /* page count above which eviction starts */
+	/* LSN from which the compute's stamps file covers all page writes; 0 if the compute lends no pages (stamps.c) */
+	_Atomic uint64_t stamps_lsn;
+	_Atomic uint64_t borrowed;     /* number of page reads from another compute's files (borrow.c) */
+	uint32_t stamps_crc;           /* CRC-32 of the stamps file at the last suspend; only the agent uses it */
+	_Atomic uint32_t is_borrowing; /* 1 once the agent has found a lender for this compute */
+	_Atomic uint64_t pages;        /* number of locally cached pages in the files of the page map */
+	_Atomic uint64_t reads;        /* number of page reads */
+	_Atomic uint64_t misses;       /* number of page reads that missed the cache */
+	_Atomic uint64_t evict_at;     /* page count above which eviction starts */
 	/* 1 while a process is evicting pages; only that process changes `next_entry` and `next_block` */
 	_Atomic uint32_t evicting;
 	uint32_t next_entry, next_block;

@@ -3,6 +3,7 @@
  * headers.
  *
  *   pages/          relation files whose pages are fetched on first use, and evicted. Start with wrap.c and pages.c.
+ *   lending/        a branch's reads of unchanged pages from the files of its parent's compute
  *   wal/            flushes, waits for the quorum, the primary's lease, logical decoding, and disk space limits
  *   sessions/       sockets that the proxy hands off, pooled sessions, and the fence of a shard
  *   privileges/     what owners may do without being superusers, and how the platform drops privileges for user code

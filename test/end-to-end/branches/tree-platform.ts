@@ -5,6 +5,8 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
 import { CACHE_FILE } from '../../../src/compute/pgdata/cache.ts';
+import { closeBase } from '../../../src/compute/pgdata/base-files.ts';
+import { type CacheUse, readCacheUse, readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
@@ -42,6 +44,7 @@ export class TreePlatform {
     const env = {
       ...clock.environment,
       STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS),
+      STRATA_BORROWING: 'on',
       STRATA_TEST_NO_BASES: join(scratch, 'no-bases'),
     };
     const tree = new TreePlatform(await TestPlatform.start({ env }), scratch, clock);
@@ -70,6 +73,19 @@ export class TreePlatform {
   async root(): Promise<{ id: string; primary: Endpoint }> {
     const { endpoints } = await this.#api<{ endpoints: [{ id: string; branch_id: string }] }>('GET', '/endpoints');
     return { id: endpoints[0].branch_id, primary: await this.#endpoint(endpoints[0].id) };
+  }
+
+  /** Creates a branch at its parent's head, without an endpoint. Returns the branch's ID. */
+  async createIdleBranch(name: string, parentId: string): Promise<string> {
+    const branch = { name, parent_id: parentId };
+    return (await this.#api<{ branch: { id: string } }>('POST', '/branches', { branch })).branch.id;
+  }
+
+  async createPrimary(branchId: string): Promise<Endpoint> {
+    const endpoint = { branch_id: branchId, type: 'read_write' };
+    return this.#endpoint(
+      (await this.#api<{ endpoint: { id: string } }>('POST', '/endpoints', { endpoint })).endpoint.id,
+    );
   }
 
   async createBranch(name: string, parentId: string, lsn?: string): Promise<{ id: string; primary: Endpoint }> {
@@ -170,6 +186,31 @@ export class TreePlatform {
     for (const directory of this.baseDirectories()) rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
   }
 
+  /**
+   * Makes the next compute get a new base (shared page cache) at the end of the WAL that `client` writes next. Running
+   * computes keep their bases.
+   */
+  async requireNewBase(client: Client): Promise<void> {
+    // A new base is placed at the earliest branch point in the last 8 MB of WAL, so move past all of those.
+    await client.query(`SELECT pg_logical_emit_message(true, 'padding', repeat('x', 8500000))`);
+    for (const directory of this.baseDirectories()) closeBase(directory);
+  }
+
+  /** Returns the path of a running compute's page map. */
+  pageMapOf(endpoint: Endpoint): string {
+    return join(dirname(this.#postmaster(endpoint)!.dataDir), 'pages.map');
+  }
+
+  cacheUse(endpoint: Endpoint): CacheUse {
+    return readCacheUse(this.pageMapOf(endpoint))!;
+  }
+
+  /** Waits until a running compute has begun to borrow pages from another compute. */
+  async untilBorrowing(endpoint: Endpoint): Promise<void> {
+    const pageMap = this.pageMapOf(endpoint);
+    await waitUntil(() => readLending(pageMap).isBorrowing === 1, `${endpoint.id} has a lender`, WAIT_MS);
+  }
+
   /** Computes that start during `work` use no base (the cache of pages that computes share). */
   async withoutBases<T>(work: () => Promise<T>): Promise<T> {
     const file = join(this.#scratch, 'no-bases');
@@ -181,7 +222,7 @@ export class TreePlatform {
    * Returns how many pages of `tables` are not in the compute's own files. After a full scan, those are the pages that
    * were read from a base (shared page cache).
    */
-  async sharedPages(endpoint: Endpoint, client: Client, tables: readonly Table[]): Promise<number> {
+  async sharedPages(endpoint: Endpoint, client: Client, tables: readonly Pick<Table, 'name'>[]): Promise<number> {
     const paths = tables.map(({ name }) => `pg_relation_filepath('${name}')`);
     const { dataDir } = this.#postmaster(endpoint)!;
     return (await valueOf<string[]>(client, `SELECT ARRAY[${paths.join()}]`))

@@ -45,11 +45,24 @@ const COPY_OID = 77777;
 /** A size limit for bases (shared page caches). One check of the test's tables reads more pages than this. */
 const BASE_LIMIT_PAGES = 256;
 
+/** What happens to a parent's compute while its new branch borrows pages from it. */
+export const LENDER_FATES = [
+  'keeps writing',
+  'evicts pages',
+  'restarts',
+  'is killed',
+  'was suspended before the branch started',
+  'loses its cache',
+] as const;
+type LenderFate = (typeof LENDER_FATES)[number];
+
 export class RandomTree {
   /** A log of the steps taken, for the failure message. */
   readonly history: string[] = [];
   /** Number of table pages that the final checks read from bases (shared page caches). */
   sharedPages = 0;
+  /** Number of pages that new branches read from the files of their parents' computes. */
+  borrowedPages = 0;
   readonly #world: TreePlatform;
   readonly #random: Random;
   #branches: Branch[] = [];
@@ -95,6 +108,13 @@ export class RandomTree {
     }
   }
 
+  /** Creates a branch of a random branch, and checks the pages that it borrows from its parent's compute. */
+  async borrow(fate: LenderFate): Promise<void> {
+    const parent = pick(this.#random, this.#branches);
+    this.history.push(`${parent.name}: branch that borrows, while this parent ${fate}`);
+    await this.#borrow(parent, fate);
+  }
+
   /** Checks each branch in its current state, and after cold starts with and without a base. */
   async end(): Promise<void> {
     for (const branch of this.#branches) {
@@ -127,6 +147,7 @@ export class RandomTree {
     rewrite: [1, 2, (branch) => this.#write(branch, (table) => [this.#rewrite(table)])],
     'copy the database': [1, 2, (branch) => this.#copyDatabase(branch)],
     'branch with open transactions': [2, 3, (branch) => this.#branchAtHead(branch)],
+    'branch that borrows': [0, 1, (branch) => this.#borrow(branch, pick(this.#random, LENDER_FATES))],
     'branch in the past': [1, 1, () => this.#branchInThePast()],
     'point-in-time endpoint': [0, 1, () => this.#checkPoint()],
     replica: [1, 1, (branch) => this.#addReplica(branch)],
@@ -268,25 +289,110 @@ export class RandomTree {
    * the open transaction on the parent, and reads that transaction's rows there.
    */
   async #branchAtHead(parent: Branch): Promise<void> {
+    await this.#check(await this.#duringTransactions(parent, () => this.#addBranch(parent, parent.contents)));
+    await this.#pruneTree();
+  }
+
+  /** Runs `create` while `parent` has one prepared and one open transaction, and then ends at least the open one. */
+  async #duringTransactions<T>(parent: Branch, create: () => Promise<T>, beforehand?: Step): Promise<T> {
     const { contents } = parent;
     const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
     const [first, second] = [0, 1].map(() => logged.splice(this.#random(logged.length), 1)[0]!) as [Table, Table];
-    const child = await this.#session(parent, async (client) => {
+    return this.#session(parent, async (client) => {
       await this.#unlock(parent, client, [first, second]);
       const prepared = beginTransaction(this.#random, first);
       await client.query(`${prepared.sql}; PREPARE TRANSACTION '${first.name}'`);
       contents.prepared.push(prepared.pending);
       const open = beginTransaction(this.#random, second);
       await client.query(open.sql);
+      await beforehand?.(parent);
       await this.#session(parent, (other) => this.#mark(parent, other));
-      const created = await this.#addBranch(parent, contents);
+      const created = await create();
       await client.query(endTransaction(this.#random, contents, open.pending));
       if (this.#random(2) === 0) await this.#unlock(parent, client, [first]);
       for (const table of [first, second]) await checkRows(client, table);
       return created;
     });
+  }
+
+  /**
+   * Creates a branch that borrows pages from its parent's compute. The parent changes its pages before the branch
+   * starts, and again while the branch reads them. The branch must have the expected rows and intact pages, and must
+   * equal a compute that fetches every page from the pageserver.
+   */
+  async #borrow(parent: Branch, fate: LenderFate): Promise<void> {
+    const world = this.#world;
+    // Put the parent's pages partly in its base and partly in its own files. Read them, so that they have hint bits.
+    await this.#check(parent);
+    await this.#disturb(parent, 2);
+    await this.#session(parent, (client) => world.requireNewBase(client));
+    const name = `b${++this.#branchCount}`;
+    const { id, contents } = await this.#duringTransactions(
+      parent,
+      async () => ({ id: await world.createIdleBranch(name, parent.id), contents: structuredClone(parent.contents) }),
+      // Without this checkpoint, the pages of the unfinished transactions are dirty at the branch point.
+      async () => void (this.#random(2) === 0 && (await this.#session(parent, (client) => client.query('CHECKPOINT')))),
+    );
+    await this.#disturb(parent, this.#random(3));
+    if (fate === 'was suspended before the branch started') await this.#suspend(parent, 'keep cache');
+    const child: Branch = { id, name, parent, primary: await world.createPrimary(id), contents, isCold: true };
+    this.#branches.push(child);
+    await world.session(child.primary, () => world.untilBorrowing(child.primary));
+
+    const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
+    const digestOf = (client: Client): Promise<string> => physicalDigest(client, logged);
+    const check = (tables: readonly Table[]): Promise<void> =>
+      world.session(child.primary, async (client) => {
+        await this.#checkLogged(client, tables);
+        for (const table of tables) await checkPages(client, table);
+      });
+    // The branch reads each table from disk only once, so check one table before, two during and one after the change.
+    const order = [...logged].map((_, index) => logged[(index + this.#branchCount) % logged.length]!);
+    await check(order.slice(0, 1));
+    await Promise.all([check(order.slice(1, 3)), this.#meetFate(parent, fate)]);
+    await check(order.slice(3));
+    const digest = await world.session(child.primary, digestOf);
+    this.borrowedPages += world.cacheUse(child.primary).borrowed;
+
+    // Restart with the kept cache, which must borrow again, and whose hint-only writes must have done no harm.
+    await this.#suspend(child, 'keep cache');
+    await check(logged);
+    await this.#suspend(child, 'drop cache');
+    const fetched = await world.withoutBases(() => world.session(child.primary, digestOf));
+    assert.equal(world.cacheUse(child.primary).borrowed, 0);
+    assert.equal(digest, fetched, `${name} equals a compute that does not borrow`);
+
+    // Write to borrowed pages, and check that the pageserver can replay that WAL on its own versions of the pages.
+    await this.#suspend(child, 'drop cache');
+    await this.#disturb(child, 1);
+    await this.#suspend(child, 'drop cache');
     await this.#check(child);
     await this.#pruneTree();
+  }
+
+  /** Makes `count` random changes: writes, vacuums, truncations, drops and rewrites. */
+  async #disturb(branch: Branch, count: number): Promise<void> {
+    for (let done = 0; done < count; done++) {
+      await this.#write(
+        branch,
+        pick(this.#random, [
+          (table: Table) => [changeRows(this.#random, table)],
+          (table: Table) => [changeRows(this.#random, table), `VACUUM (FREEZE ${this.#random(2)}) ${table.name}`],
+          (table: Table) => this.#shrinkAndGrow(table),
+          (table: Table) => [this.#rewrite(table)],
+        ]),
+      );
+    }
+  }
+
+  async #meetFate(lender: Branch, fate: LenderFate): Promise<void> {
+    if (fate === 'evicts pages') return this.#evictChanged(lender);
+    if (fate === 'is killed') return this.#kill(lender);
+    if (fate === 'restarts') await this.#suspend(lender, 'keep cache');
+    if (fate === 'loses its cache') await this.#suspend(lender, 'drop cache');
+    await this.#disturb(lender, 2);
+    await this.#check(lender);
+    await this.#session(lender, (client) => client.query('CHECKPOINT'));
   }
 
   /**
@@ -401,6 +507,13 @@ export class RandomTree {
    */
   async #evictWritten(branch: Branch): Promise<void> {
     await this.#suspend(branch, 'drop cache');
+    await this.#evictChanged(branch);
+    await this.#suspend(branch, 'keep cache');
+    await this.#check(branch);
+  }
+
+  /** Modifies pages, and evicts them and all other evictable pages from the running compute's files. */
+  async #evictChanged(branch: Branch): Promise<void> {
     await this.#session(branch, async (client) => {
       const table = branch.contents.tables[this.#random(3)]!;
       await this.#unlock(branch, client, [table]);
@@ -409,16 +522,16 @@ export class RandomTree {
       const command = (name: string): Promise<string> => valueOf(admin, `SELECT pg_read_file('strata-pages/${name}')`);
       try {
         await admin.query('CHECKPOINT');
+        await command('grow');
         await command('settle');
         const lsn = parseLsn(await this.#flush(client));
         assert(Number(await command(`clean/${lsn.toString(16)}`)) > 0, 'written pages can be evicted');
         await command('trim/8192');
+        await command('trim/0');
       } finally {
         await admin.end();
       }
     });
-    await this.#suspend(branch, 'keep cache');
-    await this.#check(branch);
   }
 
   /**

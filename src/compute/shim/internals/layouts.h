@@ -431,6 +431,11 @@ CONSTANT(XACT_EVENT_PRE_PREPARE, 7)
 ASSUME(XACT_EVENT_PARALLEL_COMMIT == 1 && XACT_EVENT_PARALLEL_ABORT == 3 && XACT_EVENT_PREPARE == 4)
 CONSTANT(SUBXACT_EVENT_COMMIT_SUB, 1)
 CONSTANT(SUBXACT_EVENT_ABORT_SUB, 2)
+/* smgrGetPendingDeletes returns an array with three OIDs per relation: its tablespace, database and file number. */
+BEFORE(16, ASSUME(sizeof(RelFileNode) == 12 && offsetof(RelFileNode, dbNode) == 4 &&
+                  offsetof(RelFileNode, relNode) == 8))
+SINCE(16, ASSUME(sizeof(RelFileLocator) == 12 && offsetof(RelFileLocator, dbOid) == 4 &&
+                 offsetof(RelFileLocator, relNumber) == 8))
 CALLBACK(void, XactCallback, (int event, void *argument))
 CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *argument))
 

@@ -14,6 +14,9 @@
  * A fill records each page's checksum, and every read verifies it. A base is only a cache. After any failure, the
  * compute fetches the pages into its own files instead. After finding a corrupt page, the compute also closes the base,
  * which the agent then replaces.
+ *
+ * A page that the base lacks can sometimes be read from the parent's compute instead (lending/borrow.c). Such a page is
+ * not copied into the base.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -25,6 +28,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "checksums.h"
 #include "hints.h"
 #include "page-checksum.h"
@@ -58,6 +62,17 @@ static bool is_intact(uint32_t page, const void *bytes)
 	return atomic_load_explicit(&checksums[page], memory_order_relaxed) == checksum_at(page, bytes);
 }
 
+bool base_has(const struct base_header *header, uint32_t page)
+{
+	return page < header->blocks && atomic_load((const _Atomic uint8_t *)(header + 1) + page) != BASE_EMPTY;
+}
+
+bool base_matches(const struct base_header *header, uint32_t page, const void *bytes)
+{
+	const _Atomic uint32_t *all = (const void *)((const uint8_t *)header + checksums_offset(header->blocks));
+	return atomic_load(&all[page]) == (page_checksum(bytes) ^ (header->crc + page));
+}
+
 static void complain(const char *what)
 {
 	static int64_t logged_ms;
@@ -76,12 +91,17 @@ static int open_in(const char *directory, const char *name)
 	return length < 0 || (size_t)length >= sizeof path ? -1 : real.open(path, O_RDWR | O_CLOEXEC);
 }
 
+bool base_is_of(const struct map_header *page_map, const struct base_header *header, off_t length)
+{
+	return memcmp(header->magic, BASE_MAGIC, 8) == 0 && header->version == BASE_VERSION &&
+	       memcmp(header->id, page_map->base_id, sizeof header->id) == 0 && header->lsn <= page_map->start_lsn &&
+	       header->crc == crc32_of(0, (const uint8_t *)header, offsetof(struct base_header, limit)) &&
+	       length == (off_t)checksums_offset(header->blocks) + (off_t)header->blocks * 4;
+}
+
 static bool belongs_to_map(const struct base_header *header, off_t length)
 {
-	if (memcmp(header->magic, BASE_MAGIC, 8) != 0 || header->version != BASE_VERSION ||
-	    memcmp(header->id, map->base_id, sizeof header->id) != 0 || header->lsn > map->start_lsn ||
-	    header->crc != crc32_of(0, (const uint8_t *)header, offsetof(struct base_header, limit)) ||
-	    length != (off_t)checksums_offset(header->blocks) + (off_t)header->blocks * 4)
+	if (!base_is_of(map, header, length))
 		return false;
 	const struct map_entry *entry;
 	for (uint32_t number = 0; (entry = map_entry_at(number)) != NULL; number++)
@@ -135,6 +155,7 @@ void base_load(void)
 	checksums = (_Atomic uint32_t *)((uint8_t *)base + checksums_offset(fixed.blocks));
 	pages_fd = fd;
 	pthread_atfork(NULL, NULL, on_fork);
+	borrow_load(directory);
 }
 
 /*
@@ -173,11 +194,16 @@ void base_leave_fd(int fd)
 
 uint64_t base_lsn(void) { return fixed.lsn; }
 
+static bool is_filled(const struct map_entry *entry, uint32_t block)
+{
+	return atomic_load_explicit(&states[entry->base_first + block], memory_order_acquire) != BASE_EMPTY;
+}
+
 enum page_place base_place(const struct map_entry *entry, uint32_t block)
 {
 	if (base == NULL || block >= entry->base_blocks)
 		return MISSING_FROM_FILE;
-	if (atomic_load_explicit(&states[entry->base_first + block], memory_order_acquire) != BASE_EMPTY)
+	if (is_filled(entry, block) || borrow_place(entry, block) != MISSING_FROM_BASE)
 		return IN_BASE;
 	return atomic_load_explicit(&base->is_closed, memory_order_relaxed) ? MISSING_FROM_FILE : MISSING_FROM_BASE;
 }
@@ -334,6 +360,16 @@ bool base_covers(int fd, off_t offset)
 	       (file->flags & O_ACCMODE) != O_WRONLY;
 }
 
+/* Like `pages_place`, but tells the pages in the base from those that are borrowed. */
+static enum page_place exact_place(const struct map_entry *entry, uint32_t block)
+{
+	if (atomic_load_explicit(&map_states(entry)[block], memory_order_acquire) == PAGE_ABSENT)
+		return is_filled(entry, block) ? IN_BASE : borrow_place(entry, block);
+	return pages_place(entry, block) == IN_FILE ? IN_FILE : IN_TRANSIT;
+}
+
+static bool is_borrowed(enum page_place place) { return place == IN_LENDERS_FILE || place == IN_LENDERS_BASE; }
+
 /*
  * Splits a read into parts that each come from one place. Sets `*place` to where the byte at `offset` is stored, such
  * as the base or the compute's own file. Returns how many consecutive bytes, up to `length`, are stored there.
@@ -341,9 +377,9 @@ bool base_covers(int fd, off_t offset)
 static size_t find_run(const struct map_entry *entry, off_t offset, size_t length, enum page_place *place)
 {
 	uint32_t block = (uint32_t)(offset / PAGE_SIZE_BYTES);
-	*place = block < entry->base_blocks ? pages_place(entry, block) : IN_FILE;
+	*place = block < entry->base_blocks ? exact_place(entry, block) : IN_FILE;
 	for (block++; block < entry->base_blocks; block++)
-		if ((size_t)(offset_of(block) - offset) >= length || pages_place(entry, block) != *place)
+		if ((size_t)(offset_of(block) - offset) >= length || exact_place(entry, block) != *place)
 			break;
 	size_t same = (size_t)(offset_of(block) - offset);
 	return same >= length || (*place == IN_FILE && block >= entry->base_blocks) ? length : same;
@@ -376,6 +412,10 @@ static ssize_t read_run(int fd, enum page_place place, const struct iovec *parts
 {
 	if (place == IN_FILE)
 		return checksums_read(fd, parts, count, offset);
+	if (is_borrowed(place) && borrow_read(fd, place, parts, count, offset, length)) {
+		atomic_fetch_add_explicit(&map_use->borrowed, length / PAGE_SIZE_BYTES, memory_order_relaxed);
+		return (ssize_t)length;
+	}
 	if (place != IN_BASE)
 		return READ_AGAIN;
 	const struct map_entry *entry = open_files[fd].entry;
@@ -439,6 +479,8 @@ int base_advise(int fd, off_t offset, size_t length)
 			real.posix_fadvise(fd, at, (off_t)run, POSIX_FADV_WILLNEED);
 		else if (place == IN_BASE)
 			real.posix_fadvise(own_fd(), offset_of(entry->base_first) + at, (off_t)run, POSIX_FADV_WILLNEED);
+		else if (is_borrowed(place))
+			borrow_advise(fd, place, at, run);
 	}
 	return 0;
 }
@@ -453,7 +495,11 @@ bool base_absorbs_write(int fd, const void *page, size_t length, off_t offset)
 		return false;
 	const struct map_entry *entry = open_files[fd].entry;
 	uint32_t block = (uint32_t)(offset / PAGE_SIZE_BYTES);
-	if (pages_place(entry, block) != IN_BASE)
+	enum page_place place = exact_place(entry, block);
+	if (is_borrowed(place))
+		return borrow_read(fd, place, &(struct iovec){stored, length}, 1, offset, length) &&
+		       hints_only(stored, page, entry->fork);
+	if (place != IN_BASE)
 		return false;
 	int saved = errno;
 	bool is_read = real.pread(own_fd(), stored, sizeof stored, offset_of(entry->base_first) + offset) == sizeof stored;

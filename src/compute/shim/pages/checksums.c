@@ -18,6 +18,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "checksums.h"
 #include "page-checksum.h"
 #include "pages.h"
@@ -72,15 +73,16 @@ static uint64_t lock_slot(_Atomic uint64_t *slot)
 
 /* --- checksum files --- */
 
-struct checksum_path {
-	char text[PATH_MAX + 80];
-};
+const char *checksums_path(const char *page_map, const struct file_key *key, struct checksum_path *path)
+{
+	snprintf(path->text, sizeof path->text, "%s.checksums/%u-%u-%u-%u-%u", page_map, key->spc, key->db, key->rel,
+	         key->fork, key->segment);
+	return path->text;
+}
 
 static const char *path_of(const struct file_key *key, struct checksum_path *path)
 {
-	snprintf(path->text, sizeof path->text, "%s.checksums/%u-%u-%u-%u-%u", config.page_map, key->spc, key->db, key->rel,
-	         key->fork, key->segment);
-	return path->text;
+	return checksums_path(config.page_map, key, path);
 }
 
 static size_t mapped_bytes(void) { return (size_t)map->blocks_per_segment * SLOT_BYTES; }
@@ -233,6 +235,10 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	if (target < 0)
 		return 0;
 	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES), end = (uint32_t)blocks_in(offset + (off_t)length);
+	if (is_change)
+		stamps_note_write(&file->key, first, end);
+	else
+		stamps_note_fetch(&file->key, first, end, clean_lsn());
 	uint64_t before[MAX_RUN];
 	for (uint32_t block = first; block < end; block++)
 		before[block - first] = lock_slot(&file->slots[block]);
@@ -320,6 +326,7 @@ int checksums_extend(int fd, off_t length)
 int checksums_truncate(int fd, off_t length)
 {
 	struct open_file *file = &open_files[fd];
+	stamps_note_removal(&file->key);
 	if (map_slots(file, 0) != 0 || checksums_extend(fd, length) != 0 || real.ftruncate(fd, length) != 0)
 		return -1;
 	for (uint64_t block = blocks_in(length); block < file->slot_count; block++)
@@ -424,6 +431,7 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");
 	if (!fetch_page(key, block, lsn, page))
 		return fail_read(key, block, ", and the pageserver did not return it: restart the endpoint to fetch it again");
+	stamps_note_fetch(key, block, block + 1, lsn);
 	return replace_page(fd, block, slot, page);
 }
 

@@ -31,6 +31,13 @@ void checksums_forget(int fd);
  */
 void checksums_move(const struct file_key *from, const struct file_key *to);
 
+struct checksum_path {
+	char text[PATH_MAX + 80];
+};
+
+/* Builds and returns the path of a relation file's checksum file, for the compute whose page map is at `page_map`. */
+const char *checksums_path(const char *page_map, const struct file_key *key, struct checksum_path *path);
+
 /* Like preadv, but uses pread for a single part, which is faster. */
 static inline ssize_t read_parts(int fd, const struct iovec *parts, int count, off_t offset)
 {

@@ -47,6 +47,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
 #include "../wal/wal.h"
@@ -111,6 +112,16 @@ _Atomic uint32_t *map_name(const struct map_entry *entry)
 
 /* --- page map lookup --- */
 
+static uint64_t entry_room_of(const struct map_header *header)
+{
+	return (header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count;
+}
+
+static uint64_t index_offset_of(const struct map_header *header)
+{
+	return sizeof *header + entry_room_of(header) * sizeof(struct map_entry);
+}
+
 /* Must match the hash function in page-map.ts. */
 static uint32_t hash_key(const struct file_key *key)
 {
@@ -127,24 +138,33 @@ static uint32_t hash_key(const struct file_key *key)
  * Returns the page map entry for a relation file's key, or NULL. Sets `slot` to the hash index slot that holds the
  * entry, or would hold it.
  */
-static struct map_entry *find(const struct file_key *key, uint32_t *slot)
+static struct map_entry *find(const struct map_header *header, const struct file_key *key, uint32_t *slot)
 {
-	uint32_t mask = map->slot_count - 1;
+	const _Atomic uint32_t *index = (const void *)((const uint8_t *)header + index_offset_of(header));
+	uint32_t mask = header->slot_count - 1;
 	for (*slot = hash_key(key) & mask;; *slot = (*slot + 1) & mask) {
-		uint32_t number = map_index[*slot];
+		uint32_t number = index[*slot];
 		if (number == 0)
 			return NULL;
-		struct map_entry *entry = &map_entries[number - 1];
+		struct map_entry *entry = (struct map_entry *)(header + 1) + (number - 1);
 		if (entry->rel == key->rel && entry->db == key->db && entry->spc == key->spc && entry->fork == key->fork &&
 		    entry->segment == key->segment)
 			return entry;
 	}
 }
 
-const struct map_entry *map_find(const struct file_key *key)
+const struct map_entry *map_find_in(const struct map_header *header, const struct file_key *key)
 {
 	uint32_t slot;
-	return find(key, &slot);
+	return find(header, key, &slot);
+}
+
+const struct map_entry *map_find(const struct file_key *key) { return map_find_in(map, key); }
+
+uint32_t map_name_in(const struct map_header *header, const struct map_entry *entry)
+{
+	const _Atomic uint32_t *names = (const void *)((const uint8_t *)header + header->names_offset);
+	return atomic_load(&names[entry - (const struct map_entry *)(header + 1)]);
 }
 
 /* Parses a decimal number without leading zeros, and advances `*text` past it. */
@@ -351,16 +371,6 @@ uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 	return ~crc;
 }
 
-static uint64_t entry_room_of(const struct map_header *header)
-{
-	return (header->flags & MAP_GROWS) != 0 ? header->entry_room : header->entry_count;
-}
-
-static uint64_t index_offset_of(const struct map_header *header)
-{
-	return sizeof *header + entry_room_of(header) * sizeof(struct map_entry);
-}
-
 static uint32_t table_crc(const struct map_header *header)
 {
 	static const uint8_t no_crc[4];
@@ -394,7 +404,7 @@ int map_reserve(const struct map_entry *entry, uint32_t blocks)
 int map_extend(const struct file_key *key, uint32_t blocks)
 {
 	uint32_t slot, number = map->entry_count;
-	struct map_entry *entry = find(key, &slot);
+	struct map_entry *entry = find(map, key, &slot);
 	bool is_new = entry == NULL;
 	if (is_new) {
 		entry = &map_entries[number];
@@ -587,6 +597,7 @@ static const char *load_pages(void)
 		page_checksum_load();
 		evict_load();
 		base_load();
+		stamps_load();
 	}
 	return problem;
 }
@@ -736,6 +747,7 @@ __attribute__((constructor)) static void load(void)
 	handoff_load();
 	owner_load();
 	disk_load();
+	stamps_hook();
 	lease_load();
 	memory_limit_load();
 	role_load();

@@ -12,6 +12,10 @@ struct file_key {
 };
 
 const struct map_entry *map_find(const struct file_key *key);
+/* Like `map_find`, for the mapped page map of another compute. */
+const struct map_entry *map_find_in(const struct map_header *header, const struct file_key *key);
+/* Returns the name word (format.h) of an entry in the mapped page map of another compute. */
+uint32_t map_name_in(const struct map_header *header, const struct map_entry *entry);
 /* Returns true if the path is a relation file in the data directory, and sets `*key`. */
 bool map_key_of(const char *path, struct file_key *key);
 /*

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
 #include "../wal/wal.h"
@@ -90,6 +91,7 @@ EXPORT int unlink(const char *path)
 	struct file_key key;
 	if (!map_key_of(path, &key))
 		return remove_name(path);
+	stamps_note_removal(&key);
 	grow_hold();
 	int result = remove_name(path);
 	if (result == 0)
@@ -162,6 +164,9 @@ EXPORT int rename(const char *from, const char *to)
 		errno = EXDEV;
 		return -1;
 	}
+	stamps_note_removal(&source);
+	if (is_to_relation)
+		stamps_note_removal(&target);
 	grow_hold();
 	int result = move_name(from, to);
 	if (result == 0)

@@ -95,6 +95,9 @@ struct open_file {
 	uint32_t seen_entries;         /* the page map's entry count when the file was last looked up */
 	uint32_t slot_count;           /* number of mapped slots of the checksum file (checksums.c) */
 	_Atomic uint64_t *slots;       /* the mapped checksum slots; NULL until first needed */
+	/* the lender's mapped checksum slots for the same file (borrow.c); NULL until first needed */
+	const _Atomic uint64_t *lent_slots;
+	size_t lent_slot_bytes;
 };
 
 extern struct open_file open_files[MAX_TRACKED_FD];
@@ -115,8 +118,19 @@ static inline uint64_t page_lsn(const void *page)
 	return (uint64_t)halves[0] << 32 | halves[1];
 }
 
-/* Where a page can be read or, if it is missing, where it will be stored once fetched. */
-enum page_place { IN_FILE, IN_BASE, MISSING_FROM_FILE, MISSING_FROM_BASE, IN_TRANSIT };
+/*
+ * Where a page can be read or, if it is missing, where it will be stored once fetched. A page that
+ * can be borrowed from a lender counts as IN_BASE, except within base.c and borrow.c.
+ */
+enum page_place {
+	IN_FILE,
+	IN_BASE,
+	MISSING_FROM_FILE,
+	MISSING_FROM_BASE,
+	IN_TRANSIT,
+	IN_LENDERS_FILE,
+	IN_LENDERS_BASE
+};
 
 /*
  * Returns where a block is: in the local file, in the base, or missing from the one in which it will be stored. Returns
@@ -205,6 +219,12 @@ bool base_owns_fd(int fd);
  */
 void base_leave_fd(int fd);
 uint64_t base_lsn(void);
+/* Returns true if `header` begins an intact `states` file of `length` bytes, for the base that the page map names. */
+bool base_is_of(const struct map_header *page_map, const struct base_header *header, off_t length);
+/* Returns true if page number `page` is filled in the base whose mapped `states` file begins with `header`. */
+bool base_has(const struct base_header *header, uint32_t page);
+/* Returns true if `bytes` match the checksum of page number `page` in that base. */
+bool base_matches(const struct base_header *header, uint32_t page, const void *bytes);
 /*
  * Locates a block whose state is PAGE_ABSENT. The result says either that the base has the block, or where the block
  * will be stored once it is fetched.

@@ -20,6 +20,7 @@
 #include <sys/sendfile.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
 #include "../wal/wal.h"
@@ -81,6 +82,7 @@ static void forget(int fd)
 {
 	flush_forget(fd);
 	decoding_forget(fd);
+	borrow_forget(fd);
 	if (tracked(fd) != NULL) {
 		pages_forget_fd(fd);
 		checksums_forget(fd);

@@ -29,6 +29,7 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
+#include "../lending/lending.h"
 #include "../pages/pages.h"
 #include "../sessions/channel.h"
 #include "../sessions/hooks.h"
@@ -160,6 +161,7 @@ EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeo
 	ready();
 	handoff_sleep();
 	memory_limit_sleep();
+	borrow_sleep();
 	if (client_fd >= 0 && config.own_wal && !is_full) {
 		int64_t left_ms = sent_ms + BATCH_MS - now_ms();
 		struct pollfd client = {.fd = client_fd, .events = POLLIN};

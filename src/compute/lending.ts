@@ -1,0 +1,97 @@
+/**
+ * Decides whether a compute can lend the pages in its files to a branch whose base is at a given LSN. The lender must
+ * have written that part of the branch's history itself, its stamps must reach back to the LSN (pgdata/stamps.ts), and
+ * its files must have every change up to the LSN. docs/internals/compute.md has the full argument.
+ */
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Semaphore } from '../base/concurrency/semaphore.ts';
+import { formatLsn, type Lsn } from '../postgres/lsn.ts';
+import { ADMIN_DATABASE } from './admin/admin.ts';
+import type { AdminSessions } from './admin/admin-sessions.ts';
+import type { BaseUse } from './pgdata/bases.ts';
+import type { CacheMark } from './pgdata/cache.ts';
+import { checkManifest, PAGE_MAP_FILE } from './pgdata/cache-manifest.ts';
+import { readLending } from './pgdata/page-map.ts';
+import { areStampsIntact } from './pgdata/stamps.ts';
+
+/** The base of a compute that wants to borrow pages. */
+export type BorrowersBase = Pick<BaseUse, 'id' | 'point'>;
+
+export interface RunningLenderOptions {
+  readonly instanceDir: string;
+  readonly startLsn: Lsn;
+  readonly commitLsn: () => Lsn;
+  readonly sessions: AdminSessions;
+  /** Aborted when the compute stops. */
+  readonly signal: AbortSignal;
+}
+
+const DISCARD_POLL_MS = 100;
+/**
+ * Returns true if DROP DATABASE, COMMIT PREPARED or ROLLBACK PREPARED may have discarded dirty buffers without having
+ * removed their files yet. Each keeps its locks until the files are gone. A prepared transaction leaves
+ * pg_prepared_xacts before it discards anything.
+ */
+const IS_DISCARDING = `SELECT EXISTS (SELECT FROM pg_locks WHERE granted AND (
+    locktype = 'object' AND classid = 'pg_database'::regclass AND mode = 'AccessExclusiveLock'
+    OR locktype = 'transactionid' AND pid IS NULL AND transactionid NOT IN (SELECT transaction FROM pg_prepared_xacts)
+  )) AS answer`;
+
+/** A running primary in its role as a lender. */
+export class RunningLender {
+  readonly #options: RunningLenderOptions;
+  /** Lets branches that start together share one checkpoint. */
+  readonly #mutex = new Semaphore(1);
+
+  constructor(options: RunningLenderOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Runs a
+   * checkpoint, unless one has begun after the base's LSN and is complete. Rejects if the primary stops meanwhile.
+   */
+  async lendTo(base: BorrowersBase): Promise<string | undefined> {
+    const { instanceDir, startLsn, commitLsn, sessions, signal } = this.#options;
+    const { lsn } = base.point;
+    const pageMap = join(instanceDir, PAGE_MAP_FILE);
+    if (commitLsn() < lsn || !hasPagesFor(base, pageMap)) return undefined;
+    const ask = async (sql: string): Promise<boolean> => {
+      signal.throwIfAborted();
+      return (await (await sessions.shared()).query<{ answer: boolean }>(sql)).rows[0]!.answer;
+    };
+    await this.#mutex.run(async () => {
+      // A primary that started from a kept cache has every change before that start in its files.
+      const hasCheckpoint = `SELECT redo_lsn >= '${formatLsn(lsn)}' AS answer FROM pg_control_checkpoint()`;
+      if (lsn > startLsn && !(await ask(hasCheckpoint)))
+        await sessions.visit(ADMIN_DATABASE, (client) => client.query('CHECKPOINT'));
+      while (await ask(IS_DISCARDING)) await sleep(DISCARD_POLL_MS, undefined, { signal, ref: false });
+    });
+    return pageMap;
+  }
+}
+
+/**
+ * Resolves to the path of a kept cache's page map if `base` can borrow from that cache. A clean shutdown has written
+ * all pages, so no checkpoint is needed. The caller must check that the cache is at the end of its branch.
+ */
+export async function lendKeptCache(
+  cacheDir: string,
+  { instance, endLsn, manifestCrc }: CacheMark,
+  base: BorrowersBase,
+): Promise<string | undefined> {
+  const instanceDir = join(cacheDir, instance);
+  const pageMap = join(instanceDir, PAGE_MAP_FILE);
+  if (endLsn < base.point.lsn || !hasPagesFor(base, pageMap) || !areStampsIntact(pageMap)) return undefined;
+  return (await checkManifest(instanceDir, manifestCrc)).kind === 'intact' ? pageMap : undefined;
+}
+
+/**
+ * Returns true if the compute's stamps reach back to the LSN of `base`. A compute that uses the same base has nothing
+ * to lend, because it keeps all unchanged pages there.
+ */
+function hasPagesFor({ id, point }: BorrowersBase, pageMap: string): boolean {
+  const { stampsLsn, baseId } = readLending(pageMap);
+  return stampsLsn !== 0 && stampsLsn <= point.lsn && baseId !== id;
+}

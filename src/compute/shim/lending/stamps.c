@@ -1,0 +1,213 @@
+/*
+ * The lender's side of borrowing: records when each page was last written to its file, as a WAL position called a
+ * *stamp*. A page in a file contains nothing that is later than its stamp, not even a hint bit. The page LSN gives no
+ * such guarantee, because Postgres sets hint bits and marks index entries dead without changing it.
+ *
+ * Stamps are kept in a hash table in a shared file (compute/pgdata/stamps.ts), and only ever increase. Pages that share
+ * a slot get the latest of their stamps, so a collision only makes a borrower fetch a page.
+ *
+ * Postgres discards the dirty buffers of a dropped or truncated relation, which leaves outdated pages in its files.
+ * Such a relation is stamped as a whole. If anything cannot be stamped, the compute stops lending.
+ */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "lending.h"
+
+static struct stamps *own;
+
+/* --- the stamps file --- */
+
+static int open_stamps(const char *page_map, int flags)
+{
+	char path[PATH_MAX + 8];
+	snprintf(path, sizeof path, "%s.stamps", page_map);
+	return real.open(path, flags | O_CLOEXEC);
+}
+
+struct stamps *stamps_map(const char *page_map, const struct map_use *use, bool is_writable)
+{
+	int fd = open_stamps(page_map, is_writable ? O_RDWR : O_RDONLY);
+	if (fd < 0)
+		return NULL;
+	struct stat status;
+	struct stamps *stamps = MAP_FAILED;
+	if (fstat(fd, &status) == 0 && status.st_size == sizeof *stamps)
+		stamps = mmap(NULL, sizeof *stamps, is_writable ? PROT_READ | PROT_WRITE : PROT_READ, MAP_SHARED, fd, 0);
+	real.close(fd);
+	if (stamps == MAP_FAILED)
+		return NULL;
+	/* Disable kernel read-ahead, which would fill memory with the holes of this sparse file. */
+	madvise(stamps, sizeof *stamps, MADV_RANDOM);
+	if (memcmp(stamps->magic, STAMPS_MAGIC, 8) == 0 && stamps->version == STAMPS_VERSION &&
+	    stamps->first_lsn == atomic_load(&use->stamps_lsn))
+		return stamps;
+	munmap(stamps, sizeof *stamps);
+	return NULL;
+}
+
+/* Makes every borrower stop using this compute's files, until the compute's next start creates a new stamps file. */
+static void stop_lending(void) { atomic_store(&map_use->stamps_lsn, 0); }
+
+/*
+ * Allocates disk space for the memory page of the stamps file that contains `offset`. On a full disk, a write to a hole
+ * through the mapping would kill the process.
+ */
+static bool reserve(size_t offset)
+{
+	int saved = errno, fd = open_stamps(config.page_map, O_RDWR);
+	off_t page = getpagesize();
+	bool is_reserved = fd >= 0 && (real.fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)offset / page * page, page) == 0 ||
+	                               errno == EOPNOTSUPP);
+	if (fd >= 0)
+		real.close(fd);
+	errno = saved;
+	return is_reserved;
+}
+
+void stamps_load(void)
+{
+	if (atomic_load(&map_use->stamps_lsn) == 0)
+		return;
+	own = stamps_map(config.page_map, map_use, true);
+	if (own == NULL || !reserve(0))
+		stop_lending();
+}
+
+/* --- slots of the hash table --- */
+
+static uint32_t hash_relation(uint32_t db, uint32_t rel)
+{
+	return (uint32_t)(((uint64_t)db << 32 | rel) * 0x9e3779b97f4a7c15u >> 40);
+}
+
+/* Consecutive blocks get consecutive slots, so a small relation uses one or two pieces of the file. */
+static uint32_t page_slot(uint32_t db, uint32_t rel, uint32_t segment, uint32_t block)
+{
+	return (hash_relation(db, rel) + segment * map->blocks_per_segment + block) % PAGE_STAMPS;
+}
+
+static uint32_t relation_slot(uint32_t db, uint32_t rel)
+{
+	return PAGE_STAMPS + hash_relation(db, rel) % RELATION_STAMPS;
+}
+
+static uint64_t read_slot(const struct stamps *stamps, uint32_t slot)
+{
+	uint64_t lsn = atomic_load(&stamps->is_piece_used[slot / STAMPS_PER_PIECE]) ? atomic_load(&stamps->slots[slot]) : 0;
+	return lsn > stamps->first_lsn ? lsn : stamps->first_lsn;
+}
+
+static void raise_slot(uint32_t slot, uint64_t lsn)
+{
+	_Atomic uint8_t *is_used = &own->is_piece_used[slot / STAMPS_PER_PIECE];
+	if (!atomic_load(is_used)) {
+		if (!reserve(offsetof(struct stamps, slots) + slot * sizeof *own->slots)) {
+			stop_lending();
+			return;
+		}
+		atomic_store(is_used, 1);
+	}
+	uint64_t seen = atomic_load(&own->slots[slot]);
+	while (seen < lsn && !atomic_compare_exchange_weak(&own->slots[slot], &seen, lsn))
+		continue;
+}
+
+uint64_t stamp_of_page(const struct stamps *stamps, const struct map_entry *entry, uint32_t block)
+{
+	return read_slot(stamps, page_slot(entry->db, entry->rel, entry->segment, block));
+}
+
+uint64_t stamp_of_relation(const struct stamps *stamps, const struct map_entry *entry)
+{
+	return read_slot(stamps, relation_slot(entry->db, entry->rel));
+}
+
+/* --- stamping --- */
+
+static bool is_stamped(const struct file_key *key)
+{
+	return own != NULL && key->spc == DEFAULTTABLESPACE_OID && key->fork == 0 && atomic_load(&map_use->stamps_lsn) != 0;
+}
+
+/* Returns the WAL insert position. Only a Postgres that writes WAL has one; any other process gets the highest LSN. */
+static uint64_t insert_lsn(void)
+{
+	return config.postmaster == 0 || RecoveryInProgress() ? UINT64_MAX : GetXLogInsertRecPtr();
+}
+
+static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
+{
+	for (uint32_t block = first; block < end; block++)
+		raise_slot(page_slot(key->db, key->rel, key->segment, block), lsn);
+}
+
+void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end)
+{
+	if (is_stamped(key))
+		stamp_pages(key, first, end, insert_lsn());
+}
+
+void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
+{
+	if (is_stamped(key) && lsn > own->first_lsn)
+		stamp_pages(key, first, end, lsn);
+}
+
+void stamps_note_removal(const struct file_key *key)
+{
+	if (is_stamped(key))
+		raise_slot(relation_slot(key->db, key->rel), insert_lsn());
+}
+
+/* --- dirty buffers that Postgres discards before it removes their files --- */
+
+static ProcessUtility_hook_type next_utility;
+static shmem_startup_hook_type next_start;
+static bool drops_database;
+
+/* Postgres calls this after it has written the commit or abort record, and before it releases locks or drops files. */
+static void on_transaction(int event, void *argument)
+{
+	(void)argument;
+	if (own == NULL || (event != XACT_EVENT_COMMIT && event != XACT_EVENT_ABORT))
+		return;
+	if (event == XACT_EVENT_COMMIT) {
+		void *list;
+		int count = smgrGetPendingDeletes(true, &list);
+		for (int i = 0; i < count; i++) {
+			const Oid *file = (const Oid *)list + 3 * i;
+			stamps_note_removal(&(struct file_key){.spc = file[0], .db = file[1], .rel = file[2]});
+		}
+	} else if (drops_database && GetTopTransactionIdIfAny() != 0) {
+		/* An interrupted DROP DATABASE may have discarded the database's dirty buffers, and left its files. */
+		stop_lending();
+	}
+	drops_database = false;
+}
+
+static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
+                       void *environment, void *receiver, void *completion)
+{
+	drops_database |= own != NULL && strcmp(GetCommandTagName(CreateCommandTag(planned)), "DROP DATABASE") == 0;
+	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
+}
+
+/* Registers the callback in the postmaster, so that every process has it, including logical replication workers. */
+static void on_start(void)
+{
+	next_start();
+	RegisterXactCallback(on_transaction, NULL);
+}
+
+void stamps_hook(void)
+{
+	next_utility = hook_utility(on_utility);
+	if (next_utility == NULL)
+		return;
+	next_start = shmem_startup_hook;
+	shmem_startup_hook = on_start;
+}

@@ -1,0 +1,191 @@
+/** Tests that a new branch reads unchanged pages from its parent's compute, and never a page of a later state. */
+import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
+import { closeSync, openSync, writeSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { after, before, test } from 'node:test';
+import type { Client } from 'pg';
+import { readLending } from '../../../src/compute/pgdata/page-map.ts';
+import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
+import { rounds } from '../../extent.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { randomFrom } from '../pool/random-pipelines.ts';
+import { valueOf } from './tree-checks.ts';
+import { type Endpoint, TreePlatform } from './tree-platform.ts';
+import { LENDER_FATES, RandomTree } from './tree-steps.ts';
+
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+const ROWS = 20_000;
+const BY_INDEX = 'SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;';
+
+let world: TreePlatform;
+let root: { id: string; primary: Endpoint };
+
+before(async () => {
+  world = await TreePlatform.start();
+  root = await world.root();
+});
+after(() => world?.destroy());
+
+const onParent = <T>(work: (client: Client) => Promise<T>): Promise<T> => world.session(root.primary, work);
+const count = async (client: Client, sql: string): Promise<number> => Number(await valueOf(client, sql));
+const create = (name: string): string =>
+  `CREATE TABLE ${name} (id int PRIMARY KEY, pad char(100) DEFAULT '') WITH (autovacuum_enabled = off)`;
+const fill = (name: string): string => `INSERT INTO ${name} SELECT generate_series(1, ${ROWS})`;
+
+/** Creates a branch that gets a new base, runs `meanwhile`, and then runs `check` once the branch has a lender. */
+async function withBorrower(
+  meanwhile: () => Promise<unknown>,
+  check: (client: Client, endpoint: Endpoint) => Promise<void>,
+): Promise<void> {
+  await onParent((client) => world.requireNewBase(client));
+  const id = await world.createIdleBranch('borrower', root.id);
+  try {
+    await meanwhile();
+    const endpoint = await world.createPrimary(id);
+    await world.session(endpoint, async (client) => {
+      await world.untilBorrowing(endpoint);
+      await check(client, endpoint);
+    });
+  } finally {
+    await world.deleteBranch(id);
+  }
+}
+
+test("a branch scans a table from its parent's files or base, and neither fetches nor copies it", async () => {
+  const scan = async (client: Client, endpoint: Endpoint): Promise<void> => {
+    const pages = await count(client, `SELECT pg_relation_size('scanned') / ${BLOCK_SIZE}`);
+    const earlier = world.cacheUse(endpoint).borrowed;
+    assert.equal(await count(client, 'SELECT count(pad) FROM scanned'), ROWS);
+    await client.query('CHECKPOINT');
+    assert(world.cacheUse(endpoint).borrowed - earlier >= pages * 0.95, `most of ${pages} pages were borrowed`);
+    assert((await world.sharedPages(endpoint, client, [{ name: 'scanned' }])) >= pages * 0.95, 'few were copied');
+    const headers = { authorization: `Bearer ${world.platform.apiKey}` };
+    const metrics = await (await fetch(`http://127.0.0.1:${world.platform.httpPort}/metrics`, { headers })).text();
+    assert.match(metrics, new RegExp(`^strata_compute_cache_borrowed_total\\{.*${endpoint.id}.*\\} [1-9]`, 'm'));
+  };
+  // The parent's files get pages without hint bits, and with dead rows that a scan could prune.
+  await onParent((client) => client.query(`${create('scanned')}; ${fill('scanned')}`));
+  await onParent((client) => client.query(`UPDATE scanned SET pad = 'x' WHERE id % 20 = 0; CHECKPOINT`));
+  await withBorrower(async () => {}, scan);
+
+  await world.suspend(root.primary, 'drop cache');
+  world.deleteBases();
+  await onParent((client) => client.query('VACUUM scanned'));
+  await world.suspend(root.primary, 'drop cache');
+  world.deleteBases();
+  await onParent((client) => client.query('SELECT count(pad) FROM scanned'));
+  await withBorrower(async () => {}, scan);
+});
+
+test("a branch ignores hint bits and dead index entries that its parent's later commits have caused", async () => {
+  await onParent(async (open) => {
+    await open.query(`${['inserted', 'prepared', 'deleted'].map(create).join(';')}; ${fill('deleted')}`);
+    await open.query(`BEGIN; ${fill('prepared')}; PREPARE TRANSACTION 'later'`);
+    await open.query(`BEGIN; ${fill('inserted')}; CHECKPOINT`);
+    const commitAndRead = async (): Promise<void> => {
+      for (const sql of ['COMMIT', `COMMIT PREPARED 'later'`, 'DELETE FROM deleted']) await open.query(sql);
+      await open.query('SELECT count(pad) FROM inserted; SELECT count(pad) FROM prepared');
+      await open.query(`${BY_INDEX} SELECT count(*) FROM deleted WHERE id > 0`);
+    };
+    await withBorrower(commitAndRead, async (client) => {
+      const found = {
+        inserted: await count(client, 'SELECT count(pad) FROM inserted'),
+        prepared: await count(client, 'SELECT count(pad) FROM prepared'),
+        deleted: await count(client, `${BY_INDEX} SELECT count(*) FROM deleted WHERE id > 0`),
+      };
+      assert.deepEqual(found, { inserted: 0, prepared: 0, deleted: ROWS });
+    });
+  });
+});
+
+test("a branch fetches the pages that are corrupt, zeroed or misplaced in its parent's files", async () => {
+  const path = await onParent(async (client) => {
+    await client.query(`${create('corrupt')}; ${fill('corrupt')}; CHECKPOINT`);
+    return valueOf(client, `SELECT pg_relation_filepath('corrupt')`);
+  });
+  const corrupt = async (): Promise<void> => {
+    const page = await valueOfPage(3);
+    const file = openSync(join(dirname(world.pageMapOf(root.primary)), 'data', path), 'r+');
+    writeSync(file, Buffer.alloc(200, 0x55), 0, 200, 10 * BLOCK_SIZE + 6000);
+    writeSync(file, Buffer.alloc(BLOCK_SIZE), 0, BLOCK_SIZE, 20 * BLOCK_SIZE);
+    writeSync(file, page, 0, BLOCK_SIZE, 30 * BLOCK_SIZE);
+    closeSync(file);
+  };
+  const valueOfPage = async (block: number): Promise<Buffer> => {
+    const admin = await world.platform.connectAdmin(root.primary.id);
+    const sql = `SELECT pg_read_binary_file('${path}', ${block * BLOCK_SIZE}, ${BLOCK_SIZE})`;
+    return valueOf<Buffer>(admin, sql).finally(() => admin.end());
+  };
+  await withBorrower(corrupt, async (client, endpoint) => {
+    assert.equal(await count(client, `SELECT count(DISTINCT id) FROM corrupt WHERE pad = '' AND id <= ${ROWS}`), ROWS);
+    assert(world.cacheUse(endpoint).borrowed > 100);
+  });
+  await onParent((client) => client.query('DROP TABLE corrupt'));
+});
+
+test('a parent stops lending if its stamps are lost while it is suspended', async () => {
+  await onParent(async (open) => {
+    await open.query(`${create('unstamped')}`);
+    await open.query(`BEGIN; ${fill('unstamped')}; CHECKPOINT`);
+    await withBorrower(
+      () => open.query('COMMIT; SELECT count(pad) FROM unstamped'),
+      async (client) => {
+        const stamps = `${world.pageMapOf(root.primary)}.stamps`;
+        await world.suspend(root.primary, 'keep cache');
+        // Clear the part of the header that says which pieces of the file have stamps.
+        const file = openSync(stamps, 'r+');
+        writeSync(file, Buffer.alloc(4000), 0, 4000, 64);
+        closeSync(file);
+        await onParent(async () => {});
+        assert.equal(await count(client, 'SELECT count(pad) FROM unstamped'), 0);
+      },
+    );
+  });
+});
+
+test('a branch has the rows of a database whose dirty buffers an interrupted DROP DATABASE has discarded', async () => {
+  const inDatabase = (endpoint: Endpoint, sql: string): Promise<number> =>
+    world.session(endpoint, (client) => count(client, sql), { database: 'doomed' });
+  await onParent((client) => client.query('CREATE DATABASE doomed'));
+  await inDatabase(root.primary, `${create('t')}; ${fill('t')}; CHECKPOINT; SELECT 1`);
+  await inDatabase(root.primary, 'DELETE FROM t WHERE id % 2 = 0; SELECT 1');
+  await onParent((client) => world.requireNewBase(client));
+  const id = await world.createIdleBranch('survivor', root.id);
+  await onParent(async (dropping) => {
+    const admin = await world.platform.connectAdmin(root.primary.id);
+    const pidOf = (condition: string): Promise<number | null> =>
+      valueOf(admin, `SELECT min(pid) FROM pg_stat_activity WHERE ${condition}`);
+    // DROP DATABASE waits for a checkpoint after it has discarded the buffers, and before it removes the files.
+    const checkpointer = (await pidOf(`backend_type = 'checkpointer'`))!;
+    process.kill(checkpointer, 'SIGSTOP');
+    try {
+      const dropped = assert.rejects(dropping.query('DROP DATABASE doomed WITH (FORCE)'), /canceling statement/);
+      await waitUntil(async () => (await pidOf(`wait_event = 'CheckpointStart'`)) !== null, 'the drop waits');
+      await admin.query(`SELECT pg_cancel_backend(${await pidOf(`wait_event = 'CheckpointStart'`)})`);
+      await dropped;
+    } finally {
+      process.kill(checkpointer, 'SIGCONT');
+      await admin.end();
+    }
+    await dropping.query('SELECT 1');
+  });
+  assert.equal(readLending(world.pageMapOf(root.primary)).stampsLsn, 0, 'the parent has stopped lending');
+  assert.equal(await inDatabase(await world.createPrimary(id), 'SELECT count(pad) FROM t'), ROWS / 2);
+  await world.deleteBranch(id);
+  await onParent((client) => client.query('DROP DATABASE doomed'));
+});
+
+test('random branches that borrow pages equal computes that fetch them, whatever their parents do', async (context) => {
+  context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
+  const tree = new RandomTree(world, randomFrom(SEED));
+  try {
+    await tree.begin();
+    for (let round = 0; round < rounds(1, 4); round++) for (const fate of LENDER_FATES) await tree.borrow(fate);
+  } catch (error) {
+    context.diagnostic(tree.history.slice(-150).join('\n'));
+    throw error;
+  }
+  context.diagnostic(`${tree.borrowedPages} pages were borrowed`);
+  assert(tree.borrowedPages > 500, 'pages were borrowed');
+});
