@@ -1,8 +1,9 @@
 /**
  * Measures a new branch's speed and disk usage. The baseline of every ratio is its warm parent.
  *
- * A *first* branch finds no shared pages on the host, so every page comes from the pageserver. A *later* branch starts
- * at a later LSN, after a sibling has read the same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by
+ * A *first* branch finds no shared pages on the host. Beside its warm parent, it borrows the parent's pages. Without a
+ * lender, every page comes from the pageserver. A *later* branch starts at a later LSN, after a sibling has fetched the
+ * same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by
  * default).
  */
 import assert from 'node:assert/strict';
@@ -77,10 +78,16 @@ class Comparison {
       return { question, unit: 'MB/s', vanilla, strata, isRate: true, note };
     };
     const reads = (which: string, strata: number, note: string): Row => {
-      const question = `${which} branch: first ${this.#seconds} s of pgbench -S`;
+      const question = `${which}: first ${this.#seconds} s of pgbench -S`;
       return { question, unit: 'tps', vanilla: warmTps, strata, isRate: true, note };
     };
 
+    const lentScan = await this.#inFirstBranch(0, ({ uri }) => this.#scanMs(uri));
+    const lentReads = await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds));
+
+    // Delete the parent's cache, so that it has no pages to lend.
+    await platform.suspend();
+    platform.forgetCache();
     const firstScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
     const nextScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
     const singles = await this.#inFirstBranch(tableBytes, (branch) => this.#singleReadsMs(branch, unvacuumedBytes));
@@ -100,10 +107,12 @@ class Comparison {
     const allBytes = await platform.diskBytes();
 
     return [
-      reads('first', firstReads.value, `${megabytes(dataBytes)} of data; ${firstReads.note}`),
-      scan('first branch: first scan', firstScan.value, firstScan.note),
-      scan('first branch: first scan, directly after another', nextScan.value, nextScan.note),
-      reads('later', laterReads.value, laterReads.note),
+      reads('first branch beside its parent', lentReads.value, `${megabytes(dataBytes)} of data; ${lentReads.note}`),
+      scan('first branch beside its parent: first scan', lentScan.value, lentScan.note),
+      reads('first branch without a lender', firstReads.value, firstReads.note),
+      scan('first branch without a lender: first scan', firstScan.value, firstScan.note),
+      scan('first branch without a lender: first scan, directly after another', nextScan.value, nextScan.note),
+      reads('later branch', laterReads.value, laterReads.note),
       scan('later branch: first scan', laterScan.value, laterScan.note),
       disk('disk for a later branch that scans a vacuumed table', vacuumedBytes - emptyBytes, tableBytes),
       disk('more disk when it scans a table that is not vacuumed', allBytes - vacuumedBytes, unvacuumedBytes),
