@@ -377,12 +377,21 @@ export class ComputeTable {
     const { endpointId, projectId, timelineId, readOnly, hasNoClients } = spec;
     if (readOnly) return { avoidedHost: this.#primaryOf(timelineId)?.node.row.host };
     const shardHosts = this.otherShardAgents(spec).map(({ row }) => row.host);
-    if (!hasNoClients) return { preferred: this.lastAgentOf(endpointId)?.name, shardHosts };
+    if (!hasNoClients)
+      return { preferred: (this.lastAgentOf(endpointId) ?? this.#parentsAgentOf(spec))?.name, shardHosts };
     // This compute has no clients, so it is being started for a diff or merge. All computes of a diff or merge must run
     // on one agent. To avoid moving them later, prefer an agent that already runs such a compute for the project, or
     // else one of the project's other primaries.
     const ofProject = this.#all().filter((each) => each.projectId === projectId && !each.readOnly);
     return { preferred: (ofProject.find((each) => each.spec?.hasNoClients) ?? ofProject[0])?.node.name };
+  }
+
+  /** Returns the agent that runs the primary of the branch's parent. A branch there can borrow the parent's pages. */
+  #parentsAgentOf({ branchId }: ComputeSpec): ClusterNode | undefined {
+    const { metadata } = this.#options;
+    const parentId = metadata.byId('branches', branchId)?.parent_id;
+    const parent = parentId ? metadata.byId('branches', parentId) : undefined;
+    return parent && this.#primaryOf(parent.timeline_id)?.node;
   }
 
   async #prepareForReplica(timelineId: string): Promise<void> {

@@ -104,6 +104,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     const dev = await cluster.connectionString('dev');
     assert.equal(await cluster.sql(dev, `INSERT INTO items VALUES (2, 'two'); SELECT count(*) FROM items`), '2');
     assert.equal(await cluster.sql(main, 'SELECT count(*) FROM items'), '1');
+    assert.equal(await cluster.agentOf(idOf(dev)), await primaryAgent(), "a new branch starts on its parent's agent");
   });
 
   test('a restricted branch and its child reject the passwords of each other in a cluster', async () => {
@@ -182,8 +183,11 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await cluster.cli(['branches', 'create', 'target']);
     const target = await cluster.connectionString('target');
     await cluster.sql(target, 'SELECT 1');
-    assert.equal(await cluster.agentOf(idOf(target)), name);
-    await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO items VALUES (0, 'zero')`);
+    const dev = await cluster.connectionString('dev');
+    await cluster.sql(dev, `INSERT INTO items VALUES (0, 'zero')`);
+    // `target` has started beside its parent, which has left the restarted agent. `dev` has returned to that agent.
+    assert.notEqual(await cluster.agentOf(idOf(target)), name);
+    assert.equal(await cluster.agentOf(idOf(dev)), name);
     await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
     assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
     // Bring `dev` up to date by merging `target` into it. The fast-forward below is possible only if `dev` has all of
