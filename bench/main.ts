@@ -10,6 +10,7 @@ import { awakeEndpoints } from './compute/awake-endpoints.ts';
 import { branchCreation } from './branches/branch-creation.ts';
 import { bulkInsert } from './storage/bulk-insert.ts';
 import { catchUp } from './storage/catch-up.ts';
+import { busyBranches } from './compute/busy-branches.ts';
 import { changes } from './storage/changes.ts';
 import { cluster } from './cluster/cluster.ts';
 import { commitLatency } from './storage/commit-latency.ts';
@@ -76,6 +77,7 @@ const QUESTIONS: Readonly<Record<string, (contenders: Contenders) => Promise<Row
 const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolean }) => Promise<Row[]>>> = {
   'api-reads': apiReads,
   append,
+  'busy-branches': busyBranches,
   'compute-cache': computeCache,
   'commit-latency': commitLatency,
   'control-plane': controlPlane,

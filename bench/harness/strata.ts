@@ -255,12 +255,21 @@ export class BenchedPlatform {
     return { id: branch.id, uri: uris[0]!.connection_uri, startLsn: parseLsn(branch.parent_lsn!) };
   }
 
+  async listBranches(): Promise<void> {
+    const { status, body } = await this.#platform.api('GET', `/projects/${this.#projectId}/branches`);
+    if (status !== 200) throw new Error(`listing the branches: ${status} ${JSON.stringify(body)}`);
+  }
+
+  async deleteBranch({ id }: BenchedBranch): Promise<void> {
+    const { status, body } = await this.#platform.api('DELETE', `/projects/${this.#projectId}/branches/${id}`);
+    if (status !== 200) throw new Error(`deleting ${id}: ${status} ${JSON.stringify(body)}`);
+  }
+
   /**
    * Deletes the branch and the host's shared page caches (bases), so that the next branch starts with no cached pages.
    */
-  async removeBranch({ id }: BenchedBranch): Promise<void> {
-    const { status, body } = await this.#platform.api('DELETE', `/projects/${this.#projectId}/branches/${id}`);
-    if (status !== 200) throw new Error(`deleting ${id}: ${status} ${JSON.stringify(body)}`);
+  async removeBranch(branch: BenchedBranch): Promise<void> {
+    await this.deleteBranch(branch);
     for (const parent of [this.#platform.dataDir, this.#platform.runDir]) {
       const bases = join(parent, 'computes', 'bases');
       for (const name of existsSync(bases) ? readdirSync(bases) : [])
