@@ -34,6 +34,7 @@ import type { Lsn } from '../postgres/lsn.ts';
 import { Lenders } from './lenders.ts';
 import { replicaLagBytes } from './replica-lag.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
+import { adjustQueryPriority } from './resources/query-priority.ts';
 import { Remover } from './resources/remover.ts';
 import { WalSealer } from './wal-sealer.ts';
 
@@ -145,6 +146,9 @@ export class LocalComputes implements ComputeLifecycle {
     });
     const present = (): AnyCompute[] => [...this.#computes.values(), ...this.#ending.keys()];
     this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
+    // A compute with a cgroup is left out, because the cgroup's weight decides its share of the CPUs.
+    const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
+    void adjustQueryPriority(() => withoutCgroup().flatMap(({ processId }) => processId ?? []), this.#closing.signal);
     options.certificates.watch(() => {
       for (const compute of this.#computes.values()) void this.#renewCertificate(compute);
     });

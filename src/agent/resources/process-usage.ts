@@ -13,6 +13,13 @@ export interface ProcessMemory {
   readonly sharedBytes: number;
 }
 
+export interface Scheduling {
+  /** True if the process is running or waiting for a CPU. */
+  readonly isRunnable: boolean;
+  /** The ID of the process's Unix session (setsid(2)). */
+  readonly sessionId: number;
+}
+
 /** USER_HZ, which is 100 on every Linux platform that runs Node. */
 const TICKS_PER_SECOND = 100;
 
@@ -34,6 +41,16 @@ export function memoryWithChildren(pid: number): ProcessMemory | undefined {
   }));
 }
 
+/** Returns undefined if the process does not exist. */
+export function readScheduling(pid: number): Scheduling | undefined {
+  try {
+    const [state, , , sessionId] = statFields(pid);
+    return { isRunnable: state === 'R', sessionId: Number(sessionId) };
+  } catch {
+    return undefined;
+  }
+}
+
 /** Applies `read` to the process and to each of its children. The process itself comes first. */
 function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undefined {
   try {
@@ -51,14 +68,15 @@ function readWithChildren<T>(pid: number, read: (pid: number) => T): T[] | undef
   }
 }
 
-/**
- * In /proc/PID/stat, utime is field 14, followed by stime, cutime and cstime. Fields are counted from after the
- * parenthesized name, which may contain any character.
- */
-function cpuTicks(pid: number): { own: number; ofEnded: number } {
+/** Returns the fields of /proc/PID/stat from field 3 on. They follow the name, which may contain any character. */
+function statFields(pid: number): string[] {
   const text = readFileSync(`/proc/${pid}/stat`, 'latin1');
-  const fields = text.slice(text.lastIndexOf(')') + 2).split(' ');
-  const [user = 0, system = 0, endedUser = 0, endedSystem = 0] = fields.slice(11, 15).map(Number);
+  return text.slice(text.lastIndexOf(')') + 2).split(' ');
+}
+
+/** In /proc/PID/stat, utime is field 14, followed by stime, cutime and cstime. */
+function cpuTicks(pid: number): { own: number; ofEnded: number } {
+  const [user = 0, system = 0, endedUser = 0, endedSystem = 0] = statFields(pid).slice(11, 15).map(Number);
   return { own: user + system, ofEnded: endedUser + endedSystem };
 }
 

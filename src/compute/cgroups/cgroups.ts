@@ -108,6 +108,10 @@ export class Cgroups {
       for (const directory of held.place.directories(group)) await moveWithChildren(postmasterPid, directory);
       this.#refusal = undefined;
     });
+    return this.has(group);
+  }
+
+  has(group: string): boolean {
     return this.#groups.get(group) !== undefined;
   }
 

@@ -8,6 +8,7 @@
  *   sessions/       sockets that the proxy hands off, pooled sessions, and the fence of a shard
  *   privileges/     what owners may do without being superusers, and how the platform drops privileges for user code
  *   internals/      what the shim knows about Postgres, which server.h declares
+ *   autogroup.c     new processes inherit a lowered CPU priority
  *   hold.c          a postmaster that starts before its data directory is complete
  *   memory.c        shared memory that ends with the server
  *   memory-limit.c  fails queries that exceed the compute's memory limit

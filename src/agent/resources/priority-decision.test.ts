@@ -1,0 +1,43 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { isBusy, niceIncrements, NO_LOAD, type QueryLoad, SAMPLE_MS, withSample } from './priority-decision.ts';
+
+const busy = (runnableCount: number): QueryLoad => ({ runnableCount, busyShare: 1 });
+const times = <T>(count: number, item: T): T[] => Array.from({ length: count }, () => item);
+const isBusyAfter = (counts: readonly number[], elapsedMs = SAMPLE_MS): boolean =>
+  isBusy(counts.reduce((load, count) => withSample(load, count, elapsedMs), NO_LOAD));
+
+test('queries keep their CPU priority with up to four runnable backends per CPU', () => {
+  assert.deepEqual(niceIncrements(times(8, busy(1)), 2, false), times(8, 0));
+  assert.deepEqual(niceIncrements(times(60, busy(1)), 16, false), times(60, 0));
+});
+
+test('the only compute of a host keeps its CPU priority under any load', () => {
+  assert.deepEqual(niceIncrements([busy(90)], 2, false), [0]);
+});
+
+test('the more computes are busy, the further their CPU priority is lowered', () => {
+  assert.deepEqual(niceIncrements(times(9, busy(1)), 2, false), times(9, 5));
+  assert.deepEqual(niceIncrements(times(60, busy(1)), 2, false), times(60, 15));
+  assert.deepEqual(niceIncrements(times(500, busy(3)), 2, false), times(500, 19));
+});
+
+test('a compute with 50 busy backends is lowered, but a compute with one and an idle compute are not', () => {
+  assert.deepEqual(niceIncrements([busy(50), busy(1), NO_LOAD], 2, false), [19, 0, 0]);
+});
+
+test('queries with a lowered CPU priority stay lowered until they no longer compete for the CPUs', () => {
+  assert.deepEqual(niceIncrements(times(6, busy(1)), 2, true), times(6, 5));
+  assert.deepEqual(niceIncrements(times(2, busy(1)), 2, true), [0, 0]);
+});
+
+test('a compute counts as busy after four samples with runnable backends, but not after a burst of queries', () => {
+  assert.equal(isBusyAfter([1, 1, 1, 1]), true);
+  assert.equal(isBusyAfter([50, 50, 50]), false);
+  assert.equal(isBusyAfter(times(20, [1, 0, 0]).flat()), false);
+});
+
+test('when a starved agent samples late, a compute counts as busy after two samples, but never after one', () => {
+  assert.equal(isBusyAfter([1, 1], 1000), true);
+  assert.equal(isBusyAfter([50], 60_000), false);
+});

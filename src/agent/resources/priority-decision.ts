@@ -1,0 +1,66 @@
+/**
+ * Pure functions that decide how far to lower the CPU priority of each compute's queries (query-priority.ts).
+ *
+ * On an overloaded host, all busy computes together get about the scheduler weight of one normal process per CPU, in
+ * equal parts. Strata's own processes then get about half of a CPU when they need it, and so do unrelated programs.
+ */
+
+/** Moving averages over the recent samples of one compute. */
+export interface QueryLoad {
+  /** The number of backends and workers that are running or waiting for a CPU. */
+  readonly runnableCount: number;
+  /** The fraction of samples in which at least one backend or worker was runnable. */
+  readonly busyShare: number;
+}
+
+export const NO_LOAD: QueryLoad = { runnableCount: 0, busyShare: 0 };
+export const NICE_MAX = 19;
+export const SAMPLE_MS = 250;
+
+/** With this weight, a compute counts as busy after four samples in a row, so its first queries keep their priority. */
+const SAMPLE_WEIGHT = 0.2;
+/**
+ * A late sample weighs more, because a starved agent takes few samples. The limit keeps a single sample from making a
+ * compute busy.
+ */
+const SAMPLE_WEIGHT_MAX = 0.45;
+const BUSY_SHARE = 0.5;
+const OVERLOAD_PER_CPU = 4;
+/** Each nice level divides a process's scheduler weight by this factor (sched(7)). */
+const WEIGHT_FACTOR = 1.25;
+/** Nice increments are multiples of this step, so that small changes of the load do not change them. */
+const NICE_STEP = 5;
+
+/** `elapsedMs` is the time since the previous sample. */
+export function withSample(load: QueryLoad, runnableCount: number, elapsedMs: number): QueryLoad {
+  const weight = Math.min(SAMPLE_WEIGHT_MAX, (SAMPLE_WEIGHT * elapsedMs) / SAMPLE_MS);
+  const average = (before: number, now: number): number => before + (now - before) * weight;
+  return {
+    runnableCount: average(load.runnableCount, runnableCount),
+    busyShare: average(load.busyShare, Math.min(runnableCount, 1)),
+  };
+}
+
+export function isBusy(load: QueryLoad): boolean {
+  return load.busyShare >= BUSY_SHARE;
+}
+
+/**
+ * Returns the number of runnable processes above which a host is overloaded. The number is smaller while some backends
+ * have a lowered priority, because backends at normal priority would otherwise take nearly all of their CPU time.
+ */
+export function overloadCount(cpuCount: number, isAnyLowered: boolean): number {
+  return cpuCount * (isAnyLowered ? 1 : OVERLOAD_PER_CPU);
+}
+
+/** Returns the amount to add to the nice value of each compute's queries, in the order of `loads`. */
+export function niceIncrements(loads: readonly QueryLoad[], cpuCount: number, isAnyLowered: boolean): number[] {
+  const runnableCount = loads.reduce((sum, load) => sum + load.runnableCount, 0);
+  const isOverloaded = loads.length > 1 && runnableCount > overloadCount(cpuCount, isAnyLowered);
+  const busyCount = loads.filter(isBusy).length;
+  return loads.map((load) => {
+    if (!isOverloaded || !isBusy(load)) return 0;
+    const exact = Math.log((busyCount * load.runnableCount) / cpuCount) / Math.log(WEIGHT_FACTOR);
+    return Math.max(0, Math.min(NICE_MAX, Math.round(exact / NICE_STEP) * NICE_STEP));
+  });
+}

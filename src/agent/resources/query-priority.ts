@@ -1,0 +1,241 @@
+/**
+ * Lowers the CPU priority of users' queries while they overload the host, and restores it afterwards. Strata's own
+ * processes, starting computes and lightly used computes then go first. priority-decision.ts chooses the amounts.
+ *
+ * Linux has two nice values (sched(7)). Which one counts depends on the host, so both are set:
+ *
+ * - In the root CPU cgroup, the nice value of a process's autogroup counts. Each Postgres process normally has its own
+ *   autogroup (compute/shim/autogroup.c). Any user can restore this value, but can change only ten per second.
+ * - In other cgroups, such as a container's, the process's own nice value counts. Restoring it requires CAP_SYS_NICE or
+ *   a sufficient RLIMIT_NICE. Without them, a backend keeps its lower priority until it exits.
+ */
+import { readFileSync, writeFileSync } from 'node:fs';
+import { availableParallelism, getPriority, setPriority } from 'node:os';
+import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
+import { childrenOf, readProcessTitle } from '../../base/busy-process.ts';
+import { ADMIN_ROLE } from '../../compute/process/settings.ts';
+import {
+  isBusy,
+  NICE_MAX,
+  niceIncrements,
+  NO_LOAD,
+  overloadCount,
+  SAMPLE_MS,
+  withSample,
+} from './priority-decision.ts';
+import { readScheduling, type Scheduling } from './process-usage.ts';
+
+/** Sampling yields to the event loop after this long, because the same thread sends commits to the safekeepers. */
+const SLICE_MS = 5;
+/** The kernel accepts one change of an autogroup per 100 ms from all unprivileged processes together. */
+const AUTOGROUP_RETRY_MS = 105;
+/**
+ * How urgent the change of an autogroup is, per nice level: that of an idle backend, of a runnable one, and of a
+ * postmaster that starts parallel workers.
+ */
+const RANKS = { idle: 1, runnable: 20, postmaster: 40 };
+/** The nice increment of a process whose priority cannot be restored. It leaves a ninth of the normal weight. */
+const PERMANENT_INCREMENT = 10;
+const CAP_SYS_NICE = 1n << 23n;
+
+/** The titles of the processes that keep their priority: Strata's own sessions, and Postgres' server processes. */
+const PLATFORM_TITLE = new RegExp(
+  `^postgres: ((walsender )?${ADMIN_ROLE}|checkpointer|background writer|walwriter|walreceiver|startup|io worker|` +
+    '(autovacuum|logical replication) launcher)( |$)',
+);
+
+type ProcessKind = 'platform' | 'parallel worker' | 'backend';
+
+interface QueryProcess extends Scheduling {
+  readonly pid: number;
+  readonly kind: ProcessKind;
+}
+
+interface AutogroupChange {
+  readonly compute: ComputePriority;
+  /** The ID of the Unix session that the autogroup belongs to, which is the PID of the session's leader. */
+  readonly sessionId: number;
+  readonly nice: number;
+  /** Changes with a higher urgency are made first. */
+  readonly urgency: number;
+}
+
+/** Adjusts the priorities of the computes whose postmasters' PIDs `postmasters` returns, until `signal` is aborted. */
+export async function adjustQueryPriority(postmasters: () => readonly number[], signal: AbortSignal): Promise<void> {
+  const host = new HostPriority();
+  while (await sleep(SAMPLE_MS, true, { signal, ref: false }).catch(() => false)) await host.update(postmasters());
+}
+
+/** Whether this process may restore a child's priority. RLIMIT_NICE allows nice values from 20 - limit up. */
+export function canRestorePriority(): boolean {
+  const capabilities = /^CapEff:\s+(\w+)/m.exec(readOrEmpty('/proc/self/status'))?.[1] ?? '0';
+  const limit = /^Max nice priority\s+(\w+)/m.exec(readOrEmpty('/proc/self/limits'))?.[1] ?? '0';
+  const isCapable = (BigInt(`0x${capabilities}`) & CAP_SYS_NICE) !== 0n;
+  return isCapable || limit === 'unlimited' || 20 - Number(limit) <= getPriority();
+}
+
+class HostPriority {
+  /** Read once, because the agent may later pin itself to one CPU. */
+  readonly #cpuCount = availableParallelism();
+  readonly #canRestore = canRestorePriority();
+  /** The sampled computes, by the PID of their postmaster. */
+  #computes = new Map<number, ComputePriority>();
+  #sampledAtMs = performance.now();
+  #isOverloaded = false;
+  #changes: AutogroupChange[] = [];
+  #retry: NodeJS.Timeout | undefined;
+
+  async update(postmasters: readonly number[]): Promise<void> {
+    this.#computes = new Map(postmasters.map((pid) => [pid, this.#computes.get(pid) ?? new ComputePriority(pid)]));
+    const computes = [...this.#computes.values()];
+    const elapsedMs = performance.now() - this.#sampledAtMs;
+    this.#sampledAtMs += elapsedMs;
+    if (this.#isOverloaded || this.#mayBeOverloaded(computes)) await this.#adjust(computes, elapsedMs);
+    else for (const compute of computes) compute.load = withSample(compute.load, 0, elapsedMs);
+  }
+
+  /** A cheap check of the whole machine, which avoids reading the state of every backend on a host with idle CPUs. */
+  #mayBeOverloaded(computes: readonly ComputePriority[]): boolean {
+    const isAnyLowered = computes.some(({ isLowered }) => isLowered);
+    return computes.length > 1 && machineRunnableCount() > overloadCount(this.#cpuCount, isAnyLowered);
+  }
+
+  async #adjust(computes: readonly ComputePriority[], elapsedMs: number): Promise<void> {
+    await forEachInSlices(computes, (compute) => compute.sample(elapsedMs));
+    const isAnyLowered = computes.some(({ isLowered, load }) => isLowered && isBusy(load));
+    const loads = computes.map(({ load }) => load);
+    const increments = niceIncrements(loads, this.#cpuCount, isAnyLowered);
+    this.#isOverloaded = increments.some((increment) => increment > 0);
+    await forEachInSlices(computes, (compute, index) => compute.renice(increments[index]!, this.#canRestore));
+    this.#changes = computes
+      .flatMap((compute, index) => compute.autogroupChanges(increments[index]!))
+      .sort((a, b) => a.urgency - b.urgency);
+    if (this.#retry === undefined) this.#changeAutogroups();
+  }
+
+  #changeAutogroups(): void {
+    this.#retry = undefined;
+    for (let change = this.#changes.at(-1); change !== undefined; change = this.#changes.at(-1)) {
+      if (!change.compute.tryChangeAutogroup(change)) {
+        this.#retry = setTimeout(() => this.#changeAutogroups(), AUTOGROUP_RETRY_MS).unref();
+        return;
+      }
+      this.#changes.pop();
+    }
+  }
+}
+
+/** The load of one compute, and the priorities that its processes were given. */
+class ComputePriority {
+  load = NO_LOAD;
+  readonly #postmaster: number;
+  /** The kind of each child of the postmaster, by PID. */
+  readonly #kinds = new Map<number, ProcessKind>();
+  /** The nice increments of the lowered processes, by PID. */
+  readonly #increments = new Map<number, number>();
+  /** The nice values of the lowered autogroups, by session ID. */
+  readonly #autogroups = new Map<number, number>();
+  #processes: readonly QueryProcess[] = [];
+
+  constructor(postmaster: number) {
+    this.#postmaster = postmaster;
+  }
+
+  get isLowered(): boolean {
+    return this.#increments.size > 0;
+  }
+
+  sample(elapsedMs: number): void {
+    const children = new Set(childrenOf(this.#postmaster));
+    for (const byPid of [this.#kinds, this.#increments, this.#autogroups]) {
+      for (const pid of byPid.keys()) if (pid !== this.#postmaster && !children.has(pid)) byPid.delete(pid);
+    }
+    this.#processes = [...children].flatMap((pid) => {
+      const kind = this.#kinds.get(pid) ?? kindOf(pid);
+      if (kind === undefined) return [];
+      this.#kinds.set(pid, kind);
+      const scheduling = kind === 'platform' ? undefined : readScheduling(pid);
+      return scheduling === undefined ? [] : [{ ...scheduling, pid, kind }];
+    });
+    this.load = withSample(this.load, this.#processes.filter(({ isRunnable }) => isRunnable).length, elapsedMs);
+  }
+
+  /** Gives all backends the same nice value, idle ones too, because they wait for each other's locks. */
+  renice(increment: number, canRestore: boolean): void {
+    if (increment === 0 && !canRestore) return;
+    const wanted = canRestore ? increment : PERMANENT_INCREMENT;
+    for (const { pid } of this.#processes) {
+      if (wanted === (this.#increments.get(pid) ?? 0)) continue;
+      remember(this.#increments, pid, wanted);
+      try {
+        setPriority(pid, Math.min(NICE_MAX, getPriority(this.#postmaster) + wanted));
+      } catch {
+        // The process has exited, or the host forbids the change. Priorities do not affect correctness.
+      }
+    }
+  }
+
+  /** Lists the autogroups that do not have the value `nice` yet. */
+  autogroupChanges(nice: number): AutogroupChange[] {
+    const ranks = new Map<number, number>();
+    const add = (sessionId: number, rank: number) => ranks.set(sessionId, Math.max(rank, ranks.get(sessionId) ?? 0));
+    if (this.#autogroups.has(this.#postmaster)) add(this.#postmaster, RANKS.runnable);
+    for (const { sessionId, isRunnable, kind } of this.#processes) {
+      // Parallel workers often exit before their turn. Later workers inherit the postmaster's autogroup.
+      if (kind === 'parallel worker') add(this.#postmaster, RANKS.postmaster);
+      add(sessionId, isRunnable ? RANKS.runnable : RANKS.idle);
+    }
+    return Array.from(ranks).flatMap(([sessionId, rank]) => {
+      const distance = Math.abs(nice - (this.#autogroups.get(sessionId) ?? 0));
+      return distance === 0 ? [] : [{ compute: this, sessionId, nice, urgency: distance * rank }];
+    });
+  }
+
+  /** Returns false if the kernel's rate limit has rejected the change, so that it must be repeated. */
+  tryChangeAutogroup({ sessionId, nice }: AutogroupChange): boolean {
+    try {
+      writeFileSync(`/proc/${sessionId}/autogroup`, String(nice), { flag: 'r+' });
+    } catch (error) {
+      // Other errors mean that the process has exited, or that the host has no autogroups or forbids the change.
+      if ((error as NodeJS.ErrnoException).code === 'EAGAIN') return false;
+    }
+    remember(this.#autogroups, sessionId, nice);
+    return true;
+  }
+}
+
+/** Returns undefined for a process that has not set its title yet, or has exited. */
+function kindOf(pid: number): ProcessKind | undefined {
+  const title = readProcessTitle(pid);
+  if (!title.startsWith('postgres: ')) return undefined;
+  if (PLATFORM_TITLE.test(title)) return 'platform';
+  return title.startsWith('postgres: parallel worker') ? 'parallel worker' : 'backend';
+}
+
+function remember(byPid: Map<number, number>, pid: number, nice: number): void {
+  if (nice === 0) byPid.delete(pid);
+  else byPid.set(pid, nice);
+}
+
+async function forEachInSlices<T>(items: readonly T[], use: (item: T, index: number) => void): Promise<void> {
+  let sinceMs = performance.now();
+  for (const [index, item] of items.entries()) {
+    use(item, index);
+    if (performance.now() - sinceMs < SLICE_MS) continue;
+    await yieldToOthers();
+    sinceMs = performance.now();
+  }
+}
+
+/** The number of runnable threads on the machine, including those outside this container. */
+function machineRunnableCount(): number {
+  return Number(/ (\d+)\//.exec(readOrEmpty('/proc/loadavg'))?.[1] ?? 0);
+}
+
+function readOrEmpty(path: string): string {
+  try {
+    return readFileSync(path, 'latin1');
+  } catch {
+    return '';
+  }
+}

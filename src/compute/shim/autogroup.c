@@ -1,0 +1,34 @@
+/*
+ * Lets new Postgres processes inherit a lowered CPU priority. Every child of the postmaster calls setsid(), for which
+ * Linux creates an autogroup at normal priority (sched(7)). The agent can lower only ten autogroups per second, which
+ * is too few for short-lived parallel workers. It lowers the postmaster's autogroup instead
+ * (agent/resources/query-priority.ts), and children stay in that autogroup if it is lowered when they start.
+ */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include "shim.h"
+
+static bool is_autogroup_lowered(void)
+{
+	char text[64] = "";
+	int nice_value = 0;
+	int fd = real.open("/proc/self/autogroup", O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return false;
+	if (real.read(fd, text, sizeof text - 1) > 0)
+		sscanf(text, "%*s nice %d", &nice_value);
+	real.close(fd);
+	return nice_value > 0;
+}
+
+EXPORT pid_t setsid(void)
+{
+	ready();
+	/* Postgres needs only a process group, so that a signal also reaches the programs that a backend runs. */
+	if (config.postmaster != 0 && getppid() == config.postmaster && is_autogroup_lowered())
+		return setpgid(0, 0) == 0 ? getpid() : -1;
+	return (pid_t)syscall(SYS_setsid);
+}
