@@ -54,6 +54,11 @@ const CHUNK_BYTES = 64 * 1024;
 const TRUSTED_MS = 10_000;
 /** The most concurrent loads per timeline. Timelines do not share a limit, so a slow one cannot delay the others. */
 const LOADS_MAX = 16;
+/**
+ * A read that has been aborted this often waits for the disk instead. Each attempt repeats the earlier work, and a read
+ * of more data than the caches can hold might otherwise never finish.
+ */
+export const ABORTS_MAX = 256;
 
 let addon: Addon | undefined;
 let mayWait = true;
@@ -80,14 +85,19 @@ export function withoutWaiting<T>(read: () => T): T {
   }
 }
 
+/** Like `withoutWaiting`, for a read that has been aborted `abortCount` times. After too many, the read does wait. */
+export function attemptRead<T>(abortCount: number, read: () => T): T {
+  return abortCount < ABORTS_MAX ? withoutWaiting(read) : read();
+}
+
 /**
  * Repeats `read` until all the layer data that it needs is cached. It must be safe to abort `read` at any layer read.
  * If `read` is asynchronous, this covers only its reads before the first `await`.
  */
 export async function whenCached<T>(read: () => T | Promise<T>): Promise<T> {
-  for (;;) {
+  for (let abortCount = 0; ; abortCount++) {
     try {
-      return await withoutWaiting(read);
+      return await attemptRead(abortCount, read);
     } catch (error) {
       if (!(error instanceof UncachedError)) throw error;
       await error.loaded;

@@ -23,7 +23,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
-import { UncachedError, withoutWaiting } from '../disk/kernel-cache.ts';
+import { attemptRead, UncachedError } from '../disk/kernel-cache.ts';
 import { Ingest } from './ingest.ts';
 import { LayerCorruptError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
@@ -380,22 +380,29 @@ export class WalReceiver {
   async #ingestAll(reader: WalReader, reception: Reception, timeline: Timeline, signal: AbortSignal): Promise<boolean> {
     let sliceStartMs = performance.now();
     let count = 0;
+    let abortCount = 0;
     const repair = (damage: LayerCorruptError): Promise<void> => this.#options.timelines.repair(damage);
     const newIngest = (): Ingest => new Ingest(timeline, this.#options.storesUnseenXid);
     for (let record = reader.next(); record !== undefined;) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
-        const ingest = (reception.ingest ??= withoutWaiting(newIngest));
+        const ingest = (reception.ingest ??= attemptRead(abortCount, newIngest));
         // Some records need slow preparation before they are ingested, such as copying a database, which may take
         // minutes. If the WAL stream is dropped in that time, the WAL after the record is requested again.
         const preparing = ingest.prepare(record, { signal: this.#stopped.signal, repair });
-        if (preparing !== undefined) await prepared(preparing, timeline);
-        ingestWithoutWaiting(ingest, record);
+        if (preparing === undefined) attemptIngest(abortCount, ingest, record);
+        else {
+          await prepared(preparing, timeline);
+          // Let this record wait for the disk, because aborting it would repeat the whole preparation.
+          ingest.ingest(record);
+        }
+        abortCount = 0;
       } catch (error) {
         reception.ingest = undefined;
         if (error instanceof NotPrepared) throw error.reason;
         if (error instanceof UncachedError) {
           // Nothing from this WAL record was stored. Ingest it again when the layer data that it needs is in memory.
+          abortCount++;
           await error.loaded;
           if (signal.aborted) return false;
           continue;
@@ -531,8 +538,8 @@ class NotPrepared extends Error {
   }
 }
 
-function ingestWithoutWaiting(ingest: Ingest, record: WalRecord): void {
-  withoutWaiting(() => ingest.ingest(record));
+function attemptIngest(abortCount: number, ingest: Ingest, record: WalRecord): void {
+  attemptRead(abortCount, () => ingest.ingest(record));
 }
 
 async function prepared(preparing: Promise<void>, timeline: Timeline): Promise<void> {

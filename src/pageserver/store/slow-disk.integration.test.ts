@@ -15,15 +15,19 @@ import { silent } from '../../../test/pageserver/node.ts';
 import { HOST, PageserverProcess, SECRET } from '../../../test/pageserver/pageserver-process.ts';
 import { dropFromKernelCache, isInMemory, SlowDisk } from '../../../test/pageserver/slow-disk.ts';
 import type { BasebackupRelation } from '../../api/basebackup.ts';
-import type { PageserverClient } from '../../api/pageserver.ts';
-import { identityOf } from '../../base/trust/identity.test-data.ts';
+import { PageserverClient } from '../../api/pageserver.ts';
+import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { runSafekeeper, type Safekeeper } from '../../safekeeper/main.ts';
+import { UncachedError } from '../disk/kernel-cache.ts';
 import { inspectDataDirectory } from '../import/import-check.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { Ingest } from '../ingest/ingest.ts';
+import { formatKey, type Key } from '../key.ts';
+import { runPageserver } from '../main.ts';
 import { takeBasebackup } from '../serve/basebackup.ts';
+import { Timeline } from '../timeline/timeline.ts';
 
 /** The timelines whose ID starts with `a` are on the slow disk. */
 const [ROOT, BRANCH, OTHER] = ['a1', 'a2', 'b1'].map((start) => start.padEnd(32, '0')) as [string, string, string];
@@ -64,6 +68,24 @@ describe("a pageserver's main thread never waits for a layer read", { skip }, ()
   function assertReadInBackground(): void {
     assert.equal(disk.readCounts.mainThread, 0);
     assert(disk.readCounts.otherThreads > 0);
+  }
+
+  /** Appends the workload's WAL up to `toLsn` to a timeline, and waits until the pageserver has ingested it. */
+  async function sendWal(
+    { client, token }: Pick<PageserverProcess, 'client' | 'token'>,
+    timelineId: string,
+    toLsn: Lsn,
+  ): Promise<void> {
+    const timeline = await client.timelineIdentity(timelineId);
+    const safekeepers = [{ host: HOST, port: safekeeper.port }];
+    const proposer = await electProposer({ safekeepers, token, timeline, mayCreate: !timeline.hasWal });
+    for (let lsn = proposer.startLsn; lsn < toLsn; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
+      const segment = readFileSync(join(cluster.dataDir, 'pg_wal', walFileName(1, lsn)));
+      proposer.append(lsn, segment.subarray(segmentOffset(lsn), toLsn - segmentStart(lsn)));
+    }
+    await proposer.waitCommitted(toLsn);
+    await proposer.close();
+    await client.waitLsn(timelineId, toLsn, 120_000);
   }
 
   before(async () => {
@@ -107,17 +129,7 @@ describe("a pageserver's main thread never waits for a layer read", { skip }, ()
   test('ingest reads layers in the background', async () => {
     for (const toLsn of [middleLsn, endLsn]) {
       await using pageserver = await startCold();
-      const { client, token } = pageserver;
-      const timeline = await client.timelineIdentity(BRANCH);
-      const safekeepers = [{ host: HOST, port: safekeeper.port }];
-      const proposer = await electProposer({ safekeepers, token, timeline, mayCreate: !timeline.hasWal });
-      for (let lsn = proposer.startLsn; lsn < toLsn; lsn = segmentStart(lsn) + WAL_SEGMENT_SIZE) {
-        const segment = readFileSync(join(cluster.dataDir, 'pg_wal', walFileName(1, lsn)));
-        proposer.append(lsn, segment.subarray(segmentOffset(lsn), toLsn - segmentStart(lsn)));
-      }
-      await proposer.waitCommitted(toLsn);
-      await proposer.close();
-      await client.waitLsn(BRANCH, toLsn, 120_000);
+      await sendWal(pageserver, BRANCH, toLsn);
       assertReadInBackground();
     }
   });
@@ -188,5 +200,40 @@ describe("a pageserver's main thread never waits for a layer read", { skip }, ()
     await using pageserver = await startCold([]);
     assert.deepEqual(await pageserver.client.basebackup(BRANCH, endLsn), expectedBackup(endLsn));
     assert(disk.readCounts.mainThread > 0);
+  });
+
+  test('ingest stores the same data if its first read of every key aborts the current WAL record', async ({ mock }) => {
+    const seen = new Set<string>();
+    const { get } = Object.getOwnPropertyDescriptors(Timeline.prototype);
+    mock.method(Timeline.prototype, 'get', function (this: Timeline, key: Key) {
+      if (seen.has(formatKey(key))) return get.value!.call(this, key);
+      seen.add(formatKey(key));
+      throw new UncachedError('a layer', Promise.resolve());
+    });
+    const place = {
+      dataDir,
+      host: HOST,
+      rpcPort: 0,
+      pagePort: 0,
+      safekeepers: [{ host: HOST, port: safekeeper.port }],
+    };
+    const pageserver = await runPageserver({ ...place, identity: await identityOf(SECRET, 'pageserver'), log: silent });
+    const token = await signToken(SECRET, { scope: 'control' });
+    const client = new PageserverClient({ host: HOST, port: pageserver.rpcPort, token });
+    try {
+      await sendWal({ client, token }, OTHER, endLsn);
+      assert(seen.size > 10, `${seen.size} aborts`);
+      for (const lsn of [middleLsn, endLsn]) {
+        const backup = await client.basebackup(OTHER, lsn);
+        assert.deepEqual(backup, expectedBackup(lsn));
+        for (const relation of backup.relations.filter(({ blocks }) => blocks > 0)) {
+          const served = await client.getPages(OTHER, relation, 0, relation.blocks, lsn);
+          assert(served.equals(reference.getPages(relation, 0, relation.blocks, lsn)), `${relation.rel} ${lsn}`);
+        }
+      }
+    } finally {
+      await client.close();
+      await pageserver.close();
+    }
   });
 });
