@@ -20,7 +20,7 @@ import type {
   PutOptions,
 } from './object-store.ts';
 
-export type StoreOperation = Exclude<keyof ObjectStore, 'description' | 'supportsIfAbsent'>;
+export type StoreOperation = Exclude<keyof ObjectStore, 'description' | 'supportsIfAbsent' | 'canShareFiles'>;
 
 export interface StoreCall {
   readonly operation: StoreOperation;

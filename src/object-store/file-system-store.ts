@@ -72,6 +72,7 @@ const DURABLE_DIRECTORIES_MAX = 10_000;
 export class FileSystemStore implements ObjectStore {
   readonly description: string;
   readonly supportsIfAbsent = true;
+  readonly canShareFiles = true;
   readonly #root: string;
   readonly #timeoutMs: number;
   readonly #atStep: (step: PutStep, name: string) => void;

@@ -85,6 +85,8 @@ export interface ObjectStore {
   /** The store's location, for use in messages. It contains no secrets. */
   readonly description: string;
   readonly supportsIfAbsent: boolean;
+  /** True if the store is a directory, which may hard-link files instead of copying them (`FileOptions.share`). */
+  readonly canShareFiles?: boolean;
 
   /** Writes or replaces an object. */
   put(name: string, bytes: Uint8Array, options?: PutOptions): Promise<void>;

@@ -175,6 +175,10 @@ export class RetryingStore implements ObjectStore {
     return this.#inner.supportsIfAbsent;
   }
 
+  get canShareFiles(): boolean {
+    return this.#inner.canShareFiles === true;
+  }
+
   put(name: string, bytes: Uint8Array, options: PutOptions = {}): Promise<void> {
     return this.#retry(`put ${name}`, options, (attempt) => this.#inner.put(name, bytes, { ...options, ...attempt }));
   }

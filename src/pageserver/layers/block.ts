@@ -65,6 +65,9 @@ export class LayerAbsentError extends LayerCorruptError {
   }
 }
 
+/** The layer is not intact on the local disk, and its object in the object store is missing or corrupt. */
+export class LayerLostError extends LayerAbsentError {}
+
 /**
  * Compresses a block, appends it with its header to `out`, and returns its length. Compression is synchronous: for
  * blocks of this size, the overhead of using the thread pool would double the CPU time.

@@ -66,11 +66,10 @@ export class PartialLayer {
   }
 
   /**
-   * Makes a byte range present. `download` is called concurrently for each part that is neither present nor being
-   * downloaded, and returns undefined if the object store lacks the layer. Returns false in that case, and if the local
-   * file has been removed, such as by eviction.
+   * Makes a byte range present, and returns true. `download` is called concurrently for each part that is neither
+   * present nor being downloaded. Returns false if the local file has been removed, such as by eviction.
    */
-  async fill({ start, end }: ByteRange, download: (range: ByteRange) => Promise<Buffer | undefined>): Promise<boolean> {
+  async fill({ start, end }: ByteRange, download: (range: ByteRange) => Promise<Buffer>): Promise<boolean> {
     const isWanted = (chunk: number): boolean =>
       chunk * CHUNK_BYTES < end && this.#filled[chunk] === 0 && !this.#filling.has(chunk);
     const pending: Promise<boolean>[] = [];
@@ -81,7 +80,7 @@ export class PartialLayer {
         const rangeEnd = Math.min(this.#sizeBytes, (first + chunks.length) * CHUNK_BYTES);
         const range = { start: first * CHUNK_BYTES, end: rangeEnd };
         const filling = download(range)
-          .then((bytes) => bytes !== undefined && this.#store(range, bytes))
+          .then((bytes) => this.#store(range, bytes))
           .finally(() => chunks.forEach((chunk) => this.#filling.delete(chunk)));
         for (const chunk of chunks) this.#filling.set(chunk, filling);
       }

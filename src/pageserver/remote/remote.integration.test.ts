@@ -16,17 +16,19 @@ import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { waitUntil } from '../../../test/harness/platform.ts';
 import { encodePoke, ModelTimeline } from '../../../test/pageserver/history-model.ts';
-import { remoteStore, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
+import { remoteStore, silent, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import type { NodeOptions } from '../../../test/pageserver/node.ts';
 import { FaultyStore } from '../../object-store/faulty-store.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { listAll } from '../../object-store/object-store.ts';
 import type { ObjectStore, PutOptions } from '../../object-store/object-store.ts';
 import { ALL_KEYS, relationBlockKey, relationSizeKey } from '../key.ts';
+import type { LayerFile } from '../layers/layer-file.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import { LEASE_MS } from '../timeline/retention.ts';
 import { encodeCountImage, encodeImage } from '../value.ts';
 import { readWithRepair } from '../timeline/repairing-reads.ts';
+import { restoreTimeline } from './restore.ts';
 import { listIndexes, listTimelineObjects, newestIndex, orphansOf, readIndex } from './timeline-objects.ts';
 
 const TENANT = 'a'.repeat(32);
@@ -622,22 +624,30 @@ describe('a pageserver uploads its timelines to the object store and can recover
     assert(await node.remote.settled());
   });
 
-  test('a large layer is downloaded in parts at first, and completely after many reads', async () => {
+  const fork = { spc: 1663, db: 5, rel: 9, fork: 0 };
+  const page = (blk: number): Promise<Buffer> =>
+    readWithRepair(() => node.timelines.get(id(9)).getPages(fork, blk, 1, LSN), node.timelines.repair);
+  const largeLayer = (): LayerFile => [...node.timelines.get(id(9)).layerMap.all()][0]!;
+
+  /** Imports timeline 9 as one layer of 5 MB, uploads it, and stops the pageserver. Returns the pages of `fork`. */
+  async function uploadLargeLayer(): Promise<Buffer[]> {
     const request = { tenantId: TENANT, timelineId: id(9), pgVersion: 17, lsn: LSN, recordLsn: LSN - RECORD } as const;
-    const fork = { spc: 1663, db: 5, rel: 9, fork: 0 };
     const blocks = Array.from({ length: 600 }, () => randomBytes(8192));
     await node.timelines.import(request, async (target) => {
       target.put(relationSizeKey(1663, 5, 9, 0), Buffer.from([600 & 255, 600 >> 8, 0, 0]));
-      for (const [blk, page] of blocks.entries()) {
-        target.put(relationBlockKey(1663, 5, 9, 0, blk), page);
+      for (const [blk, image] of blocks.entries()) {
+        target.put(relationBlockKey(1663, 5, 9, 0, blk), image);
         await target.drain();
       }
     });
     await node.close();
+    return blocks;
+  }
+
+  test('a large layer is downloaded in parts at first, and completely after many reads', async ({ mock }) => {
+    const blocks = await uploadLargeLayer();
     await start('b', { piecesFromBytes: 1_000_000, cacheBytes: 500_000 });
     assert(await node.remote.settled());
-    const page = (blk: number): Promise<Buffer> =>
-      readWithRepair(() => node.timelines.get(id(9)).getPages(fork, blk, 1, LSN), node.timelines.repair);
     store.calls.length = 0;
     assert.deepEqual(await page(300), blocks[300]);
     assert(store.calls.every(({ operation }) => operation === 'getRange'));
@@ -650,9 +660,13 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await node.eviction.run();
     await node.eviction.run();
     assert.deepEqual(files(), [], 'pieces are evicted as layers are');
-    for (let blk = 0; blk < 600; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
-    await waitUntil(() => [...node.timelines.get(id(9)).layerMap.all()][0]!.isLocal, 'the whole layer is downloaded');
-    assert.equal(store.calls.filter(({ operation }) => operation === 'getToFile').length, 1);
+    const getRange = mock.method(plain, 'getRange');
+    for (let blk = 100; blk < 400; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
+    await waitUntil(() => largeLayer().isLocal, 'the whole layer is downloaded');
+    const downloadedBytes = getRange.mock.calls.reduce((sum, { arguments: [, from, to] }) => sum + to - from, 0);
+    assert.equal(downloadedBytes, largeLayer().description.sizeBytes, 'each byte is downloaded once');
+    assert(store.calls.every(({ operation }) => operation !== 'getToFile'));
+    for (let blk = 0; blk < 600; blk++) assert.deepEqual(await page(blk), blocks[blk]);
     assert.match(files().join(), /^[^,.]*$/);
     // Check that read-ahead downloads the pieces of several pages at once, and each piece only once.
     await start('d', { piecesFromBytes: 1_000_000 });
@@ -674,6 +688,29 @@ describe('a pageserver uploads its timelines to the object store and can recover
     await start('c', { piecesFromBytes: 1_000_000 });
     assert.deepEqual(readdirSync(join(root, 'c/timelines', id(9))).sort(), ['index', 'remote']);
     assert.deepEqual(await page(5), blocks[5]);
+  });
+
+  for (const damage of ['missing', 'corrupt']) {
+    test(`a ${damage} object is not reported as restored when only pieces of its layer are on the disk`, async () => {
+      const blocks = await uploadLargeLayer();
+      const { name } = (await listTimelineObjects(plain, TENANT, id(9))).layers[0]!;
+      await start('b', { piecesFromBytes: 1_000_000 });
+      assert.deepEqual(await page(300), blocks[300]);
+      assert(await node.remote.settled());
+      if (damage === 'missing') await plain.delete(name);
+      else await plain.put(name, (await plain.get(name)).fill(0, 1000, 2000));
+      const restoring = { remote: node.remote, repair: node.timelines.repair, log: silent };
+      const lost = await restoreTimeline(restoring, node.timelines.get(id(9)), new Set([name]));
+      assert.partialDeepStrictEqual(lost, [{ name }]);
+    });
+  }
+
+  test('a directory as the object store hard-links a large layer after a few reads', async () => {
+    const blocks = await uploadLargeLayer();
+    await start('b', { store: plain, piecesFromBytes: 1_000_000 });
+    for (let blk = 100; blk < 400; blk += 7) assert.deepEqual(await page(blk), blocks[blk]);
+    await waitUntil(() => largeLayer().isLocal, 'the whole layer is on the disk');
+    assert.equal(statSync(largeLayer().path).nlink, 2);
   });
 
   test('compaction downloads input layers that are not on the local disk', async () => {

@@ -81,6 +81,8 @@ export class Transfers {
   readonly fetches = new Semaphore(FETCHES_MAX);
   /** Reads wait for byte ranges, so these do not queue behind the downloads of whole layers. */
   readonly ranges = new Semaphore(RANGES_MAX);
+  /** Limits the layers whose remaining byte ranges are downloaded in the background, to leave room for reads. */
+  readonly completions = new Semaphore(COMPLETIONS_MAX);
 }
 
 const PASSES_MAX = 4;
@@ -92,6 +94,7 @@ const URGENT_PASSES_MAX = 16;
 const LAYER_UPLOADS_MAX = 4;
 const FETCHES_MAX = 16;
 const RANGES_MAX = 32;
+const COMPLETIONS_MAX = 8;
 const RETRY_DELAY_MS = 1_000;
 const RETRY_DELAY_MAX_MS = 15_000;
 const STORED_WAIT_MS = 25_000;
@@ -340,21 +343,28 @@ export class Remote implements Remotes {
     return true;
   }
 
-  /**
-   * Downloads a byte range of a layer. Returns undefined if no uploaded timeline index references the layer. Propagates
-   * object store errors.
-   */
-  async fetchRange(
-    timeline: UploadedTimeline,
-    layer: LayerDescription,
-    start: number,
-    end: number,
-  ): Promise<Buffer | undefined> {
+  /** Downloads a byte range of a layer. Propagates object store errors. */
+  async fetchRange(timeline: UploadedTimeline, layer: LayerDescription, start: number, end: number): Promise<Buffer> {
     const stored = await this.#of(timeline).storedLayer(layer);
-    if (stored === undefined) return undefined;
+    if (stored === undefined) throw new ObjectStoreError('not-found', 'no uploaded index references the layer');
     const name = objectNameOf(timeline.index, stored);
     const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS };
     return this.#transfers.ranges.run(() => this.#options.store.getRange(name, start, end, options));
+  }
+
+  /** Runs a download of a layer's remaining byte ranges, once few enough others are running. */
+  inBackground<T>(download: () => Promise<T>): Promise<T> {
+    return this.#transfers.completions.run(download);
+  }
+
+  /** Returns the CRC32 of the layer's object, or undefined if no uploaded index references the layer. */
+  async crc32Of(timeline: UploadedTimeline, layer: LayerDescription): Promise<number | undefined> {
+    return (await this.#of(timeline).storedLayer(layer))?.crc32;
+  }
+
+  /** True if the download of a whole layer may be just a hard link. */
+  get canShareFiles(): boolean {
+    return this.#options.store.canShareFiles === true;
   }
 
   /**

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { LostObject } from '../../api/pageserver.ts';
 import type { Logger } from '../../base/log.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
-import { LayerAbsentError } from '../layers/block.ts';
+import { LayerLostError } from '../layers/block.ts';
 import { layerPath } from '../layers/layer-format.ts';
 import type { Repair } from '../timeline/repairing-reads.ts';
 import type { Remote } from './remote.ts';
@@ -45,7 +45,7 @@ export async function restoreTimeline(
   const gone: LostObject[] = [];
   for (const layer of lost) {
     const name = objectNameOf(timeline.index, layer);
-    await repair(new LayerAbsentError(layerPath(timeline.directory, layer.description))).catch((error: unknown) => {
+    await repair(new LayerLostError(layerPath(timeline.directory, layer.description))).catch((error: unknown) => {
       gone.push({ name, reason: error instanceof Error ? error.message : String(error) });
     });
   }
