@@ -71,8 +71,7 @@ export function installationForTests(root: string): { installation: PostgresInst
 }
 
 /** Creates a cluster with initdb, with fsync and unrequested background work turned off. */
-export function initCluster(root: string): Cluster {
-  const { installation, user } = installationForTests(root);
+export function initCluster(root: string, { installation, user } = installationForTests(root)): Cluster {
   const dataDir = join(root, 'full');
   makeDirectory(dataDir, user);
   initdb(installation, dataDir, ['--no-locale', '-E', 'UTF8']);

@@ -35,6 +35,8 @@ export class TestPageServer {
   requestCount = 0;
   pageCount = 0;
   connectionCount = 0;
+  /** The most requests that one connection has had in flight. */
+  inFlightMax = 0;
   /**
    * Lets a test simulate a slow layer repair. If set, the fake pageserver reports that it is repairing a layer, and
    * delays its response until this promise resolves.
@@ -72,6 +74,7 @@ export class TestPageServer {
     let received: Buffer = Buffer.alloc(0);
     let greeted = false;
     let queue = Promise.resolve();
+    let inFlight = 0;
     socket.on('data', (chunk: Buffer) => {
       received = received.length === 0 ? chunk : Buffer.concat([received, chunk]);
       if (!greeted) {
@@ -90,9 +93,11 @@ export class TestPageServer {
         if (request === undefined) break;
         received = received.subarray(PAGE_REQUEST_BYTES);
         const fault = this.#options.fault?.() ?? 'none';
+        this.inFlightMax = Math.max(this.inFlightMax, ++inFlight);
         queue = queue.then(async () => {
           if (this.repair !== undefined) await this.repair;
           if (fault === 'slow') await sleep(5);
+          inFlight--;
           this.#answer(socket, request, request.requestId, fault);
         });
       }

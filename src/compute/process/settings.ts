@@ -82,7 +82,9 @@ export function computeSettings(options: {
     dynamic_shared_memory_type: options.isInPod ? 'sysv' : 'posix',
     // A pod can map its node's huge pages without being allowed to use them, and Postgres then dies of SIGBUS.
     ...(options.isInPod ? { huge_pages: 'off' } : {}),
-    ...(pgVersion >= 18 ? { io_method: 'worker' } : {}),
+    // Only with `sync` does Postgres announce the pages that it will read, which the shim then fetches concurrently.
+    // An I/O worker would wait for one request to the pageserver at a time, and io_uring would bypass the shim.
+    ...(pgVersion >= 18 ? { io_method: 'sync' } : {}),
   };
 }
 

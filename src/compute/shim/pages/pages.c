@@ -27,6 +27,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "../server.h"
 #include "checksums.h"
 #include "pages.h"
 
@@ -40,9 +41,12 @@
 #define SMALL_FILE 16
 /*
  * A read fetches a whole aligned chunk of MAX_RUN blocks once the chunk contains this many separate ranges of cached
- * pages. Fetching a chunk costs about as much as 2 * DENSE_RUNS single-page fetches.
+ * pages. A relation of a segment (1 GB) or more needs DENSE_RUNS_LARGE, at which point the single-page fetches have
+ * cost about as much as the chunk. Uniform reads make all chunks dense at about the same time, and queries are then
+ * slow until nearly the whole relation is fetched. That is acceptable only for a small relation.
  */
 #define DENSE_RUNS 6
+#define DENSE_RUNS_LARGE 24
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 /* How long a process stops reading ahead after other processes have fetched the pages that it requested. */
 #define SHARED_SCAN_MS 1000
@@ -246,10 +250,7 @@ bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t en
 /* Stores the pages of a prefetch response that are still absent. */
 static void store_unclaimed(const struct asked *asked)
 {
-	/*
-	 * If a large prefetch has pages that are no longer missing, several processes share the scan. Each would fetch the
-	 * others' pages again by reading ahead, and their reads overlap without it.
-	 */
+	/* If a large prefetch has pages that are no longer missing, another session is scanning the same table. */
 	for (uint32_t block = asked->block; asked->count > SMALL_STEP && block < asked->block + asked->count; block++)
 		if (!is_missing(pages_place(asked->entry, block))) {
 			no_read_ahead_before_ms = now_ms() + SHARED_SCAN_MS;
@@ -500,6 +501,15 @@ static void read_ahead(int fd, struct open_file *file, int64_t deadline_ms)
 	}
 }
 
+/*
+ * Returns true if other processes probably read the blocks after this process's current ones. Reading ahead would then
+ * fetch those pages twice, because it claims nothing. The processes' own fetches already overlap each other.
+ */
+static bool is_scan_shared(void)
+{
+	return (IsInParallelMode != NULL && IsInParallelMode()) || now_ms() < no_read_ahead_before_ms;
+}
+
 /* --- reading --- */
 
 /*
@@ -577,7 +587,8 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 		gained += place == missing;
 		was_missing = is_missing(place);
 	}
-	return runs >= DENSE_RUNS && gained >= MAX_RUN / 4;
+	bool is_large = entry->segment > 0 || entry->blocks >= map->blocks_per_segment;
+	return runs >= (is_large ? DENSE_RUNS_LARGE : DENSE_RUNS) && gained >= MAX_RUN / 4;
 }
 
 /*
@@ -657,7 +668,7 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		file->miss_end = block + count;
 		file->run = limit;
 	}
-	if (streaming && file->run == MAX_RUN && result == WIRE_OK && *error == 0 && now_ms() >= no_read_ahead_before_ms)
+	if (streaming && file->run == MAX_RUN && result == WIRE_OK && *error == 0 && !is_scan_shared())
 		read_ahead(fd, file, deadline_ms);
 	return result;
 }
