@@ -11,7 +11,7 @@ const HEADLINES: Readonly<Record<string, string>> = {
   branching: 'branches/branches',
   'masked branches': 'masks/workflow',
   'following a live Postgres, and moving it in': 'follow/guides',
-  'point-in-time restore': 'branches/restore',
+  'point-in-time restore': 'branches/recipes',
   'migration rehearsals': 'branches/rehearse',
   'scale to zero': 'connect/wake',
   autoscaling: 'compute/compute-size',
@@ -25,10 +25,10 @@ const HEADLINES: Readonly<Record<string, string>> = {
   'transaction pooling': 'pool/pool-service',
   'SQL over HTTP and WebSocket': 'connect/serverless',
   'logical replication': 'compute/publications',
-  'the web console, if Chromium is installed': 'shards/console',
+  'the web console, if Chromium is installed': 'follow/console',
   metrics: 'platform/metrics',
   'import and export': 'data/dumps',
-  'coding agents': 'agents/task',
+  'coding agents': 'agents/private',
   'a database for each test': 'library/shared-platform',
 };
 
@@ -37,6 +37,8 @@ const HEADLINES: Readonly<Record<string, string>> = {
  * test selection table (areas.ts).
  */
 const SLOW: readonly string[] = [
+  'src/cli/cli',
+  'src/cluster/kubernetes/',
   'src/compute/packages/install',
   'src/compute/process/installation-packages',
   'src/compute/shim/build',
@@ -45,40 +47,37 @@ const SLOW: readonly string[] = [
   'src/compute/shim/lease',
   'src/compute/shim/postgres',
   'src/compute/shim/stress/',
-  'src/compute/wal/shutdown-state',
-  'src/compute/wal/wal-push',
+  'src/compute/wal/',
+  'src/control/metadata/',
   'src/control/on-postgres',
-  'src/control/metadata/postgres-database',
   'src/follow/logical/',
   'src/masks/',
   'src/merge/',
   'src/object-store/s3-',
+  'src/orchestration/host/metadata-location',
+  'src/orchestration/quorum/',
+  'src/orchestration/storage/',
   'src/pageserver/ingest/workload',
   'src/pageserver/pageserver',
-  'src/pageserver/redo/heap',
-  'src/pageserver/redo/record-type',
-  'src/pageserver/redo/standby',
+  'src/pageserver/redo/',
   'src/pageserver/remote/',
   'src/pageserver/scrub/scrub',
-  'src/pageserver/serve/repair',
+  'src/pageserver/serve/',
   'src/pageserver/store/',
+  'src/pageserver/upkeep/',
   'src/pageserver/verify/wal-verify',
   'src/pg-tools/database-properties',
   'src/platform/host/child-service',
-  'src/orchestration/host/metadata-location',
-  'src/orchestration/quorum/wal-repairer',
-  'src/proposer/forgotten-wal',
-  'src/safekeeper/fuzz',
-  'src/safekeeper/main',
-  'src/safekeeper/offloader',
-  'src/safekeeper/replication',
-  'src/safekeeper/unread-responses',
-  'src/sharding/plan/random-statements',
+  'src/platform/host/native-libraries',
+  'src/proposer/',
+  'src/safekeeper/',
+  'src/sharding/',
   'test/simulation/explore',
+  'tools/chart',
 ];
 
 /** The maximum share of the total test time that the quick suite may take. A ratio holds on any machine. */
-const TIME_SHARE_MAX = 0.2;
+const TIME_SHARE_MAX = 0.1;
 
 const HEADLINE_FILES = Object.values(HEADLINES).map((name) => `test/end-to-end/${name}.test.ts`);
 
