@@ -12,6 +12,7 @@ import { listen } from '../../base/net/rpc.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import { serveSplice } from './splice.ts';
 import { serveTunnel } from './tunnel.ts';
+import { offerTunnel } from './tunnel-handoff.ts';
 import type { Ticket, Tickets } from './tickets.ts';
 
 const OPENING_TIMEOUT_MS = 10_000;
@@ -54,17 +55,23 @@ export class GatewayServer {
     await new Promise((resolve) => this.#server.close(resolve));
   }
 
-  async #serve(socket: Socket): Promise<void> {
+  async #serve(accepted: Socket): Promise<void> {
+    let socket = accepted;
     const { visits: tickets, identity, sockets, log } = this.#options;
     const timer = setTimeout(() => socket.destroy(), OPENING_TIMEOUT_MS);
     let ticket: Ticket | undefined;
     try {
       const opening = await this.#readOpening(socket);
       ticket = opening && tickets.find(opening.toString('hex', 1));
-      if (ticket?.redeem(socket) !== true) socket.destroy();
-      else if (opening![0] === CONNECTION_KIND.tunnel) await serveTunnel(socket, ticket, identity);
-      else if (opening![0] === CONNECTION_KIND.splice && !ticket.isReturned) await serveSplice(socket, ticket, sockets);
-      else throw new Error(`unexpected kind of connection ${opening![0]}`);
+      if (ticket?.redeem(socket) !== true) return void socket.destroy();
+      const kind = opening![0];
+      if (kind === CONNECTION_KIND.splice && !ticket.isReturned) return await serveSplice(socket, ticket, sockets);
+      if (kind !== CONNECTION_KIND.tunnel) throw new Error(`unexpected kind of connection ${kind}`);
+      const declined = await offerTunnel(socket, ticket, sockets);
+      if (declined === undefined) return;
+      socket = declined;
+      timer.refresh();
+      await serveTunnel(socket, ticket, identity);
     } catch (error) {
       log.debug({ err: error, endpoint: ticket?.admission.endpointId }, 'could not pass a connection to a compute');
       socket.destroy();

@@ -8,6 +8,7 @@ const TICKET_LIFETIME_MS = 10_000;
 
 /** The state that belongs to one RPC connection of a proxy, and ends with that connection. */
 interface ProxyState {
+  readonly signal: AbortSignal;
   readonly visits: Set<Ticket>;
   readonly sockets: Set<Socket>;
 }
@@ -23,13 +24,12 @@ export class Tickets {
    */
   begin(admission: Admission, clientAddress: string, proxySignal: AbortSignal): string {
     const secret = randomBytes(TICKET_BYTES);
-    const id = ticketIdOf(secret);
     const proxy = this.#proxyOf(proxySignal);
-    const ticket: Ticket = new Ticket(id, admission, clientAddress, proxy.sockets, () => {
-      this.#tickets.delete(id);
+    const ticket: Ticket = new Ticket(secret, admission, clientAddress, proxy, () => {
+      this.#tickets.delete(ticket.id);
       proxy.visits.delete(ticket);
     });
-    this.#tickets.set(id, ticket);
+    this.#tickets.set(ticket.id, ticket);
     proxy.visits.add(ticket);
     if (proxySignal.aborted) ticket.leave();
     return secret.toString('hex');
@@ -42,7 +42,7 @@ export class Tickets {
   #proxyOf(signal: AbortSignal): ProxyState {
     const known = this.#proxies.get(signal);
     if (known !== undefined) return known;
-    const proxy: ProxyState = { visits: new Set(), sockets: new Set() };
+    const proxy: ProxyState = { signal, visits: new Set(), sockets: new Set() };
     this.#proxies.set(signal, proxy);
     signal.addEventListener('abort', () => {
       for (const ticket of proxy.visits) ticket.leave();
@@ -54,6 +54,7 @@ export class Tickets {
 }
 
 export class Ticket {
+  readonly secret: Buffer;
   readonly id: string;
   readonly admission: Admission;
   readonly clientAddress: string;
@@ -69,31 +70,36 @@ export class Ticket {
    * Postgres still terminates the client's TLS, and relays the decrypted bytes over the `handoff` connection.
    */
   isReturned = false;
-  readonly #sockets: Set<Socket>;
+  readonly #proxy: ProxyState;
   readonly #forget: () => void;
   /** The ticket's expiry timer. Defined only while the ticket can be redeemed. */
   #expiry: NodeJS.Timeout | undefined;
 
-  constructor(id: string, admission: Admission, clientAddress: string, sockets: Set<Socket>, forget: () => void) {
-    this.id = id;
+  constructor(secret: Buffer, admission: Admission, clientAddress: string, proxy: ProxyState, forget: () => void) {
+    this.secret = secret;
+    this.id = ticketIdOf(secret);
     this.admission = admission;
     this.clientAddress = clientAddress;
-    this.#sockets = sockets;
+    this.#proxy = proxy;
     this.#forget = forget;
     this.#offer();
   }
 
-  /**
-   * Uses up the ticket for this socket, or returns false if the ticket is no longer valid. From then on, the socket is
-   * closed if the proxy that obtained the ticket loses its RPC connection.
-   */
+  /** Uses up the ticket for this socket, which it then owns. Returns false if the ticket is no longer valid. */
   redeem(socket: Socket): boolean {
     if (this.#expiry === undefined) return false;
     clearTimeout(this.#expiry);
     this.#expiry = undefined;
-    this.#sockets.add(socket);
-    socket.once('close', () => this.#sockets.delete(socket));
+    this.own(socket);
     return true;
+  }
+
+  /** Destroys the socket when it fails, or when the proxy that obtained the ticket has lost its RPC connection. */
+  own(socket: Socket): Socket {
+    const { signal, sockets } = this.#proxy;
+    sockets.add(socket);
+    socket.once('close', () => sockets.delete(socket)).on('error', () => socket.destroy());
+    return signal.aborted ? socket.destroy() : socket;
   }
 
   /**

@@ -1,4 +1,7 @@
-/** The gateway's end of a tunnel: it terminates the proxy's TLS, and relays the bytes to Postgres' Unix socket. */
+/**
+ * The gateway's end of a tunnel that Postgres has not taken (tunnel-handoff.ts). It terminates the proxy's TLS, and
+ * relays the bytes to Postgres' Unix socket. compute/shim/sessions/tunnel.c must make the same checks.
+ */
 import { connect, type Socket } from 'node:net';
 import { TICKET_BYTES, ticketIdOf } from '../../api/gateway/gateway-protocol.ts';
 import { readBytes } from '../../base/net/read-bytes.ts';

@@ -21,7 +21,9 @@
  *   32 bytes  ticket ID
  *
  * A tunnel continues with TLS. In it, the proxy sends the ticket and then what it would send on Postgres' Unix socket.
- * A network observer learns only the ID, and cannot open a tunnel.
+ * A network observer learns only the ID, and cannot open a tunnel. The ClientHello offers the ticket as a pre-shared
+ * key, with the ID in hex as its identity. The server is either the agent, which ignores that key and presents its
+ * certificate, or a backend to which the agent has given the socket and the ticket (compute/shim/sessions/tunnel.c).
  *
  * A spliced connection continues with the beginning of the client's own TLS, and then belongs to Postgres:
  *

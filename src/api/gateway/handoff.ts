@@ -23,9 +23,14 @@ export interface SocketHandoff {
    * received the client's socket. It closes the connection when the client's session has begun or ended.
    */
   handOver(socketPath: string, clientFd: number, answeredBytes: number, bytes: Buffer): number;
+  /** Duplicates a descriptor. Returns the duplicate, or a negative errno. */
+  copyDescriptor(fd: number): number;
+  /** Shuts down both directions of a socket, for every process that has it. Returns a negative errno on failure. */
+  cutConnection(fd: number): number;
 }
 
 const HAS_ORIGIN = 0x8000_0000;
+const IS_TUNNEL = 0x4000_0000;
 const ADDRESS_BYTES = 46;
 
 /**
@@ -37,4 +42,12 @@ export function withOrigin(answeredBytes: number, read: Buffer, address: string,
   origin.writeUInt16BE(port);
   origin.write(address.replace(/%.*/, ''), 2, ADDRESS_BYTES - 1, 'latin1');
   return [HAS_ORIGIN + answeredBytes, Buffer.concat([origin, read])];
+}
+
+/**
+ * Marks a socket handoff as that of a tunnel. `bytes` are the tunnel's ticket and the proxy's ClientHello. Returns the
+ * values to pass to `handOver` as `answeredBytes` and `bytes`.
+ */
+export function asTunnel(bytes: Buffer): [number, Buffer] {
+  return [IS_TUNNEL, bytes];
 }

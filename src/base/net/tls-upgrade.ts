@@ -11,6 +11,12 @@ import type { Role } from '../trust/scopes.ts';
 
 const MIN_VERSION = 'TLSv1.3';
 
+/** A secret for one TLS connection (RFC 8446, section 2.2). Its `identity` is sent unencrypted. */
+export interface PreSharedKey {
+  readonly identity: string;
+  readonly psk: Buffer;
+}
+
 let server: { readonly cert: string; readonly context: SecureContext } | undefined;
 let client: { readonly roots: string; readonly context: SecureContext } | undefined;
 
@@ -26,12 +32,18 @@ export function acceptTls(socket: Socket, { certificate }: Identity): TLSSocket 
 }
 
 /**
- * Starts the client's side of TLS on `socket`. The server's certificate must name the given service `role` and `node`.
- * The caller can write without waiting for the handshake, and must handle 'error'.
+ * Starts the client's side of TLS on `socket`. The server must either have a certificate that names the given service
+ * `role` and `node`, or know `key`. The caller can write without waiting for the handshake, and must handle 'error'.
  */
-export function startTls(socket: Socket, role: Role, node: string, { roots }: Identity): TLSSocket {
+export function startTls(socket: Socket, role: Role, node: string, { roots }: Identity, key: PreSharedKey): TLSSocket {
   if (roots === undefined) throw new StrataError('internal', 'this role has no certificate authority');
   if (client?.roots !== roots) client = { roots, context: createSecureContext({ ca: roots, minVersion: MIN_VERSION }) };
   const servername = certifiedName(role, node);
-  return connect({ socket, servername, secureContext: client.context, rejectUnauthorized: true });
+  return connect({
+    socket,
+    servername,
+    secureContext: client.context,
+    rejectUnauthorized: true,
+    pskCallback: () => key,
+  });
 }

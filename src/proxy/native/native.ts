@@ -21,14 +21,11 @@ export interface NativeSockets extends SocketHandoff {
   receiveFromConnections(watch: number, events: Int32Array, bytes: Buffer, from: number): number;
   awaitConnection(watch: number, fd: number, id: number, reads: boolean, writes: boolean): number;
   /**
-   * Sends bytes on a socket, and returns how many were sent. On failure, it returns a negative errno, as do the
-   * following functions of this interface.
+   * Sends bytes on a socket, and returns how many were sent. On failure, it returns a negative errno, as does
+   * `endConnection`.
    */
   sendToConnection(fd: number, bytes: Buffer): number;
   endConnection(fd: number): number;
-  copyDescriptor(fd: number): number;
-  /** Shuts down both directions of a socket. */
-  cutConnection(fd: number): number;
   /** Starts the thread for joiner.ts, and returns the descriptor of its control socket. */
   startJoiner(): number;
 }

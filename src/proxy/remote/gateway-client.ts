@@ -3,7 +3,7 @@
  * or unresponsive agent. It validates all responses, because the agent's host runs user code and is not trusted.
  */
 import type { Socket } from 'node:net';
-import { GATEWAY_PINGS, type Entered, type PoolSignals } from '../../api/gateway/gateway-protocol.ts';
+import { GATEWAY_PINGS, type Entered, type PoolSignals, ticketIdOf } from '../../api/gateway/gateway-protocol.ts';
 import type { AgentContact } from '../../api/gateway/routes.ts';
 import type { RoleLogin } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -48,9 +48,12 @@ export class GatewayClient {
     this.#onLost = onLost;
   }
 
-  /** Starts TLS on a tunnel's socket. */
-  secure(socket: Socket): Socket {
-    return startTls(socket, 'agent', this.contact.name, this.#identity);
+  /**
+   * Starts TLS on a tunnel's socket. The peer must be this agent, or know the tunnel's ticket, which this agent has
+   * sent over its verified RPC connection.
+   */
+  secure(socket: Socket, ticket: Buffer): Socket {
+    return startTls(socket, 'agent', this.contact.name, this.#identity, { identity: ticketIdOf(ticket), psk: ticket });
   }
 
   async enter(endpointId: string, clientAddress: string): Promise<Entered> {

@@ -52,7 +52,7 @@ export class GatewayPassage implements Passage {
 
   async connect(): Promise<Socket> {
     const socket = await this.#dial(encodeOpening('tunnel', this.#ticketId));
-    const tunnel = this.#parts.door.secure(socket);
+    const tunnel = this.#parts.door.secure(socket, this.#ticket);
     tunnel.on('error', () => tunnel.destroy());
     tunnel.write(this.#ticket);
     return tunnel;

@@ -37,9 +37,11 @@ export function relay(client: Duplex, upstream: Duplex, passage: Passage, passwo
     settle(false);
     upstream.unpipe(client);
     upstream.resume();
-    // Close the connection to the compute. A TLS tunnel to a gateway is only half-closed here, and the agent closes it
-    // fully. Destroying the tunnel could reset it before the client's last bytes have reached the agent.
-    upstream.end(() => upstream instanceof TLSSocket || upstream.destroy());
+    // Close the connection to the compute. A TLS tunnel to a gateway is only half-closed at first, because destroying
+    // it could reset it before the client's last bytes have arrived. Postgres' next response closes it fully, as it
+    // would a direct connection, so that a query does not go on sending rows to nobody.
+    const close = (): void => void upstream.destroy();
+    upstream.end(() => (upstream instanceof TLSSocket ? upstream.once('data', close) : close()));
   };
   upstream.pipe(client);
   client.pipe(upstream);

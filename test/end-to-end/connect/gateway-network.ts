@@ -28,6 +28,17 @@ export const DOMAIN = 'db.example';
 const HBA = 'local all postgres trust\nlocal all all scram-sha-256\nhost all all all scram-sha-256\n';
 const log = createLog({ name: 'test', level: 'warn' });
 
+export interface PostgresBuild {
+  readonly version: number;
+  /** Undefined selects the build from npm. */
+  readonly binDir: string | undefined;
+}
+
+export const DEFAULT_BUILD: PostgresBuild = {
+  version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17),
+  binDir: process.env['STRATA_TEST_PG_BIN_DIR'],
+};
+
 export interface TestAgent {
   readonly name: string;
   readonly door: Gateway;
@@ -37,11 +48,7 @@ export interface TestAgent {
 
 export class GatewayNetwork implements AsyncDisposable {
   readonly world = new World({ hasEndpointAddresses: false, hasEndpointNames: true, domain: DOMAIN });
-  readonly postgres = new VanillaPostgres(
-    Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17),
-    undefined,
-    process.env['STRATA_TEST_PG_BIN_DIR'],
-  );
+  readonly postgres: VanillaPostgres;
   readonly agents: TestAgent[] = [];
   readonly proxies: ClusterProxy[] = [];
   /** The endpoint ID of each lookup of a Postgres role's login credentials that a gateway has made, in order. */
@@ -49,6 +56,8 @@ export class GatewayNetwork implements AsyncDisposable {
   /** The name of the agent on which the fake control plane places every compute. */
   placement = 'agent-1';
   tlsClients: TlsClients = 'all';
+  /** The Unix socket of the Postgres that stands in for every compute. */
+  socketPath: string;
   admin!: Client;
   issuer!: Issuer;
   gateways!: Gateways;
@@ -57,12 +66,20 @@ export class GatewayNetwork implements AsyncDisposable {
   readonly #clients: Client[] = [];
   #controlPort = 0;
 
+  private constructor(postgres: VanillaPostgres) {
+    this.postgres = postgres;
+    this.socketPath = join(postgres.socketDir, '.s.PGSQL.5432');
+  }
+
   /**
    * Starts Postgres, the control plane, two agents and two proxies. Postgres has the role and database `alice`, with
    * the password `secret`.
    */
-  static async start(settings: Readonly<Record<string, string>> = {}): Promise<GatewayNetwork> {
-    const network = new GatewayNetwork();
+  static async start(
+    settings: Readonly<Record<string, string>> = {},
+    { version, binDir }: PostgresBuild = DEFAULT_BUILD,
+  ): Promise<GatewayNetwork> {
+    const network = new GatewayNetwork(new VanillaPostgres(version, undefined, binDir));
     const certificates = await CertificateAuthority.of(await makeRoot('clients'));
     await network.#startPostgres(certificates, settings);
     await network.#startControl(certificates);
@@ -170,9 +187,10 @@ export class GatewayNetwork implements AsyncDisposable {
    * moved it to another agent, as an agent on a partitioned host would.
    */
   async #startAgent(name: string): Promise<void> {
-    const socketPath = join(this.postgres.socketDir, '.s.PGSQL.5432');
     const running = (endpointId: string) =>
-      this.world.computes.specs.has(endpointId) ? { endpointId, socketPath, tlsClients: this.tlsClients } : undefined;
+      this.world.computes.specs.has(endpointId)
+        ? { endpointId, socketPath: this.socketPath, tlsClients: this.tlsClients }
+        : undefined;
     let queries: Promise<unknown> = Promise.resolve();
     const roleLogin = (endpointId: string, user: string, database: string) => {
       this.logins.push(endpointId);

@@ -219,6 +219,7 @@ EXPORT int close(int fd)
 	}
 	forget(fd);
 	handoff_closed(fd);
+	tunnel_closed(fd);
 	return real.close(fd);
 }
 

@@ -24,10 +24,10 @@
 #include <sys/socket.h>
 
 #include "channel.h"
+#include "hooks.h"
 #include "../server.h"
 #include "../shim.h"
 
-#define POOL_MARKER 0xff
 #define PRIVATE '~'
 #define HEADER_BYTES 5
 #define READ_BYTES 8192
@@ -115,7 +115,7 @@ static ssize_t fill_input(int fd, int flags)
 		input_at = 0;
 	}
 	reserve(&input, READ_BYTES);
-	ssize_t got = real.recv(fd, input.data + input.length, READ_BYTES, flags);
+	ssize_t got = tunnel_recv(fd, input.data + input.length, READ_BYTES, flags);
 	if (got > 0)
 		input.length += (size_t)got;
 	return got;
@@ -165,7 +165,7 @@ static bool is_unix_socket(int fd)
 static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags)
 {
 	static PQcommMethods methods;
-	ssize_t got = real.recv(fd, bytes, length, flags);
+	ssize_t got = tunnel_recv(fd, bytes, length, flags);
 	if (got <= 0)
 		return got;
 	state = bytes[0] == POOL_MARKER && is_unix_socket(fd) ? LOGGING_IN : DIRECT;
@@ -176,7 +176,7 @@ static ssize_t read_first(int fd, unsigned char *bytes, size_t length, int flags
 	methods.putmessage = put_message;
 	PqCommMethods = &methods;
 	memmove(bytes, bytes + 1, (size_t)--got);
-	return got > 0 ? got : real.recv(fd, bytes, length, flags);
+	return got > 0 ? got : tunnel_recv(fd, bytes, length, flags);
 }
 
 bool channel_reads(int fd, bool is_handed_off)
@@ -208,12 +208,15 @@ static void wait_for_input(void)
 		raise_error(ERROR, ERRCODE_OUT_OF_MEMORY,
 		            "more than 64 MB of pipelined input precede the connection pool's answer");
 	struct pollfd pool = {.fd = MyProcPort->sock, .events = POLLIN};
-	poll(&pool, 1, INTERRUPT_CHECK_MS);
-	if (InterruptPending)
-		ProcessInterrupts();
+	/* Read before waiting, because poll does not see the input that a tunnel has buffered. */
 	ssize_t got = fill_input(pool.fd, MSG_DONTWAIT);
 	if (got == 0 || (got < 0 && errno != EAGAIN && errno != EINTR))
 		raise_error(FATAL, ERRCODE_CONNECTION_FAILURE, "the connection to the pool was lost");
+	if (got > 0)
+		return;
+	poll(&pool, 1, INTERRUPT_CHECK_MS);
+	if (InterruptPending)
+		ProcessInterrupts();
 }
 
 void channel_ask(char kind, const char *question, struct bytes *answer)

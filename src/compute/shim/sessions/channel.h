@@ -6,6 +6,9 @@
 #include <stddef.h>
 #include <sys/types.h>
 
+/* The byte that the pool sends before the startup packet of its connections. */
+#define POOL_MARKER 0xff
+
 /* A growable buffer. It is allocated with malloc, so it outlives transactions. */
 struct bytes {
 	char *data;

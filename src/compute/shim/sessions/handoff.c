@@ -28,6 +28,9 @@
  * rejects it as an unknown argument.
  *
  * A TLS client whose first packet needs the proxy is returned on the same connection (handback.c).
+ *
+ * If `answered` is IS_TUNNEL, the socket is a tunnel from a cluster's proxy, and `bytes` are its ticket and its
+ * ClientHello. It is acknowledged in the same way, and tunnel.c serves it from then on.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -54,6 +57,7 @@
 #define MESSAGE_TIMEOUT_MS 1000
 #define MOST_NAME 100
 #define HAS_ORIGIN 0x80000000u
+#define IS_TUNNEL 0x40000000u
 
 struct origin {
 	uint16_t port;
@@ -169,6 +173,27 @@ static int client_address(int client, struct sockaddr *address, socklen_t *lengt
 	return 0;
 }
 
+static void acknowledge(int proxy)
+{
+	fcntl(proxy, F_SETFD, FD_CLOEXEC);
+	real.send(proxy, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
+/*
+ * Returns the descriptor that `accept` returns for a tunnel. A handoff that is not acknowledged makes the agent relay
+ * the tunnel. Postgres then gets an empty connection, because the postmaster would pause after a failed `accept`.
+ */
+static int accept_tunnel(int socket, int agent)
+{
+	if (tunnel_take(socket, agent, handed.bytes, handed.length)) {
+		acknowledge(agent);
+		return socket;
+	}
+	real.close(socket);
+	shutdown(agent, SHUT_RDWR);
+	return agent;
+}
+
 EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *restrict address_length)
 {
 	ready();
@@ -178,6 +203,10 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		return proxy;
 	int client = take_client(proxy);
 	*address_length = room;
+	if (client >= 0 && handed.answered == IS_TUNNEL) {
+		tunnel_address(address, address_length);
+		return accept_tunnel(client, proxy);
+	}
 	/*
 	 * Report an aborted connection if the proxy sent no socket, or if the client's address cannot be read because the
 	 * client has already disconnected.
@@ -189,8 +218,7 @@ EXPORT int accept(int listener, struct sockaddr *restrict address, socklen_t *re
 		errno = ECONNABORTED;
 		return -1;
 	}
-	fcntl(proxy, F_SETFD, FD_CLOEXEC);
-	real.send(proxy, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL);
+	acknowledge(proxy);
 	handed.client = client;
 	handed.proxy = proxy;
 	if (&ClientAuthentication_hook != NULL && ClientAuthentication_hook != password_tried) {

@@ -25,6 +25,21 @@ bool handoff_is_tls(int *client, int *proxy);
 void handoff_sleep(void);
 void handoff_closed(int fd);
 
+/* --- tunnel.c --- */
+
+/*
+ * Takes over a tunnel's socket and its handoff connection. `bytes` are the ticket, which this erases, and the
+ * ClientHello, which must stay valid in the backend. Returns false if Postgres' OpenSSL cannot serve a tunnel.
+ */
+bool tunnel_take(int socket, int agent, unsigned char *bytes, size_t length);
+/* Stores the address that Postgres sees for both ends of a tunnel: that of an unnamed Unix socket. */
+void tunnel_address(struct sockaddr *address, socklen_t *length);
+/* Like recv and send, but they decrypt and encrypt if the descriptor is a tunnel. */
+ssize_t tunnel_recv(int fd, void *bytes, size_t room, int flags);
+ssize_t tunnel_send(int fd, const void *bytes, size_t length, int flags);
+/* Call when the process closes a descriptor. */
+void tunnel_closed(int fd);
+
 /* --- shard.c --- */
 
 /* Installs the hooks of shard.c. Must be called after `owner_load`. */

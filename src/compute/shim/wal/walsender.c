@@ -119,8 +119,8 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 	if (handoff_is_sent(fd, length))
 		return 1;
 	if (!is_physical_walsender())
-		return real.send(fd, bytes, length, flags);
-	ssize_t sent = real.send(fd, bytes, length, flags);
+		return tunnel_send(fd, bytes, length, flags);
+	ssize_t sent = tunnel_send(fd, bytes, length, flags);
 	const unsigned char *message = bytes;
 	is_full = sent < (ssize_t)length;
 	if (sent > WAL_OFFSET && message[0] == 'd' && message[KIND_OFFSET] == 'w') {
@@ -143,7 +143,7 @@ EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 	if (got > 0)
 		return got;
 	if (fd != client_fd || !is_unanswered())
-		return real.recv(fd, bytes, length, flags);
+		return tunnel_recv(fd, bytes, length, flags);
 	got = real.recv(fd, bytes, length, flags);
 	if (got < 0 && errno == EAGAIN) {
 		if (wait_for_client())
