@@ -197,6 +197,16 @@ test('a function that queries a sharded table is rejected in a parallel worker',
   await assert.rejects(sql(`${settings}; SELECT FROM labels WHERE k = 1 AND scalar(7 - tag) > 0`), /ST-S009: a/);
 });
 
+test('the first ID column makes setval fail in the sessions that were open before it', async () => {
+  const client = await platform.connect(url);
+  const setval = (key: number) => client.query(`INSERT INTO notes VALUES (${key})`);
+  await client.query(`SET test.sql = $$SELECT setval('numbers', 7)$$`);
+  for (const key of KEYS) await setval(key);
+  await sql('CREATE TABLE numbered (k int NOT NULL, id bigserial PRIMARY KEY)');
+  for (const key of KEYS) await assert.rejects(setval(key), rejection('ST-S014'));
+  await client.end();
+});
+
 for (const [type, own, other] of [
   ['uuid', 'A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11', 'b0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'],
   ['varchar', 'Zürich-1 ', 'Zürich1'],

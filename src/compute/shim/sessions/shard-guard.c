@@ -139,12 +139,17 @@ static void on_invalidation(Datum argument, Oid relation)
 	generation++;
 }
 
+static void watch_relations(void)
+{
+	if (classes != NULL)
+		return;
+	classes = create_oid_table("strata table classes", sizeof(struct classified));
+	CacheRegisterRelcacheCallback(on_invalidation, 0);
+}
+
 static struct classified classify(Oid relation)
 {
-	if (classes == NULL) {
-		classes = create_oid_table("strata table classes", sizeof(struct classified));
-		CacheRegisterRelcacheCallback(on_invalidation, 0);
-	}
+	watch_relations();
 	struct classified *known = hash_search(classes, &relation, HASH_FIND, NULL);
 	if (known != NULL && known->generation == generation)
 		return *known;
@@ -281,11 +286,19 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 
 bool guard_has_id_columns(void) { return has_id_columns; }
 
-/* The first ID column creates the marker table strata_shards.id_columns (sharding/database/guards.ts). */
-static bool find_id_columns(void)
+/*
+ * The first ID column creates the marker table strata_shards.id_columns (sharding/database/guards.ts). Creating it
+ * advances `generation`, so the catalog is searched again only after a relation has changed.
+ */
+static void find_id_columns(void)
 {
+	static uint64_t searched_generation;
+	if (has_id_columns || searched_generation == generation)
+		return;
+	uint64_t searched = generation;
 	Oid own_schema = get_namespace_oid("strata_shards", true);
-	return own_schema != 0 && get_relname_relid("id_columns", own_schema) != 0;
+	has_id_columns = own_schema != 0 && get_relname_relid("id_columns", own_schema) != 0;
+	searched_generation = searched;
 }
 
 /*
@@ -301,8 +314,8 @@ static void on_object(int event, Oid catalog, Oid object, int part, void *argume
 	if (catalog == LargeObjectRelationId && !is_defining && !has_home_data())
 		reject("ST-S006: a function uses large objects, which belong to the home shard, in a statement on sharded rows",
 		       0, "Store the data in a column of type bytea.");
-	if (event == OAT_FUNCTION_EXECUTE && !has_id_columns)
-		has_id_columns = find_id_columns();
+	if (event == OAT_FUNCTION_EXECUTE)
+		find_id_columns();
 	bool is_setval = object == F_SETVAL_REGCLASS_INT8 || object == F_SETVAL_REGCLASS_INT8_BOOL;
 	if (event == OAT_FUNCTION_EXECUTE && is_setval && has_id_columns && GetUserId() != BOOTSTRAP_SUPERUSERID)
 		reject("ST-S014: a function calls setval", 0, "Let the sequence advance by itself, or use ALTER SEQUENCE.");
@@ -330,6 +343,7 @@ void guard_define_setting(void)
 void guard_open(void)
 {
 	is_open = true;
+	watch_relations();
 	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor;
 	next_object = object_access_hook;
