@@ -7,10 +7,10 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { startLsnOf } from '../metadata/branch-versions.ts';
+import { branchPointOf, startLsnOf } from '../metadata/branch-versions.ts';
 import {
-  branchOfShard,
   currentLayout,
+  hasShardHistory,
   homeOf,
   lastLayout,
   type Layout,
@@ -21,7 +21,14 @@ import {
   shardsGone,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { type BranchPoints, type PointInHistory, type PointOptions, restrictedHistory } from './branch-points.ts';
+import { db } from '../metadata/query.ts';
+import {
+  type BranchPoints,
+  parsedLsn,
+  type PointInHistory,
+  type PointOptions,
+  restrictedHistory,
+} from './branch-points.ts';
 import type { ShardLocks } from './shard-locks.ts';
 
 const HOLD_ATTEMPTS = 5;
@@ -87,7 +94,7 @@ export class ShardCuts {
   ofSnapshot(snapshot: BranchRow): ShardCut | undefined {
     const { metadata } = this.#context;
     const layout = lastLayout(metadata, snapshot.timeline_id);
-    const points = servingShards(metadata, snapshot).map(branchPointOf);
+    const points = servingShards(metadata, snapshot).map((source) => ({ source, ...branchPointOf(source) }));
     return layout && { layout, timeUs: layout.sinceUs, points, isHead: true };
   }
 
@@ -98,8 +105,24 @@ export class ShardCuts {
     const layout = layoutsOf(metadata, branch.timeline_id).at(-1);
     if (layout === undefined || (layout.sourceTimelineId === null && layout.version === 1)) return point;
     if (layout.sourceTimelineId === null) throw shardsGone(branch.created_at * 1000);
-    const points = layout.shards.slice(1).map((shard) => branchPointOf(branchOfShard(metadata, branch, shard)));
+    const points = layout.shards.slice(1).map(({ branchId }) => {
+      const source = metadata.byId('branches', branchId);
+      if (source === undefined) throw shardsGone(layout.sinceUs);
+      return { source, ...branchPointOf(source) };
+    });
     return { ...point, cut: { layout, timeUs: layout.sinceUs, points, isHead: false } };
+  }
+
+  /**
+   * Like `find()`, but accepts one LSN of a sharded branch: its `parent_lsn`, which stands for the state of all shards
+   * at its branch point. If the branch was restored to its own past, a backup branch has that state.
+   */
+  async findForDiff(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
+    const lsn = at.lsn === undefined || at.timestamp !== undefined ? undefined : parsedLsn(at.lsn);
+    const origin = lsn === branch.parent_lsn ? this.#beforeRestores(branch) : undefined;
+    if (origin === undefined || startLsnOf(origin) !== lsn) return this.find(branch, at);
+    if (origin.restricted > branch.restricted) throw restrictedHistory(branch, origin);
+    return this.atBeginning(origin);
   }
 
   /**
@@ -124,6 +147,28 @@ export class ShardCuts {
           this.#locks.holdingLayout(id, inner),
       attempts,
     )();
+  }
+
+  /**
+   * Follows a sharded branch's restores to its own past backwards, and returns the backup branch of the first one, or
+   * the branch itself if there is none. Returns undefined if the branch's history has no shards.
+   */
+  #beforeRestores(branch: BranchRow): BranchRow | undefined {
+    const { metadata } = this.#context;
+    if (!hasShardHistory(metadata, branch.timeline_id)) return undefined;
+    const backups = metadata.all(
+      db
+        .selectFrom('restores')
+        .innerJoin('branches', 'branches.id', 'backup_id')
+        .selectAll('branches')
+        .where('branch_id', '=', branch.id),
+    );
+    for (let origin = branch; ;) {
+      const copiedFrom = layoutsOf(metadata, origin.timeline_id).at(-1)?.sourceTimelineId;
+      const backup = backups.find(({ timeline_id: timelineId }) => timelineId === copiedFrom);
+      if (backup === undefined) return origin;
+      origin = backup;
+    }
   }
 
   async #tryHoldingCommits<T>(homes: readonly BranchRow[], work: () => Promise<T>): Promise<{ result: T } | undefined> {
@@ -184,8 +229,4 @@ export class ShardCuts {
     const points = await Promise.all(layout.shards.slice(1).map(pointOf));
     return { ...point, cut: { layout, timeUs, points, isHead: false } };
   }
-}
-
-function branchPointOf(source: BranchRow): ShardPoint {
-  return { source, timelineId: source.timeline_id, lsn: source.ancestor_lsn };
 }

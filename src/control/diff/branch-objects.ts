@@ -4,6 +4,7 @@
  */
 import type { SchemaDifference } from '../../api/v2/diffs.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
+import { branchPointOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { type ComparedPoints, type DiffParts, withComputes, withPoints } from './branch-rows.ts';
 
@@ -63,10 +64,7 @@ async function withOrigin<T>(
   }
   const isUpgradeBetween = points.lastUpgrade(before)?.id !== points.lastUpgrade(after)?.id;
   if (isUpgradeBetween || !points.areRelated(before, after)) return use(undefined);
-  const [first, second] = [before, after].map(({ timeline_id: timelineId, ancestor_lsn: lsn }) => ({
-    timelineId,
-    lsn,
-  }));
+  const [first, second] = [before, after].map(branchPointOf);
   const lsn = await storage.commonLsn(first!, second!);
   if (lsn === first!.lsn || lsn === second!.lsn) return use('either');
   return pastBranches.use(after.project_id, { branchId: after.id, lsn: formatLsn(lsn), crossesRestriction: true }, use);

@@ -6,6 +6,7 @@ import { StrataError } from '../../base/errors.ts';
 import { joinRanges, type Range, splitRanges } from '../../base/ranges.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { FIRST_NORMAL_OID, FORK_MAIN, FORK_VM, type RelationForkKey } from '../../postgres/relation.ts';
+import { branchPointOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 /** The changed blocks of one relation file, in one of the two compared branches. */
@@ -59,10 +60,6 @@ export function changedPages(storage: Storage, before: BranchRow, after: BranchR
   ofBefore.set(after, found);
   found.catch(() => ofBefore.delete(after));
   return found;
-}
-
-function branchPointOf(branch: BranchRow): BranchPoint {
-  return { timelineId: branch.timeline_id, lsn: branch.ancestor_lsn };
 }
 
 /** Returns the pages that differ between two points in history. */

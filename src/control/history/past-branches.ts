@@ -143,7 +143,7 @@ export class PastBranches {
   #find(branch: BranchRow, { lsn, timestamp, withShards, isBeginning }: PointOfBranch): Promise<CopyPoint> {
     const { points, shardCuts } = this.#parts.branches;
     if (withShards !== true) return points.find(branch, { lsn, timestamp });
-    return isBeginning === true ? shardCuts.atBeginning(branch) : shardCuts.find(branch, { lsn, timestamp });
+    return isBeginning === true ? shardCuts.atBeginning(branch) : shardCuts.findForDiff(branch, { lsn, timestamp });
   }
 
   async #take(projectId: string, asked: PointOfBranch, hasNoSecrets: boolean): Promise<BranchRow | undefined> {

@@ -8,6 +8,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
+import { branchPointOf } from '../metadata/branch-versions.ts';
 import { IS_STORED } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
@@ -112,7 +113,7 @@ async function newestRetained(
 
 /** Returns the state of a schema-only branch at the end of its schema copy. */
 async function firstStateOf(context: ControlContext, copy: BranchRow, pair: MergedPair): Promise<Candidate> {
-  const first = await lastRetained(context, { timelineId: copy.timeline_id, lsn: copy.ancestor_lsn });
+  const first = await lastRetained(context, branchPointOf(copy));
   if (first !== undefined) return first;
   throw new StrataError(
     'history-gone',

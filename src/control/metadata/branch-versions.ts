@@ -2,6 +2,7 @@
  * Tracks Postgres major versions. Each branch has the version of its timeline, and a project has that of its default
  * branch.
  */
+import type { BranchPoint } from '../../api/control.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit } from './query.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
@@ -12,6 +13,11 @@ import type { BranchRow, Metadata } from './metadata.ts';
  */
 export function startLsnOf(branch: BranchRow): Lsn {
   return branch.upgraded_lsn ?? branch.ancestor_lsn;
+}
+
+/** Returns the point in the branch's own timeline at which that timeline leaves its ancestor. */
+export function branchPointOf(branch: BranchRow): BranchPoint {
+  return { timelineId: branch.timeline_id, lsn: branch.ancestor_lsn };
 }
 
 /**

@@ -4,6 +4,7 @@ import { Api } from '../../../test/clients/control-api.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { StrataError } from '../../base/errors.ts';
+import { formatLsn } from '../../postgres/lsn.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 const WHOLE = ['s1 0-4096'];
@@ -262,3 +263,36 @@ test('a sharded branch rejects merges of rows, LSN restores and other features t
 });
 
 type Shop = Awaited<ReturnType<typeof shardedShop>>;
+
+test('a restriction covers all shards, and a child branch cannot reach their earlier history', async () => {
+  await using world = new World();
+  const { branches } = world.control;
+  const shop = await shardedShop(world, 's1');
+  commit(world, shop.row());
+  const earlier = mark(world);
+  commit(world, shop.shards()[0]!);
+  branches.update(shop.project.id, shop.branchId, { restricted: true });
+  world.nowMs += 1000;
+  const { branch: child } = await branches.create(shop.project, {}, []);
+  const restrictions = [shop.branchId, child.id].map((id) => shop.shards(id)[0]!.restricted);
+  assert.deepEqual(restrictions, [1, 0]);
+  // The home shard has not changed since that time, so only the other shard has restricted rows to show.
+  await assert.rejects(branches.shardCuts.find(child, { timestamp: earlier }), fails('forbidden', 'restricted'));
+});
+
+test('in a diff, parent_lsn stands for the branch point of all shards, also after several restores', async () => {
+  await using world = new World();
+  const { branches, restores } = world.control;
+  const shop = await shardedShop(world, 's1');
+  const firstLsn = commit(world, shop.shards()[0]!);
+  const { id, parent_lsn: parentLsn } = (await branches.create(shop.project, {}, [])).branch;
+  for (let round = 0; round < 3; round++) {
+    const { lsn, cut } = await branches.shardCuts.findForDiff(shop.row(id), { lsn: formatLsn(parentLsn!) });
+    assert.deepEqual([lsn, cut!.points.map((point) => point.lsn)], [parentLsn, [firstLsn]]);
+    world.nowMs += 1000;
+    for (const shard of [shop.row(id), ...shop.shards(id)]) commit(world, shard);
+    await restores.restore(shop.project, id, { source_branch_id: id, source_timestamp: mark(world) });
+  }
+  const other = { lsn: formatLsn(shop.row(id).ancestor_lsn) };
+  await assert.rejects(branches.shardCuts.findForDiff(shop.row(id), other), fails('bad-request', 'only one shard'));
+});
