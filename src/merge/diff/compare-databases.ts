@@ -12,7 +12,7 @@ import { quoteName, unquoted } from '../../postgres/sql-text.ts';
 import { compareDividedRows } from './compare-rows.ts';
 import { changedSequences, fallingSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
-import { readBuckets, ShardPairs } from './shard-pairs.ts';
+import { readShardKeys, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readTables, type Table } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
@@ -111,7 +111,7 @@ async function compareDatabase(
       readDatabase(second),
       ...clients.slice(2).map((client) => readDatabase(client)),
     ]);
-    const buckets = sessions[0] && (await readBuckets(sessions[0]));
+    const shardKeys = sessions[0] && (await readShardKeys(sessions[0]));
     await Promise.all(clusters.map(async ({ rights }, at) => rights?.forReading(clients[at]!)));
     if (encoding === 'SQL_ASCII') {
       await reader.database(database, ['cannot show rows because the database encoding is SQL_ASCII']);
@@ -124,7 +124,7 @@ async function compareDatabase(
     ]);
     const options = { ...comparison, databaseOids: [firstOid, secondOid] as const };
     const { pairs, gone } = pairTables(tablesBefore, tablesAfter, options);
-    const shards = buckets && (await ShardPairs.of(sessions, buckets, options));
+    const shards = shardKeys && (await ShardPairs.of(sessions, shardKeys, options));
     const { table: asked } = comparison;
     const wanted = pairs.filter(({ table }) => asked === undefined || isNamed(table, asked));
     const notes = [...gone.map((table) => `${quoteName(table.schema, table.name)}: the table was dropped`), ...leftOut];

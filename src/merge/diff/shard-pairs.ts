@@ -7,17 +7,21 @@
 import type { Client } from 'pg';
 import type { ComparedRange } from '../../api/row-comparison.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import { readJson, readTables, type Table } from '../core/tables.ts';
+import { bucketExpression } from '../../sharding/buckets.ts';
+import { readStoredSchema } from '../../sharding/schema/stored-schema.ts';
+import { readTables, type Table } from '../core/tables.ts';
 import type { PairInSessions } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side, type TablePair } from './table-pairs.ts';
 
-/** The sharded tables of a database, with an SQL expression for the bucket of a row of the alias `t`. */
-const BUCKETS = `SELECT item::text FROM strata_shards.schema, jsonb_array_elements(tables) AS item
-  WHERE item ->> 'class' = 'sharded'`;
-const KEY_IN_BUCKET = /"t"\."((?:[^"]|"")+)"/;
 const OTHER_KEY = 'the table is not sharded by the same column on both sides';
 
-type Buckets = ReadonlyMap<string, string>;
+interface ShardKey {
+  readonly column: string;
+  /** An SQL expression for the bucket of a row of the alias `t`. */
+  readonly bucket: string;
+}
+
+type ShardKeys = ReadonlyMap<string, ShardKey>;
 
 interface RangeTables extends ComparedRange<Client> {
   /** The tables of the range's two shards, by quoted name. */
@@ -25,50 +29,57 @@ interface RangeTables extends ComparedRange<Client> {
 }
 
 /**
- * Reads the bucket expression of each sharded table, by quoted name, for each of the two states. The result is empty
- * for a state whose home shard has all rows. The sessions must still have the superuser's privileges.
+ * Reads the shard key of each sharded table, by quoted name, for each of the two states. The result is empty for a
+ * state whose home shard has all rows. The sessions must still have the superuser's privileges.
  */
-export function readBuckets({ computes, hasAllRows }: ComparedRange<Client>): Promise<Buckets[]> {
-  const read = async (client: Client, side: number): Promise<Buckets> => {
-    type Stored = Pick<Table, 'schema' | 'name'> & { readonly bucket: string };
-    const tables = hasAllRows[side] ? [] : await readJson<Stored>(client, BUCKETS);
-    return new Map(tables.map((table) => [nameOf(table), table.bucket]));
+export function readShardKeys({ computes, hasAllRows }: ComparedRange<Client>): Promise<ShardKeys[]> {
+  const read = async (client: Client, side: number): Promise<ShardKeys> => {
+    const keys = new Map<string, ShardKey>();
+    if (hasAllRows[side]) return keys;
+    const schema = (await readStoredSchema(client))!;
+    for (const table of schema.catalog.relations) {
+      const tableClass = schema.classOf(table);
+      if (tableClass.kind !== 'sharded') continue;
+      const column = tableClass.key;
+      keys.set(nameOf(table), { column, bucket: bucketExpression(schema.keyType, quoteName('t', column)) });
+    }
+    return keys;
   };
   return Promise.all(computes.map(read));
 }
 
 export class ShardPairs {
   readonly #ranges: readonly RangeTables[];
-  readonly #buckets: readonly Buckets[];
+  readonly #keys: readonly ShardKeys[];
   readonly #options: PairOptions;
 
-  private constructor(ranges: readonly RangeTables[], buckets: readonly Buckets[], options: PairOptions) {
+  private constructor(ranges: readonly RangeTables[], keys: readonly ShardKeys[], options: PairOptions) {
     this.#ranges = ranges;
-    this.#buckets = buckets;
+    this.#keys = keys;
     this.#options = options;
   }
 
   /** `ranges` are in the order of their buckets. The first has the home shards, and `options` belong to it. */
   static async of(
     ranges: readonly ComparedRange<Client>[],
-    buckets: readonly Buckets[],
+    keys: readonly ShardKeys[],
     options: PairOptions,
   ): Promise<ShardPairs> {
     const byName = async (client: Client) => new Map((await readTables(client)).map((each) => [nameOf(each), each]));
     const read = ranges.map(async (range) => ({ ...range, tables: await Promise.all(range.computes.map(byName)) }));
-    return new ShardPairs(await Promise.all(read), buckets, options);
+    return new ShardPairs(await Promise.all(read), keys, options);
   }
 
   /** Returns the parts of the comparison of one table. `home` is its pair on the home shards. */
   divide(home: TablePair): PairInSessions[] {
     const versions = [home.beforeTable, home.afterTable];
-    const buckets = versions.map((table, side) => table && this.#buckets[side]!.get(nameOf(table)));
-    const known = buckets[1] ?? buckets[0];
+    const keys = versions.map((table, side) => table && this.#keys[side]!.get(nameOf(table)));
+    const known = keys[1] ?? keys[0];
     if (known === undefined) return [{ clients: this.#ranges[0]!.computes, pair: home }];
     // The changed pages of two shards locate a range's differences only if an unchanged row has the same bucket on both
     // sides. Otherwise, each side is read in full.
-    const [was, is] = versions.map((table) => keyNumberOf(table, known));
-    const fits = (side: number): boolean => buckets[side] === known || this.#ranges[0]!.hasAllRows[side]!;
+    const [was, is] = versions.map((table) => table?.columns.find(({ name }) => name === known.column)?.number);
+    const fits = (side: number): boolean => keys[side]?.bucket === known.bucket || this.#ranges[0]!.hasAllRows[side]!;
     const isAligned = home.beforeTable === undefined || (was === is && fits(0) && fits(1));
     return this.#ranges.map((range) => {
       // Keep the home shard's OIDs, by which renamed tables and columns are recognized, and use this shard's files.
@@ -77,26 +88,20 @@ export class ShardPairs {
       );
       const changed = isAligned ? range.changed : OTHER_KEY;
       const pair = pairTables(before!, after!, { ...this.#options, changed }).pairs[0]!;
-      const owned = (side: Side, index: number) => within(side, range, isAligned ? known : buckets[index]);
+      const owned = (side: Side, index: number) => within(side, range, isAligned ? known : keys[index]);
       return { clients: range.computes, pair: { ...pair, before: owned(pair.before, 0), after: owned(pair.after, 1) } };
     });
   }
 }
 
 /**
- * Restricts one side of a comparison to the rows in a range of buckets. If there is no `bucket` expression, the first
- * range has all rows. It also has the rows with a NULL key, which a table can have before it is sharded.
+ * Restricts one side of a comparison to the rows in a range of buckets. Without a shard key, the first range has all
+ * rows. It also has the rows with a NULL key, which a table can have before it is sharded.
  */
-function within(side: Side, { first, end }: ComparedRange<Client>, bucket: string | undefined): Side {
-  if (bucket === undefined) return first === 0 ? side : { ...side, parts: [] };
-  const filter = `WHERE COALESCE(${bucket}, 0) <@ int4range(${first}, ${end})`;
+function within(side: Side, { first, end }: ComparedRange<Client>, key: ShardKey | undefined): Side {
+  if (key === undefined) return first === 0 ? side : { ...side, parts: [] };
+  const filter = `WHERE COALESCE(${key.bucket}, 0) <@ int4range(${first}, ${end})`;
   return { ...side, parts: side.parts.map((part) => ({ ...part, filter: `AS t ${filter}` })) };
-}
-
-/** Returns the attribute number of the column from which `bucket` is computed, or undefined if the table lacks it. */
-function keyNumberOf(table: Table | undefined, bucket: string): number | undefined {
-  const key = KEY_IN_BUCKET.exec(bucket)![1]!.replaceAll('""', '"');
-  return table?.columns.find(({ name }) => name === key)?.number;
 }
 
 function nameOf({ schema, name }: Pick<Table, 'schema' | 'name'>): string {

@@ -32,18 +32,19 @@ import {
   type Described,
   nextSchema,
   publication,
-  type SchemaContent,
-  schemaOf,
+  readStoredSchema,
 } from '../../sharding/schema/stored-schema.ts';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
 import { ownedIn } from '../schema/merge-schema.ts';
+import { ColumnSequences } from './column-sequences.ts';
 import { deleteLeftoverRows } from './other-shard.ts';
 
 const BEGIN_GLOBAL = 'SELECT strata_shards.begin_global(true, true)';
-/** Matches a statement that makes a column draw its values from another sequence. */
-const NEW_SEQUENCE = / ADD GENERATED | SET DEFAULT nextval\(/;
+/** Selects the roles that the open transaction has created. */
+const NEW_ROLES = `SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_authid
+  WHERE xmin = pg_current_xact_id()::xid`;
 
 type Published = Pick<ShardSchemaChange, 'publication' | 'referenceRows' | 'checksums'>;
 
@@ -57,24 +58,28 @@ export class HomeShard {
   readonly #before: ShardedSchema;
   /** The source's stored schema. Undefined if the source is not sharded. */
   readonly #source: ShardedSchema | undefined;
+  readonly #sequences: ColumnSequences;
 
   private constructor(
     client: Client,
     rights: UserPrivileges | undefined,
     conflicts: Conflicts,
     [before, source]: readonly (ShardedSchema | undefined)[],
+    sequences: ColumnSequences,
   ) {
     this.#client = client;
     this.#rights = rights;
     this.#conflicts = conflicts;
     this.#before = before!;
     this.#source = source;
+    this.#sequences = sequences;
   }
 
   /** Makes the merge's transaction a global one. Both sessions must still have the superuser's privileges. */
   static async begin({ ours, theirs }: MergedSides, rights: UserPrivileges | undefined, conflicts: Conflicts) {
     await Promise.all([ours.query(BEGIN_GLOBAL), loadParser()]);
-    return new HomeShard(ours, rights, conflicts, await Promise.all([ours, theirs].map(readStoredSchema)));
+    const schemas = await Promise.all([ours, theirs].map(readStoredSchema));
+    return new HomeShard(ours, rights, conflicts, schemas, await ColumnSequences.read(ours, schemas[0]!));
   }
 
   /**
@@ -111,6 +116,10 @@ export class HomeShard {
       const described = await this.#describe();
       const schema = await this.#declaredSchema(described.catalog, written);
       if (statements.length + written.length + this.declarations.length === 0) return undefined;
+      for (const table of await this.#sequences.tablesWithNew(schema)) {
+        const message = `a new sequence would repeat the IDs that ${qualifiedName(table)} has on other shards`;
+        this.#reject(new Rejection('ST-S014', message));
+      }
       for (const { kind, object, message } of schemaProblems(schema)) {
         const advice = `no statement can use it until you run "strata shards declare"`;
         if (kind === 'undeclared_table') this.#conflicts.notes.push(`${object} has no shard key: ${advice}`);
@@ -229,11 +238,12 @@ export async function commitOnAllShards(
   run: () => Promise<void>,
 ): Promise<void> {
   if (database !== shards.database) {
-    // Only the home shard has the other databases, but roles belong to all shards.
-    if (change.statements.some((statement) => statement.startsWith('CREATE ROLE'))) {
-      throw new Error(`a sharded branch gets new roles only with database ${shards.database}: create them first`);
-    }
     await run();
+    // Only the home shard has the other databases, but roles belong to all shards.
+    const roles = await selectValue<string | null>(client, NEW_ROLES);
+    if (roles !== null) {
+      throw new Error(`a sharded branch gets new roles only with database ${shards.database}: create ${roles} first`);
+    }
     await client.query('COMMIT');
     return;
   }
@@ -251,18 +261,6 @@ function checkStatement(text: string, schema: ShardedSchema): void {
       throw new Rejection('ST-S011', 'a sharded database does not support this statement');
     }
   }
-  const about = NEW_SEQUENCE.test(text) ? ownedIn(text) : undefined;
-  const table = about && schema.findRelation(about.schema, about.name);
-  if (table === undefined || schema.classOf(table).kind !== 'sharded') return;
-  throw new Rejection(
-    'ST-S014',
-    `a new sequence would repeat the IDs that ${qualifiedName(table)} has on other shards`,
-  );
-}
-
-async function readStoredSchema(client: Client): Promise<ShardedSchema | undefined> {
-  if (await selectValue<boolean>(client, `SELECT to_regclass('strata_shards.schema') IS NULL`)) return undefined;
-  return schemaOf(await selectValue<SchemaContent>(client, 'SELECT content FROM strata_shards.schema'));
 }
 
 async function selectValue<Value>(client: Client, text: string): Promise<Value> {

@@ -10,6 +10,7 @@ import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { clockAfter } from '../../sharding/clock.ts';
 import { publishSchema } from '../../sharding/database/install.ts';
 import { type Checksums, differingTables } from '../../sharding/database/references.ts';
+import { Rejection } from '../../sharding/rejection.ts';
 import { Conflicts } from '../core/conflicts.ts';
 import { readCells } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
@@ -66,7 +67,13 @@ async function changeSchema({ client, rights, buckets }: ShardSession, change: S
   await role.prepareCommit();
   await rights.asPlatform([client], async () => {
     await client.query(`DROP OWNED BY ${roleName}; DROP ROLE ${roleName}`);
-    await publishSchema(client, change.publication);
+    try {
+      await publishSchema(client, change.publication);
+    } catch (error) {
+      if (!(error instanceof Rejection)) throw error;
+      conflicts.add({ kind: 'schema', schema: '', table: '', message: `${error.code}: ${error.message}` });
+      return;
+    }
     await client.query(`SELECT strata_shards.copy_references($1, 'pg_catalog')`, [change.referenceRows]);
     for (const table of await differingReferences(client, change.checksums)) {
       const message = `ST-S011: the copies of reference table ${table} would differ between the shards`;

@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
+import { Rejection } from '../rejection.ts';
 import { ShardedSchema } from '../schema/declaration.ts';
 import { schemaProblems } from '../schema/problems.ts';
 import { type Described, publication } from '../schema/stored-schema.ts';
@@ -17,6 +18,8 @@ import { SPOOLS } from './spools.ts';
 import { ADDED_TABLES, TABLE_ACCESS, TABLES } from './tables.ts';
 
 const PROBLEMS_SHOWN = 10;
+/** How the message of `strata_shards.publish` begins if it refuses a schema. */
+const BROKEN_RULE = 'ST-S015: ';
 const FUNCTIONS = [
   TABLE_ACCESS,
   ROW_CHANGES,
@@ -162,11 +165,23 @@ export async function revisionOf(client: Client): Promise<number | undefined> {
   return rows[0]!.revision ?? undefined;
 }
 
-/** Stores a changed schema on this shard. `published` is the JSON of a publication (schema/stored-schema.ts). */
+/**
+ * Stores a changed schema on this shard. `published` is the JSON of a publication (schema/stored-schema.ts). Throws a
+ * `Rejection` if the shard's rows or triggers break a rule of the schema. The transaction can then continue.
+ */
 export async function publishSchema(client: Client, published: string): Promise<void> {
   if (((await revisionOf(client)) ?? 0) < LOOKUPS_REVISION)
     throw new StrataError('conflict', 'a shard has not been restarted since Strata was upgraded: restart its endpoint');
-  await client.query('SELECT strata_shards.publish($1)', [published]);
+  await client.query('SAVEPOINT publish');
+  try {
+    await client.query('SELECT strata_shards.publish($1)', [published]);
+  } catch (error) {
+    const { message } = error as Error;
+    if (!message.startsWith(BROKEN_RULE)) throw error;
+    await client.query('ROLLBACK TO publish');
+    throw new Rejection('ST-S015', message.slice(BROKEN_RULE.length));
+  }
+  await client.query('RELEASE publish');
 }
 
 export async function uninstall(client: Client): Promise<void> {

@@ -4,6 +4,7 @@
  * as long as it exists, even if it is renamed.
  */
 import { randomInt } from 'node:crypto';
+import type { Client } from 'pg';
 import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -82,6 +83,13 @@ export function contentOf({ catalog, declaration, keyType }: ShardedSchema): Sch
 export function schemaOf({ format, catalog, declaration, keyType }: SchemaContent): ShardedSchema {
   if (format === FORMAT) return new ShardedSchema(catalog, declaration, keyType);
   throw new StrataError('conflict', `the sharded schema has format ${format}: upgrade this proxy`);
+}
+
+/** Reads a shard's stored schema in a session of the superuser. Returns undefined if the database is not sharded. */
+export async function readStoredSchema(client: Client): Promise<ShardedSchema | undefined> {
+  if ((await client.query(`SELECT WHERE to_regclass('strata_shards.schema') IS NULL`)).rowCount === 1) return undefined;
+  const { rows } = await client.query<{ content: string }>('SELECT content::text FROM strata_shards.schema');
+  return schemaOf(JSON.parse(rows[0]!.content) as SchemaContent);
 }
 
 /**
