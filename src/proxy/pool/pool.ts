@@ -53,6 +53,8 @@ export interface RoutedSession {
   readonly endpointId: string;
   readonly clientAddress: string;
   readonly home: ServerGroup;
+  /** True for a read replica that has `strata.forward_writes`, which the router does not support. */
+  readonly expectsForwarding: boolean;
   /** Returns the group of pooled server connections to another shard than the home shard. */
   readonly groupOf: (endpointId: string) => Promise<ServerGroup>;
   readonly wakeHome: () => Promise<ComputeHandle>;
@@ -188,7 +190,10 @@ export class Pool {
     endpoint.maxConnections = login.maxConnections;
     const itsRequest = isStandIn ? toEndpoint(request, endpointId) : { ...request, lastEndpointId: endpointId };
     const group = await endpoint.group(itsRequest, parameters, login, keys);
-    const serveRouted = login.isHomeShard === true ? await this.#route(endpointId, group, keys) : undefined;
+    const serveRouted =
+      login.isHomeShard === true
+        ? await this.#route(endpointId, group, keys, login.forwardsWrites === true)
+        : undefined;
     if (client.destroyed) return undefined;
     const reported = group.reported!;
     const key = Buffer.alloc(8);
@@ -223,11 +228,11 @@ export class Pool {
     return endpointId;
   }
 
-  #route(endpointId: string, home: ServerGroup, keys: ScramKeys): Promise<ServeRouted> {
+  #route(endpointId: string, home: ServerGroup, keys: ScramKeys, expectsForwarding: boolean): Promise<ServeRouted> {
     const { request, parameters } = home;
     const { clientAddress, user, database } = request;
     return this.#openRouted({
-      ...{ endpointId, clientAddress, home },
+      ...{ endpointId, clientAddress, home, expectsForwarding },
       groupOf: (id) =>
         this.#groupOf({ endpointId: id, serverAddress: '', clientAddress, user, database }, parameters, keys),
       wakeHome: async () => {

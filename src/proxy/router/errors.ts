@@ -1,10 +1,13 @@
 /** Errors that the router can raise while it runs a client's statement, and their encoding for the client. */
 import { StrataError } from '../../base/errors.ts';
-import { cstring, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
+import { cstring, decodeErrorResponse, encodeErrorResponse, encodeMessage } from '../../postgres/wire.ts';
 import { grammarMajor } from '../../sharding/parse.ts';
 import { Rejection } from '../../sharding/rejection.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import { countRejection } from './router-metrics.ts';
+
+const READ_ONLY_TRANSACTION = '25006';
+const OF_STANDBY = /(?:during recovery|in a hot standby)$/;
 
 /** An ErrorResponse from a shard. */
 export class ShardError extends Error {
@@ -60,6 +63,22 @@ export function encodeFailure(
   if (error instanceof ShardError) return offset === 0 ? error.response : shifted(error.response, offset);
   if (error instanceof LinkLost || (error instanceof SessionError && error.response !== undefined)) return undefined;
   return error instanceof SessionError || error instanceof StrataError ? encodeSessionError(error, 'ERROR') : undefined;
+}
+
+/**
+ * Extends an ErrorResponse with which a read replica rejects a write, `BEGIN READ WRITE` or `SERIALIZABLE`, for a
+ * client that expects write forwarding. Returns any other error unchanged.
+ */
+export function withForwardingRefused(response: Buffer): Buffer {
+  const error = decodeErrorResponse(response.subarray(5));
+  const needsPrimary =
+    error.code === READ_ONLY_TRANSACTION || (error.code === '0A000' && OF_STANDBY.test(error.message));
+  if (!needsPrimary) return response;
+  return encodeErrorResponse({
+    ...error,
+    message: `${error.message}: write forwarding is not available for a sharded database`,
+    hint: 'Use the connection string of the primary, which "strata connection-string" prints.',
+  });
 }
 
 export function characterCount(utf8: Buffer): number {

@@ -14,7 +14,7 @@ import { doBound, translate, withText } from '../pool/pool-commands.ts';
 import type { RoutedSession } from '../pool/pool.ts';
 import { encodeSessionError, SessionError } from '../pool/session-error.ts';
 import type { Command } from './commands.ts';
-import { characterCount, encodeFailure, type LinkLost } from './errors.ts';
+import { characterCount, encodeFailure, type LinkLost, withForwardingRefused } from './errors.ts';
 import { Execution } from './execution.ts';
 import type { Link, LinkOwner } from './link.ts';
 import { Responses } from './responses.ts';
@@ -143,7 +143,7 @@ export class RoutedClient implements LinkOwner {
       const response = encodeFailure(error, this.#part?.text ?? this.#textOf(step), this.#part?.offset ?? 0, major);
       if (response === undefined) throw error;
       this.#out.completion = undefined;
-      this.#out.add(response);
+      this.#out.add(this.#session.expectsForwarding ? withForwardingRefused(response) : response);
       this.#isSkipping = true;
       this.#shards.isCanceled = false;
       this.#shards.ignoresCancel = true;
