@@ -286,7 +286,6 @@ test('the shard check reports constraints and functions that would break across 
       'public.users: foreign key users_job_fkey refers to unsharded table public.jobs',
       'public.users: column id is too small for a separate range of values on each shard',
       'public.users: shard key tenant_id can be NULL',
-      'public.users: index users_pkey would be enforced only within a shard',
       'public.touch: runs without being called by name',
     ],
   );

@@ -24,7 +24,7 @@ export const REJECTIONS = {
   'ST-S012': 'Split the statement, or pass its data as parameters.',
   'ST-S013': 'Correct the statement.',
   'ST-S014': 'Get generated values with INSERT ... RETURNING.',
-  'ST-S015': 'Keep the shard key of each table, and include it in unique indexes that have no generated ID.',
+  'ST-S015': 'Keep the shard key of each table. Use bigint for generated IDs, and add the key to other unique indexes.',
   'ST-S016': 'Use one transaction for each key, or SET strata.multi_shard = on to commit in two phases.',
   'ST-S017': 'Add an equality condition on the shard key, or remove what the message names.',
   'ST-S018': 'Use the UTF8 client encoding, and the default values of the settings that the message names.',

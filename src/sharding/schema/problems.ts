@@ -2,7 +2,7 @@
  * Finds the parts of a schema that would break after sharding, such as unique constraints that each shard could enforce
  * only on its own rows, and functions that may need other shards' rows.
  */
-import { type Column, type ForeignKey, ID_INCREMENT_MAX, type Relation, type UniqueIndex } from './catalog.ts';
+import { type Column, type ForeignKey, ID_INCREMENT_MAX, type Relation } from './catalog.ts';
 import { isUserTable, qualifiedName, type ShardedSchema } from './declaration.ts';
 import { impliesKey, keylessForeignKeys, originOf } from './implied-keys.ts';
 
@@ -68,10 +68,14 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
     return;
   }
   const { key } = tableClass;
+  const numbered = table.columns.filter((each) => each.hasSmallSequence || (each.hasSequence && isNarrow(each)));
+  const small = new Set(numbered.map(({ name }) => name));
   for (const column of table.columns) {
     const { name, hasSequence, hasSmallSequence } = column;
     if (isNarrow(column) && (hasSequence || originOf(schema, table, name) !== undefined)) {
-      const message = `column ${name} is too small for a separate range of values on each shard: change it to bigint`;
+      const message =
+        `column ${name} is too small for a separate range of values on each shard: change it to bigint` +
+        (hasSequence ? ', and also its sequence (ALTER SEQUENCE ... AS bigint) and the columns that refer to it' : '');
       yield { kind: 'small_sequence', object, message };
     } else if (hasSmallSequence) {
       const message =
@@ -89,7 +93,10 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
   }
   for (const member of members) {
     for (const index of member.uniqueIndexes.filter((each) => !impliesKey(schema, member, each))) {
-      const step = indexRemedy(member, index, key);
+      const columns = member.columns.filter(({ name }) => index.columns.includes(name));
+      // A too small ID is already reported. Widening it corrects its index too, so the index needs no shard key.
+      if (columns.some((column) => small.has(column.name))) continue;
+      const step = indexRemedy(columns, key);
       yield {
         kind: 'unique_index',
         object,
@@ -99,11 +106,8 @@ function* tableProblems(schema: ShardedSchema, table: Relation): Generator<Schem
   }
 }
 
-function indexRemedy(table: Relation, index: UniqueIndex, key: string): string {
-  const columns = table.columns.filter(({ name }) => index.columns.includes(name));
+function indexRemedy(columns: readonly Column[], key: string): string {
   const numbered = columns.find(({ hasSequence, idSequence }) => hasSequence && !idSequence);
-  if (numbered !== undefined && isNarrow(numbered))
-    return `change ${numbered.name}, its sequence and the columns that refer to it to bigint, or add ${key}`;
   if (numbered !== undefined) {
     const sequence = `a logged bigint sequence with an increment up to ${ID_INCREMENT_MAX}`;
     return `fill ${numbered.name} from ${sequence}, or add ${key}`;

@@ -26,9 +26,12 @@ after(() => platform.destroy());
 
 for (const [type, definition] of Object.entries(TENANT_IDS)) {
   test(`the examples of the sharding guide work with a shard key of type ${type}`, async () => {
-    const schema = SCHEMA!.replace('id bigserial', `id ${definition}`).replace('tenant_id bigint', `tenant_id ${type}`);
+    const withKey = SCHEMA!.replace('id bigserial', `id ${definition}`);
+    const schema = withKey.replaceAll('tenant_id bigint', `tenant_id ${type}`);
     await platform.psql(`DROP SCHEMA public CASCADE; CREATE SCHEMA public; ALTER DATABASE stratadb RESET ALL`);
-    await platform.psql(`${schema}; ${ROWS}; ${FIXES}`);
+    await platform.psql(`${schema}; ${ROWS}`);
+    await assert.rejects(platform.cli(INIT), /files_pkey .* add tenant_id to it[^]*orders: column id .* to bigint/);
+    await platform.psql(FIXES!);
     await platform.cli(INIT);
     await platform.cli(['shards', 'split']);
     const url = (await platform.cli(['connection-string'])).stdout.trim();
