@@ -8,8 +8,6 @@ import { chooseStatements, type Wanted } from './patch-statements.ts';
 
 const SHOWN_ROWS = 100;
 const TEXT_OID = 25;
-/** Lets a transaction write the rows of several shard keys. An unsharded database ignores these settings. */
-const ON_ALL_SHARDS = ['SET LOCAL strata.scatter = on', 'SET LOCAL strata.multi_shard = on'];
 
 export async function compareRows(
   projectId: string,
@@ -76,6 +74,6 @@ export async function restoreRows(
   const statements = chooseStatements(await answer.text(), wanted);
   await runSql(
     connectionString,
-    [...ON_ALL_SHARDS, ...statements].map((statement) => ({ query: statement })),
+    statements.map((statement) => ({ query: statement })),
   );
 }

@@ -14,6 +14,7 @@ import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
+import { currentLayout } from '../metadata/shard-layouts.ts';
 import { changedPages } from './changed-pages.ts';
 import { changedInRange, shardRanges } from './shard-ranges.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
@@ -40,6 +41,8 @@ export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFir
 export interface ComparedBranches {
   readonly baseLsn: Lsn;
   readonly lsn: Lsn;
+  /** The name of the base's sharded database, if it has one. */
+  readonly shardedDatabase?: string | undefined;
   /** Streams the row differences between the two branches to `reader`. Repeated calls give the same result. */
   read(asked: RowsAsked, reader: ComparisonReader): Promise<void>;
   /**
@@ -86,6 +89,7 @@ export async function withComparedBranches<T>(
       return use({
         baseLsn: before.ancestor_lsn,
         lsn: after.ancestor_lsn,
+        shardedDatabase: currentLayout(metadata, before)?.database.name,
         sides: { baseEndpointId: baseId!, theirEndpointId: id!, comparison: pages },
         read: (asked, reader) => merger.compareRows(baseId!, id!, { ...asked, ...pages }, reader, ranges),
       });

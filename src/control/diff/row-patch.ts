@@ -35,6 +35,10 @@ SET LOCAL TimeZone = 'UTC';
 SET LOCAL lc_monetary = 'C';
 SET CONSTRAINTS ALL DEFERRED;
 `;
+/** Lets the script write the rows of several shard keys. An unsharded database ignores these settings. */
+const ON_ALL_SHARDS = 'SET LOCAL strata.scatter = on;\nSET LOCAL strata.multi_shard = on;\n';
+/** The router rejects the DO blocks and the `setval` calls of a script for a whole database. */
+const NOT_ON_SHARDS = '-- a sharded database rejects a patch of all tables: generate one for each table with --table\n';
 
 /**
  * The SQL patch script is generated in these passes, in this order. Each pass reads all row differences.
@@ -50,7 +54,7 @@ type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
  * script in chunks.
  */
 export async function writePatch(
-  compared: Pick<ComparedBranches, 'read'>,
+  compared: Pick<ComparedBranches, 'read' | 'shardedDatabase'>,
   asked: { readonly database: string; readonly table?: string | undefined },
   write: (text: string) => Promise<void>,
 ): Promise<void> {
@@ -62,6 +66,8 @@ export async function writePatch(
     return writer;
   };
   await write(BEGIN);
+  if (asked.database === compared.shardedDatabase)
+    await write(asked.table === undefined ? NOT_ON_SHARDS : ON_ALL_SHARDS);
   const { passes, tables, identities, sequences } = await pass('look');
   // Disable triggers only if the SQL script covers the whole database, because it then already includes the rows that
   // the triggers wrote. A script for one table relies on that table's triggers to update other tables.

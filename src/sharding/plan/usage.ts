@@ -25,6 +25,8 @@ const SEQUENCE_STATE = /^(?:currval|lastval|setval)$/;
  * server-specific.
  */
 const SERVER_STATE = /^(?:pg_|txid_|lo_|mxid_)/;
+/** The schema of Strata's own functions, such as `branch_diff`. They ask the control plane, and read no tables. */
+const PLATFORM_SCHEMA = 'neon_local_pg';
 const LARGE_OBJECTS = /^(?:lo_|lowrite$)/;
 const GENERATORS = /random\w*|gen_\w+|uuid\w+|pgp_\w+|nextval|clock_timestamp|timeofday|array_s(?:huffle|ample)/;
 const UTILITIES = /pg_(?:sleep\w*|typeof|size_pretty|column_size|input_\w+|has_role)/;
@@ -170,6 +172,11 @@ export class Usage {
   call(name: readonly string[], location: number | undefined): void {
     for (const routine of this.schema.findRoutines(name.at(-2), name.at(-1)!)) {
       const use = { what: `function ${qualifiedName(routine)}`, location };
+      if (routine.schema === PLATFORM_SCHEMA && routine.isOfExtension === true) {
+        this.home ??= use;
+        this.callsVolatile = true;
+        continue;
+      }
       if (this.schema.needsConfirmation(routine)) throw unconfirmed(routine, location);
       if (isOpaque(routine)) this.confirmed ??= use;
       if (!routine.isSystem || routine.volatility === 'i') continue;

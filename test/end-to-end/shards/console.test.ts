@@ -91,7 +91,7 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
     await shows('row', '78');
   });
 
-  test('the console compares the rows of a sharded child branch, and previews the merge of its schema', async () => {
+  test("the console compares and restores a sharded branch's rows, and previews the merge of its schema", async () => {
     await goTo('Branches');
     await button('New branch').click();
     await page.getByRole('dialog').getByLabel('Name').fill('dev');
@@ -102,6 +102,13 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
     await page.getByText('No row differences.').waitFor();
     await page.getByText('No schema differences.').waitFor();
     await saveScreenshot(page, 'Shards compare');
+    const dev = (await platform.cli(['connection-string', 'dev'])).stdout.trim();
+    await platform.psql('SET strata.scatter = on; SET strata.multi_shard = on; DELETE FROM orders', dev);
+    await button('Compare rows').click();
+    await page.getByRole('button', { name: 'Restore rows… of orders' }).click();
+    await button('Restore rows', page.getByRole('dialog')).click();
+    await page.getByRole('dialog').waitFor({ state: 'detached' });
+    assert.equal(await platform.psql('SET strata.scatter = on; SELECT count(*) FROM orders', dev), '12');
     await link('Merge into main…').click();
     await page.getByText(/the target is sharded, so rows are not merged/i).waitFor();
     await saveScreenshot(page, 'Shards merge');
