@@ -3,8 +3,7 @@
  *
  * A *first* branch finds no shared pages on the host. Beside its warm parent, it borrows the parent's pages. Without a
  * lender, every page comes from the pageserver. A *later* branch starts at a later LSN, after a sibling has fetched the
- * same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by
- * default).
+ * same data. STRATA_BENCH_GB is the size of the pgbench data (0.75 by default).
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -19,11 +18,10 @@ const SCAN = 'SELECT count(abalance) FROM pgbench_accounts';
 const UNVACUUMED_SCAN = 'SELECT count(abalance) FROM unvacuumed';
 const INDEX_SCAN = 'SET enable_seqscan = off; SELECT count(aid) FROM pgbench_accounts';
 const READS = ['-S', '-c', '8', '-j', '2'];
-/**
- * Pause between the timed single page reads, so that they sample the whole concurrent table scan and take little CPU
- * from it.
- */
-const SINGLE_READ_PAUSE_MS = 1;
+/** Reads at a rate that leaves the CPUs to the commits that are measured beside them. */
+const SLOW_READS = ['-S', '--rate', '500'];
+/** Pause between timed page reads or commits, so that they take little CPU from the work that runs beside them. */
+const SAMPLE_PAUSE_MS = 1;
 
 export async function newBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.15 : 0.75));
@@ -84,6 +82,11 @@ class Comparison {
 
     const lentScan = await this.#inFirstBranch(0, ({ uri }) => this.#scanMs(uri));
     const lentReads = await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds));
+    await platform.value(this.#parent, 'CREATE TABLE commits (n int)');
+    const aloneMs = await this.#commitsMs(() => sleep(this.#seconds * 1000));
+    const lendingMs = await this.#commitsMs(() =>
+      this.#inFirstBranch(0, ({ uri }) => tps(uri, SLOW_READS, this.#seconds)),
+    );
 
     // Delete the parent's cache, so that it has no pages to lend.
     await platform.suspend();
@@ -109,6 +112,14 @@ class Comparison {
     return [
       reads('first branch beside its parent', lentReads.value, `${megabytes(dataBytes)} of data; ${lentReads.note}`),
       scan('first branch beside its parent: first scan', lentScan.value, lentScan.note),
+      {
+        question: "a parent's commits while its first branch starts and borrows pages, p50",
+        unit: 'ms',
+        vanilla: median(aloneMs),
+        strata: median(lendingMs),
+        isRate: false,
+        note: `${tail(lendingMs)}; without a branch, ${tail(aloneMs)}`,
+      },
       reads('first branch without a lender', firstReads.value, firstReads.note),
       scan('first branch without a lender: first scan', firstScan.value, firstScan.note),
       scan('first branch without a lender: first scan, directly after another', nextScan.value, nextScan.note),
@@ -171,6 +182,20 @@ class Comparison {
     }
   }
 
+  /** Commits one row at a time on the parent while `work` runs, and returns the latency of each commit. */
+  async #commitsMs(work: () => Promise<unknown>): Promise<number[]> {
+    const client = await this.#platform.connect(this.#parent);
+    const state = { isWorking: true };
+    const commit = async (): Promise<number[]> => {
+      const timesMs: number[] = [];
+      for (; state.isWorking; await sleep(SAMPLE_PAUSE_MS))
+        timesMs.push(await elapsedMs(() => client.query('INSERT INTO commits VALUES (1)')));
+      return timesMs;
+    };
+    const working = work().finally(() => (state.isWorking = false));
+    return (await Promise.all([commit(), working]).finally(() => client.end()))[0];
+  }
+
   /**
    * Measures the latency of random single-page reads from the pageserver, while the branch `scanning` scans a table for
    * the first time. The reads use the timeline of the parent branch.
@@ -190,7 +215,7 @@ class Comparison {
       const state = { isScanning: true };
       const sample = async (): Promise<number[]> => {
         const timesMs: number[] = [];
-        for (; state.isScanning; await sleep(SINGLE_READ_PAUSE_MS)) timesMs.push(await readMs());
+        for (; state.isScanning; await sleep(SAMPLE_PAUSE_MS)) timesMs.push(await readMs());
         return timesMs;
       };
       const scan = this.#scanMs(scanning.uri).finally(() => (state.isScanning = false));
@@ -210,6 +235,10 @@ interface Counted<T> {
 function disk(question: string, grownBytes: number, tableBytes: number): Row {
   const note = `${megabytes(grownBytes)} for ${megabytes(tableBytes)}`;
   return { question, unit: '%', vanilla: undefined, strata: (100 * grownBytes) / tableBytes, isRate: false, note };
+}
+
+function tail(timesMs: readonly number[]): string {
+  return `p99 ${percentile(timesMs, 0.99).toFixed(1)} ms, maximum ${percentile(timesMs, 1).toFixed(1)} ms`;
 }
 
 function megabytes(bytes: number): string {

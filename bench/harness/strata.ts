@@ -47,11 +47,7 @@ export class BenchedPlatform {
     args: readonly string[] = [],
     env: Readonly<Record<string, string>> = {},
   ): Promise<BenchedPlatform> {
-    const STRATA_BORROWING = process.env['STRATA_BORROWING'] ?? 'on';
-    const platform = await TestPlatform.start({
-      args: ['--suspend-timeout', '-1', ...args],
-      env: { STRATA_BORROWING, ...env },
-    });
+    const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1', ...args], env });
     const projects = (await platform.api('GET', '/projects')).body as { projects: { id: string }[] };
     const projectId = projects.projects[0]?.id ?? '';
     const endpoints = (await platform.api('GET', `/projects/${projectId}/endpoints`)).body as {

@@ -42,6 +42,8 @@ export interface ClusterOptions {
   readonly prepareHosts?: (hosts: TestHosts) => () => void;
   /** Additional arguments for `strata cluster init`. */
   readonly initArgs?: readonly string[];
+  /** Extra environment variables for every role. */
+  readonly env?: Readonly<Record<string, string>>;
   /** A custom setup step that runs instead of `strata cluster init`. */
   readonly setUp?: (cluster: TestCluster) => Promise<void>;
 }
@@ -332,7 +334,7 @@ export class TestCluster {
     return readFileSync(join(this.hosts.get(this.leader).realDataDir, name), 'utf8');
   }
 
-  async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [], setUp }: ClusterOptions): Promise<void> {
+  async #start({ pageservers = 1, agents = 1, proxies = 1, initArgs = [], env, setUp }: ClusterOptions): Promise<void> {
     const { outside } = this.hosts;
     this.#minio = await startMinio(outside);
     this.#metadataPort = await freePort();
@@ -346,6 +348,7 @@ export class TestCluster {
       ...(hasNamespaces ? {} : PATIENT),
       // Set a memory limit per agent. Otherwise all agents would report the memory of the machine that they share.
       STRATA_COMPUTE_MEMORY: '2GB',
+      ...env,
     };
     if (setUp === undefined) {
       const init = this.spawn('control', ['cluster', 'init', '--object-store', this.objectStoreUrl(), ...initArgs], {

@@ -32,12 +32,6 @@ import { DEBIAN_BIN_DIR } from '../clients/programs.ts';
 import { type CommandResult, executable, runCommand } from './cli.ts';
 import { cachePath } from './run-cache.ts';
 
-/**
- * Many tests check storage by reading a new branch. By default, that branch must therefore fetch its pages instead of
- * borrowing them from its parent.
- */
-const NO_BORROWING = { STRATA_BORROWING: 'off' };
-
 const START_TIMEOUT_MS = 60_000;
 const run = promisify(execFile);
 
@@ -47,6 +41,12 @@ const run = promisify(execFile);
  * compute/wal/own-wal.ts).
  */
 export const QUORUM: readonly string[] = ['--safekeepers', '3'];
+
+/**
+ * Environment variables that make a new branch fetch its pages instead of borrowing them from its parent. For tests
+ * that count fetched pages, or that check storage by reading a new branch.
+ */
+export const NO_BORROWING = { STRATA_BORROWING: 'off' };
 
 /** The argument lists that are used often enough for the data directory of their first start to be cached. */
 const OFTEN_STARTED = new Set([
@@ -150,7 +150,7 @@ export class TestPlatform {
       stdio: ['ignore', 'pipe', 'pipe'],
       // Use a private XDG_STATE_HOME, where the platform registers itself, so that the developer's own commands do not
       // find it.
-      env: { ...NO_BORROWING, ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
+      env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
     });
     this.#child = child;
     this.#output = '';

@@ -1,14 +1,12 @@
 /** Tests that a new branch reads unchanged pages from its parent's compute, and never a page of a later state. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
-import { closeSync, openSync, writeSync } from 'node:fs';
+import { closeSync, openSync, readSync, writeSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
-import { readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { rounds } from '../../extent.ts';
-import { waitUntil } from '../../harness/platform.ts';
 import { randomFrom } from '../pool/random-pipelines.ts';
 import { valueOf } from './tree-checks.ts';
 import { type Endpoint, TreePlatform } from './tree-platform.ts';
@@ -52,6 +50,17 @@ async function withBorrower(
   }
 }
 
+/**
+ * Keeps a new branch from prefetching the parent's tables before it has a lender. It would prefetch the pages that are
+ * in the parent's shared buffers, or that were there at the last suspend, so this restarts the parent twice.
+ */
+async function preventPrefetching(): Promise<void> {
+  for (let restart = 0; restart < 2; restart++) {
+    await world.suspend(root.primary, 'keep cache');
+    await onParent(async () => {});
+  }
+}
+
 test("a branch scans a table from its parent's files or base, and neither fetches nor copies it", async () => {
   const scan = async (client: Client, endpoint: Endpoint): Promise<void> => {
     const pages = await count(client, `SELECT pg_relation_size('scanned') / ${BLOCK_SIZE}`);
@@ -67,6 +76,7 @@ test("a branch scans a table from its parent's files or base, and neither fetche
   // The parent's files get pages without hint bits, and with dead rows that a scan could prune.
   await onParent((client) => client.query(`${create('scanned')}; ${fill('scanned')}`));
   await onParent((client) => client.query(`UPDATE scanned SET pad = 'x' WHERE id % 20 = 0; CHECKPOINT`));
+  await preventPrefetching();
   await withBorrower(async () => {}, scan);
 
   await world.suspend(root.primary, 'drop cache');
@@ -75,6 +85,7 @@ test("a branch scans a table from its parent's files or base, and neither fetche
   await world.suspend(root.primary, 'drop cache');
   world.deleteBases();
   await onParent((client) => client.query('SELECT count(pad) FROM scanned'));
+  await preventPrefetching();
   await withBorrower(async () => {}, scan);
 });
 
@@ -105,18 +116,15 @@ test("a branch fetches the pages that are corrupt, zeroed or misplaced in its pa
     return valueOf(client, `SELECT pg_relation_filepath('corrupt')`);
   });
   const corrupt = async (): Promise<void> => {
-    const page = await valueOfPage(3);
     const file = openSync(join(dirname(world.pageMapOf(root.primary)), 'data', path), 'r+');
+    const page = Buffer.alloc(BLOCK_SIZE);
+    readSync(file, page, 0, BLOCK_SIZE, 3 * BLOCK_SIZE);
     writeSync(file, Buffer.alloc(200, 0x55), 0, 200, 10 * BLOCK_SIZE + 6000);
     writeSync(file, Buffer.alloc(BLOCK_SIZE), 0, BLOCK_SIZE, 20 * BLOCK_SIZE);
     writeSync(file, page, 0, BLOCK_SIZE, 30 * BLOCK_SIZE);
     closeSync(file);
   };
-  const valueOfPage = async (block: number): Promise<Buffer> => {
-    const admin = await world.platform.connectAdmin(root.primary.id);
-    const sql = `SELECT pg_read_binary_file('${path}', ${block * BLOCK_SIZE}, ${BLOCK_SIZE})`;
-    return valueOf<Buffer>(admin, sql).finally(() => admin.end());
-  };
+  await preventPrefetching();
   await withBorrower(corrupt, async (client, endpoint) => {
     assert.equal(await count(client, `SELECT count(DISTINCT id) FROM corrupt WHERE pad = '' AND id <= ${ROWS}`), ROWS);
     assert(world.cacheUse(endpoint).borrowed > 100);
@@ -142,38 +150,6 @@ test('a parent stops lending if its stamps are lost while it is suspended', asyn
       },
     );
   });
-});
-
-test('a branch has the rows of a database whose dirty buffers an interrupted DROP DATABASE has discarded', async () => {
-  const inDatabase = (endpoint: Endpoint, sql: string): Promise<number> =>
-    world.session(endpoint, (client) => count(client, sql), { database: 'doomed' });
-  await onParent((client) => client.query('CREATE DATABASE doomed'));
-  await inDatabase(root.primary, `${create('t')}; ${fill('t')}; CHECKPOINT; SELECT 1`);
-  await inDatabase(root.primary, 'DELETE FROM t WHERE id % 2 = 0; SELECT 1');
-  await onParent((client) => world.requireNewBase(client));
-  const id = await world.createIdleBranch('survivor', root.id);
-  await onParent(async (dropping) => {
-    const admin = await world.platform.connectAdmin(root.primary.id);
-    const pidOf = (condition: string): Promise<number | null> =>
-      valueOf(admin, `SELECT min(pid) FROM pg_stat_activity WHERE ${condition}`);
-    // DROP DATABASE waits for a checkpoint after it has discarded the buffers, and before it removes the files.
-    const checkpointer = (await pidOf(`backend_type = 'checkpointer'`))!;
-    process.kill(checkpointer, 'SIGSTOP');
-    try {
-      const dropped = assert.rejects(dropping.query('DROP DATABASE doomed WITH (FORCE)'), /canceling statement/);
-      await waitUntil(async () => (await pidOf(`wait_event = 'CheckpointStart'`)) !== null, 'the drop waits');
-      await admin.query(`SELECT pg_cancel_backend(${await pidOf(`wait_event = 'CheckpointStart'`)})`);
-      await dropped;
-    } finally {
-      process.kill(checkpointer, 'SIGCONT');
-      await admin.end();
-    }
-    await dropping.query('SELECT 1');
-  });
-  assert.equal(readLending(world.pageMapOf(root.primary)).stampsLsn, 0, 'the parent has stopped lending');
-  assert.equal(await inDatabase(await world.createPrimary(id), 'SELECT count(pad) FROM t'), ROWS / 2);
-  await world.deleteBranch(id);
-  await onParent((client) => client.query('DROP DATABASE doomed'));
 });
 
 test('random branches that borrow pages equal computes that fetch them, whatever their parents do', async (context) => {

@@ -11,7 +11,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { listIfExists } from '../../../src/compute/pgdata/cache.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
-import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const DAY_SECONDS = 24 * 3600;
 const LEASE_SECONDS = 5;
@@ -41,7 +41,7 @@ describe('history is deleted after the retention period, unless it is still in u
     if (disk === undefined) return;
     platform = await TestPlatform.start({
       dataDir,
-      env: { ...disk.environment, STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS) },
+      env: { ...disk.environment, ...NO_BORROWING, STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS) },
     });
   });
   after(async () => {

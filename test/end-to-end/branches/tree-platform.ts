@@ -44,7 +44,6 @@ export class TreePlatform {
     const env = {
       ...clock.environment,
       STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS),
-      STRATA_BORROWING: 'on',
       STRATA_TEST_NO_BASES: join(scratch, 'no-bases'),
     };
     const tree = new TreePlatform(await TestPlatform.start({ env }), scratch, clock);
@@ -205,10 +204,13 @@ export class TreePlatform {
     return readCacheUse(this.pageMapOf(endpoint))!;
   }
 
-  /** Waits until a running compute has begun to borrow pages from another compute. */
+  /** Returns true if a running compute has begun to borrow pages from another compute. */
+  isBorrowing(endpoint: Endpoint): boolean {
+    return readLending(this.pageMapOf(endpoint)).isBorrowing === 1;
+  }
+
   async untilBorrowing(endpoint: Endpoint): Promise<void> {
-    const pageMap = this.pageMapOf(endpoint);
-    await waitUntil(() => readLending(pageMap).isBorrowing === 1, `${endpoint.id} has a lender`, WAIT_MS);
+    await waitUntil(() => this.isBorrowing(endpoint), `${endpoint.id} has a lender`, WAIT_MS);
   }
 
   /** Computes that start during `work` use no base (the cache of pages that computes share). */

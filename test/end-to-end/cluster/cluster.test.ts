@@ -3,7 +3,7 @@
  * namespaces.
  */
 import assert from 'node:assert/strict';
-import { readFileSync, renameSync, rmSync } from 'node:fs';
+import { globSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,6 +11,7 @@ import type { NodeRole } from '../../../src/api/cluster-options.ts';
 import type { BranchCreated } from '../../../src/api/v2/branches.ts';
 import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
+import { readCacheUse, readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { testsAll } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
@@ -105,6 +106,24 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.equal(await cluster.sql(dev, `INSERT INTO items VALUES (2, 'two'); SELECT count(*) FROM items`), '2');
     assert.equal(await cluster.sql(main, 'SELECT count(*) FROM items'), '1');
     assert.equal(await cluster.agentOf(idOf(dev)), await primaryAgent(), "a new branch starts on its parent's agent");
+  });
+
+  test("a new branch borrows pages from its parent's compute in a cluster", async () => {
+    // Fill more than 1,024 pages, so that the branch does not share its parent's base (shared page cache).
+    await cluster.sql(main, 'CREATE TABLE lent WITH (fillfactor = 10) AS SELECT generate_series(1, 30000) AS n');
+    await cluster.sql(main, 'CHECKPOINT');
+    await cluster.cli(['branches', 'create', 'borrower']);
+    const borrower = await cluster.connectionString('borrower');
+    await cluster.sql(borrower, 'SELECT 1');
+    const { realDataDir } = cluster.hosts.get(await primaryAgent());
+    const pageMap = globSync(join(realDataDir, 'computes', idOf(borrower), 'instance-*', 'pages.map'))[0]!;
+    await waitUntil(() => readLending(pageMap).isBorrowing === 1, 'the branch has a lender', PATIENCE_MS);
+    await cluster.sql(main, 'DELETE FROM lent WHERE n > 20000');
+    await cluster.sql(main, 'CHECKPOINT');
+    assert.equal(await cluster.sql(borrower, 'SELECT count(*) FROM lent'), '30000');
+    assert(readCacheUse(pageMap)!.borrowed > 0);
+    await cluster.cli(['branches', 'delete', 'borrower']);
+    await cluster.sql(main, 'DROP TABLE lent');
   });
 
   test('a restricted branch and its child reject the passwords of each other in a cluster', async () => {

@@ -13,7 +13,7 @@ import { testsAll } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
-import { waitUntil } from '../../harness/platform.ts';
+import { NO_BORROWING, waitUntil } from '../../harness/platform.ts';
 
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
@@ -84,7 +84,7 @@ void describe('projects move between pageservers without losing data', { skip: n
   }
 
   before(async () => {
-    cluster = await TestCluster.start({ pageservers: 2 });
+    cluster = await TestCluster.start({ pageservers: 2, env: NO_BORROWING });
     main = await cluster.connectionString();
     projectId = (await cluster.api<{ projects: { id: string }[] }>('GET', '/projects')).projects[0]!.id;
     await prepare(() => cluster.connect(main));

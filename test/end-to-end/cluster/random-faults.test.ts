@@ -18,6 +18,7 @@ import { inNewSessions, inOneSession, type Readers, startReaders } from '../../h
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { NO_BORROWING } from '../../harness/platform.ts';
 import { type Fault, randomFault, SAFEKEEPERS } from './faults.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
@@ -197,7 +198,7 @@ test(
   'no acknowledged commit is lost, and no read is stale, under random faults',
   { skip: noMinio || (!hasNamespaces && 'only in "npm run test:hosts"') },
   async () => {
-    const cluster = await TestCluster.start({ pageservers: 2, agents: 2, proxies: 2 });
+    const cluster = await TestCluster.start({ pageservers: 2, agents: 2, proxies: 2, env: NO_BORROWING });
     let writers: ReturnType<typeof startWriters> | undefined;
     let readers: Readers | undefined;
     try {

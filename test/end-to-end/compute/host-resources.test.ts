@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { Client } from 'pg';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
-import { TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
+import { NO_BORROWING, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
 const isLongRun = process.env['STRATA_TEST_ALL'] === '1';
@@ -50,7 +50,8 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     Number.parseInt(spawnSync('du', ['-sk', join(platform.dataDir, 'computes')], { encoding: 'utf8' }).stdout, 10);
 
   before(async () => {
-    platform = await TestPlatform.start({ args: ['--compute-memory', '400MB', '--compute-disk', '256MB'] });
+    const args = ['--compute-memory', '400MB', '--compute-disk', '256MB'];
+    platform = await TestPlatform.start({ args, env: NO_BORROWING });
     project = `/projects/${(await get<{ projects: [{ id: string }] }>('/projects')).projects[0].id}`;
     await platform.psql('CREATE TABLE t (n int PRIMARY KEY)');
     [a, b, c] = [await createBranch('a'), await createBranch('b'), await createBranch('c')];

@@ -9,7 +9,7 @@ import { after, before, suite, test } from 'node:test';
 import { BASE_HEADER_BYTES } from '../../../src/compute/pgdata/base-files.ts';
 import { LocalPages, readPageMap } from '../../../src/compute/pgdata/page-map.ts';
 import { parseRelationPath } from '../../../src/postgres/relation.ts';
-import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { isAlive, kill, NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pages', () => {
   let platform: TestPlatform;
@@ -17,7 +17,7 @@ suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pag
   let endpointId: string;
 
   before(async () => {
-    platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+    platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'], env: NO_BORROWING });
     await platform.psql('CREATE TABLE kept AS SELECT generate_series(1, 1000) AS n');
     cacheDir = dirname(dirname(platform.postmasters()[0]?.dataDir ?? ''));
     endpointId = basename(cacheDir);

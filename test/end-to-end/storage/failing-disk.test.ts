@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
 import type { Fault } from '../../pageserver/faulty-disk.ts';
-import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 describe('commits continue and the pageserver recovers when its disk fails', () => {
   let scratch: string;
@@ -23,7 +23,7 @@ describe('commits continue and the pageserver recovers when its disk fails', () 
     mkdirSync(dataDir);
     disk = FaultyDisk.make(join(dataDir, 'pageserver'), scratch, 'pageserver');
     if (disk === undefined) return;
-    const env = { ...disk.environment, STRATA_TEST_LEASE_SECONDS: '1' };
+    const env = { ...disk.environment, ...NO_BORROWING, STRATA_TEST_LEASE_SECONDS: '1' };
     platform = await TestPlatform.start({ dataDir, env });
     await platform.psql('CREATE TABLE t (id int PRIMARY KEY, pad text)');
   });

@@ -36,7 +36,7 @@ import {
   startWriters,
 } from '../../harness/checked-writers.ts';
 import type { FaultOptions, FaultReport } from './log-faults.ts';
-import { kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { kill, NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SECTOR_BYTES = 512;
 const CATCH_UP_MS = 60_000;
@@ -80,7 +80,7 @@ export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'>
 export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<FaultReport> {
   const { rounds, seed, log, withPgbench = false, choice = FAULTS } = options;
   const random = generator(seed);
-  const platform = await TestPlatform.start({ args: ['--safekeepers', '1'] });
+  const platform = await TestPlatform.start({ args: ['--safekeepers', '1'], env: NO_BORROWING });
   const history = new History();
   try {
     const { connectionString } = platform;

@@ -9,7 +9,7 @@ import type { PlatformFile } from '../../../src/api/control.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { OffloadedWal } from '../../../src/safekeeper/offloaded-wal.ts';
-import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { NO_BORROWING, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const ROWS = 24_000;
 const SEGMENT_BYTES = 16 * 1024 * 1024;
@@ -21,7 +21,7 @@ describe('readers of WAL keep working after safekeepers remove it from their dis
   let middle: string;
 
   before(async () => {
-    platform = await TestPlatform.start({ args: QUORUM, env: { STRATA_TEST_OFFLOAD_SECONDS: '1' } });
+    platform = await TestPlatform.start({ args: QUORUM, env: { ...NO_BORROWING, STRATA_TEST_OFFLOAD_SECONDS: '1' } });
     await platform.psql('CREATE TABLE long (n int, note text); ALTER TABLE long ALTER note SET STORAGE PLAIN');
     await platform.psql(`INSERT INTO long SELECT n, repeat('y', 4000) FROM generate_series(1, ${ROWS / 2}) AS n`);
     middle = await platform.psql('SELECT pg_current_wal_lsn()');

@@ -254,6 +254,7 @@ static bool is_plausible(const uint8_t *page)
 /*
  * Clears the hint that makes a query prune a heap page, as the pageserver does for inherited pages. Pruning would write
  * WAL and copy the page, even on a branch that only reads. Index pages differ from heap pages by their special space.
+ * The page stays valid, because computes run without Postgres' data checksums.
  */
 static void clear_prune_hint(uint8_t *page)
 {
