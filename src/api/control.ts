@@ -416,6 +416,8 @@ export interface ActivitySample {
    * do not count.
    */
   readonly clientCount: number;
+  /** Whether a client's query is running. An agent of release 0.6.0 or earlier does not report this. */
+  readonly isRunningQuery?: boolean;
   /** The names of the enabled subscriptions, sorted, whether or not their publishers are reachable. */
   readonly subscriptionNames: readonly string[];
   readonly autovacuumWorkerCount: number;

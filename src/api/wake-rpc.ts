@@ -18,8 +18,8 @@ import type { Token } from '../base/trust/credentials.ts';
 import type { ShardState } from './shards/layout.ts';
 import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
 
-/** The RPC timeout, which is longer than any wake may take. The service enforces the real wake timeout. */
-const TIMEOUT_MS = 600_000;
+/** How long a wake request tries to connect to the supervisor. The supervisor limits the time of the wake itself. */
+const CONNECT_TIMEOUT_MS = 600_000;
 const ROLE_TIMEOUT_MS = 30_000;
 const PROXY = ['proxy'] as const;
 
@@ -47,7 +47,8 @@ export class WakeClient implements WakeService {
       this.#rpc.call('leave', { id }).catch(() => {});
     };
     try {
-      const { result } = await this.#rpc.call('admit', { id, request }, { signal, timeoutMs: TIMEOUT_MS });
+      const options = { signal, timeoutMs: CONNECT_TIMEOUT_MS, hasOwnLimit: true };
+      const { result } = await this.#rpc.call('admit', { id, request }, options);
       const keepAwake = (): void => void this.#rpc.call('keepAwake', { id }).catch(() => {});
       return { ...(result as Omit<Admission, 'settled'>), settled: leave, keepAwake };
     } catch (error) {

@@ -78,7 +78,8 @@ export class Clients {
   async #serve(stream: Duplex, arrival: Arrival): Promise<void> {
     let client = stream;
     let refusal: unknown;
-    const startupTimer = setTimeout(() => client.destroy(), STARTUP_TIMEOUT_MS);
+    const startTimer = (): NodeJS.Timeout => setTimeout(() => client.destroy(), STARTUP_TIMEOUT_MS);
+    let startupTimer = startTimer();
     try {
       const startup = await negotiate(stream, {
         tls: this.#options.tls,
@@ -86,13 +87,19 @@ export class Clients {
         secured: (secured) => (client = secured),
         http: (client, isSecured) =>
           this.http.serve(client, { ...arrival, isEncrypted: arrival.isEncrypted || isSecured }),
-        tlsBegun: (beginning) =>
-          this.#handOffTls(stream, arrival, beginning).catch((error: unknown) => {
+        tlsBegun: async (beginning) => {
+          clearTimeout(startupTimer); // The startup timeout limits the client, not the wake of its compute.
+          try {
+            return await this.#handOffTls(stream, arrival, beginning);
+          } catch (error) {
             // The socket handoff failed. Save the error, and let the proxy terminate TLS itself, because the client can
             // receive the error only after a TLS handshake.
             refusal = error;
             return false;
-          }),
+          } finally {
+            startupTimer = startTimer();
+          }
+        },
         cancel: (request) => this.pool.cancel(request) || this.#options.access.cancel(request),
       });
       if (startup === undefined) return;

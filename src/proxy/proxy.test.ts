@@ -15,6 +15,7 @@ import { createLog } from '../base/log.ts';
 import { openClientAuthority } from '../orchestration/host/client-authority.ts';
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { startProxy } from './proxy.ts';
+import { STARTUP_TIMEOUT_MS } from './session/packets.ts';
 
 const PROTOCOL = 3 << 16;
 const [outside] = Object.values(networkInterfaces())
@@ -79,3 +80,40 @@ test(
     );
   },
 );
+
+test('a TLS client stays connected while its wake takes longer than the startup timeout', async (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-proxy-'));
+  const authority = await openClientAuthority(directory);
+  const asked = Promise.withResolvers<void>();
+  const wake = Promise.withResolvers<never>();
+  const proxy = await startProxy({
+    host: '127.0.0.1',
+    port: 0,
+    libraryDirs: [directory],
+    certificateFor: (names) => authority.issue(names),
+    refusedRoles: [],
+    log: createLog({ name: 'test' }),
+    wakeService: {
+      wake: () => {
+        asked.resolve();
+        return wake.promise;
+      },
+      roleLogin: () => wake.promise,
+      shardState: () => wake.promise,
+      computeOf: () => Promise.resolve(undefined),
+      sendWal: () => Promise.resolve(),
+    },
+  });
+  context.after(async () => {
+    await proxy.close();
+    rmSync(directory, { recursive: true });
+  });
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+  const client = new Client({ host: '127.16.0.7', port: proxy.port, user: 'me', ssl: { rejectUnauthorized: false } });
+  const refused = assert.rejects(client.connect(), /the wake has failed/);
+  await asked.promise;
+  context.mock.timers.tick(2 * STARTUP_TIMEOUT_MS);
+  context.mock.timers.reset();
+  wake.reject(new StrataError('out-of-memory', 'the wake has failed'));
+  await refused;
+});

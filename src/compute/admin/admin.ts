@@ -273,6 +273,8 @@ const ACTIVITY_QUERY = `
   SELECT count(*) FILTER (WHERE usesysid <> 10
            OR backend_type IN ('client backend', 'walsender')
              AND xact_start IS NOT NULL AND pid <> pg_backend_pid())::int AS clients,
+         count(*) FILTER (WHERE usesysid <> 10 AND backend_type = 'client backend'
+           AND state = 'active')::int AS queries,
          (SELECT coalesce(array_agg(subname::text ORDER BY subname), '{}')
             FROM pg_subscription WHERE subenabled) AS subscriptions,
          count(*) FILTER (WHERE backend_type = 'autovacuum worker')::int AS autovacuum,
@@ -304,6 +306,7 @@ export class ActivityMonitor {
     this.#isPrepared = true;
     const { rows } = await this.#client.query<{
       clients: number;
+      queries: number;
       subscriptions: string[];
       autovacuum: number;
       sessions: string | null;
@@ -316,6 +319,7 @@ export class ActivityMonitor {
     this.#sessions = sessions;
     return {
       clientCount: row.clients,
+      isRunningQuery: row.queries > 0,
       subscriptionNames: row.subscriptions,
       autovacuumWorkerCount: row.autovacuum,
       lsn: row.lsn,

@@ -1,12 +1,14 @@
 /**
  * Pure functions that decide which wakes fit into a host's memory, and which idle computes to suspend to free memory.
  *
- * Wakes are admitted round-robin by project, and in order of arrival within a project.
+ * Wakes are admitted round-robin by project. Within a project, the default branch goes first, and the others in order
+ * of arrival.
  */
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 
 export interface WaitingWake {
   readonly projectId: string;
+  readonly isDefaultBranch?: boolean | undefined;
   /**
    * The reason why the wake may exceed the memory limit, if any. A wake never exceeds the host's available memory.
    *
@@ -56,7 +58,8 @@ export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): W
   };
 
   const admitted: Wake[] = [];
-  let { waiting, turns } = input;
+  let { turns } = input;
+  let waiting = input.waiting.toSorted((a, b) => (b.isDefaultBranch ? 1 : 0) - (a.isDefaultBranch ? 1 : 0));
   for (;;) {
     const ranks = new Map(turns.map((projectId, rank) => [projectId, rank]));
     const rankOf = ({ projectId, isNeededBy }: Wake): number =>

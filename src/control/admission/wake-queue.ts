@@ -1,6 +1,6 @@
 /**
  * Keeps the computes of a host within its memory limit. A wake that does not fit is queued while idle endpoints are
- * suspended early, and fails after 30 seconds. wake-decision.ts makes the decisions.
+ * suspended early. It fails once the queue has made no progress for 30 seconds. wake-decision.ts makes the decisions.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
@@ -12,6 +12,12 @@ import type { ControlContext } from '../core/context.ts';
 import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from './wake-decision.ts';
 
 export const WAIT_LIMIT_MS = 30_000;
+/**
+ * For this long after a compute's start, its running queries count as progress of the wake queue. Computes that woke
+ * together share the CPUs and finish together, so no queued wake may be admitted for minutes. An older compute that is
+ * still busy is not expected to free its memory.
+ */
+export const RECENT_START_MS = 600_000;
 export const MEMORY_ADVICE =
   'close unused connections, suspend endpoints with "strata endpoints suspend", ' +
   'or add memory (see --compute-memory of "strata start")';
@@ -31,6 +37,8 @@ const SUSPENDS_MAX = 8;
  * are waiting for memory.
  */
 const RESTART_MS = 60_000;
+/** How often a queued wake checks whether its branch has a running read replica. Each check reads the metadata. */
+const REPLICA_CHECK_MS = 2_000;
 
 const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
 const rejections = counters('strata_wakes_rejected_total', 'Wakes that failed for lack of memory').of();
@@ -39,6 +47,7 @@ const waits = histograms('strata_wake_wait_duration_seconds', 'Time that queued 
 export interface WakeRequest {
   readonly endpointId: string;
   readonly projectId: string;
+  readonly isDefaultBranch?: boolean;
   /** Polled while the wake is queued. The wake is cancelled if this returns false. */
   readonly isWanted?: () => boolean;
   readonly hasRunningReplica?: () => boolean;
@@ -73,6 +82,7 @@ interface Waiter extends WakeRequest {
   readonly sinceMs: number;
   readonly turn: PromiseWithResolvers<void>;
   hasWaited: boolean;
+  replicaCheck?: { readonly atMs: number; readonly isRunning: boolean };
 }
 
 /** The endpoints whose computes one operation, such as a diff or merge, needs at the same time. */
@@ -86,12 +96,15 @@ export class WakeQueue {
   /** Start time of each suspend that is in progress to free memory, by endpoint ID. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
+  readonly #admittedAtMs = new Map<string, number>();
   /** When each endpoint's compute was stopped by a restart, a restore or a crash, by endpoint ID. */
   readonly #interruptedAtMs = new Map<string, number>();
   /** The running operations that need several computes at once, oldest first. */
   readonly #operations = new Set<Operation>();
   readonly #currentOperation = new AsyncLocalStorage<Operation>();
   #turns: readonly string[] = [];
+  /** When a wake was last admitted in its turn, or a recently started compute was last seen running a query. */
+  #progressAtMs = -Infinity;
   #isChecking = false;
   #isCheckDue = false;
   #timer: NodeJS.Timeout | undefined;
@@ -166,6 +179,12 @@ export class WakeQueue {
     this.#usedAtMs.set(endpointId, Math.max(atMs, this.#usedAtMs.get(endpointId) ?? 0));
   }
 
+  /** Records that the endpoint's compute is running a client's query. */
+  noteQuery(endpointId: string): void {
+    const nowMs = this.#context.now();
+    if (nowMs - (this.#admittedAtMs.get(endpointId) ?? -Infinity) < RECENT_START_MS) this.#progressAtMs = nowMs;
+  }
+
   /**
    * Records that the endpoint's compute is stopping because of a restart, a restore or a crash. Its next wake gets
    * priority, so that other wakes do not take the memory that it had.
@@ -217,17 +236,21 @@ export class WakeQueue {
     }
     const [oldest] = this.#operations;
     const waiting = Array.from(this.#waiting, (waiter): WaitingWake & { readonly waiter: Waiter } => {
-      const { projectId, endpointId, hasWaited, hasRunningReplica } = waiter;
+      const { projectId, endpointId, isDefaultBranch, hasWaited } = waiter;
       if (this.#interruptedAtMs.has(endpointId)) return { waiter, projectId, isNeededBy: 'restart' };
       if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
-      return { waiter, projectId, isNeededBy: hasWaited && hasRunningReplica?.() === true ? 'replica' : undefined };
+      const isNeededBy = hasWaited && this.#hasRunningReplica(waiter) ? 'replica' : undefined;
+      return { waiter, projectId, isDefaultBranch, isNeededBy };
     });
     const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
-    for (const id of this.#usedAtMs.keys()) if (!runningIds.has(id)) this.#usedAtMs.delete(id);
+    for (const times of [this.#usedAtMs, this.#admittedAtMs]) {
+      for (const id of times.keys()) if (!runningIds.has(id)) times.delete(id);
+    }
     if (memory.isElastic === true) return this.#waiting.forEach((waiter) => this.#admit(waiter));
     const decision = decideWakes({ memory, startingIds, waiting, turns: this.#turns });
     this.#turns = decision.turns;
     for (const { waiter } of decision.admitted) this.#admit(waiter);
+    if (decision.admitted.some(({ isNeededBy }) => isNeededBy === undefined)) this.#progressAtMs = this.#context.now();
     for (const waiter of this.#waiting) this.#keepWaiting(waiter, memory, decision);
     for (const host of memory.hosts ?? []) {
       this.#free(host, decideWakes({ memory: host, startingIds: [], waiting: [], turns: [] }).missingBytes);
@@ -238,9 +261,18 @@ export class WakeQueue {
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 
+  #hasRunningReplica(waiter: Waiter): boolean {
+    const atMs = this.#context.now();
+    if (waiter.replicaCheck === undefined || atMs - waiter.replicaCheck.atMs >= REPLICA_CHECK_MS) {
+      waiter.replicaCheck = { atMs, isRunning: waiter.hasRunningReplica?.() === true };
+    }
+    return waiter.replicaCheck.isRunning;
+  }
+
   #admit(waiter: Waiter): void {
     this.#waiting.delete(waiter);
     this.#starting.add(waiter);
+    this.#admittedAtMs.set(waiter.endpointId, this.#context.now());
     this.#interruptedAtMs.delete(waiter.endpointId);
     if (waiter.hasWaited) waits.observe((this.#context.now() - waiter.sinceMs) / 1000);
     waiter.turn.resolve();
@@ -263,7 +295,7 @@ export class WakeQueue {
     const { limitBytes, wakeBytes, computes } = memory;
     if (!hasWaited) log.info({ endpointId, limitBytes, reservedBytes, availableBytes }, 'a wake is waiting for memory');
     waiter.hasWaited = true;
-    if (now() - sinceMs < WAIT_LIMIT_MS) return;
+    if (now() - Math.max(sinceMs, this.#progressAtMs) < WAIT_LIMIT_MS) return;
     rejections.value++;
     this.#rejectedCount++;
     this.#lastRejectedAtMs = now();
@@ -274,7 +306,8 @@ export class WakeQueue {
     const figures = `it needs ${formatBytes(wakeBytes)}, and ${shortage}`;
     const ids = new Set([...computes, ...this.#starting].map((each) => each.endpointId));
     const active = `${formatCount(ids.size, 'compute is', 'computes are')} in use or set never to suspend`;
-    const problem = `not enough memory to wake endpoint ${endpointId} after waiting ${WAIT_LIMIT_MS / 1000} s`;
+    const waitedSeconds = Math.floor((now() - sinceMs) / 1000);
+    const problem = `not enough memory to wake endpoint ${endpointId} after waiting ${waitedSeconds} s`;
     this.#reject(waiter, new StrataError('out-of-memory', `${problem} (${figures}; ${active}): ${MEMORY_ADVICE}`));
   }
 

@@ -488,6 +488,7 @@ export class EndpointLifecycle {
   async #suspendIfIdle(endpointId: string): Promise<boolean> {
     const isIdle = async (): Promise<boolean> => {
       const sample = await this.#context.computes.activity(endpointId).catch(() => undefined);
+      if (sample?.isRunningQuery === true) this.wakes.noteQuery(endpointId);
       const hasClients = this.#entering.hasAny(endpointId) || this.isKeptAwake(endpointId);
       return sample !== undefined && isIdleNow(sample) && !hasClients;
     };
@@ -554,7 +555,9 @@ export class EndpointLifecycle {
     const hasRunningReplica = (): boolean =>
       row.type === 'read_write' &&
       this.#records.ofBranch(row.branch_id).some(({ id }) => computes.running(id) !== undefined);
-    const work = () => this.wakes.withMemory({ endpointId, projectId, isWanted, hasRunningReplica }, start);
+    const isDefaultBranch = metadata.byId('branches', row.branch_id)?.is_default === 1;
+    const request = { endpointId, projectId, isDefaultBranch, isWanted, hasRunningReplica };
+    const work = () => this.wakes.withMemory(request, start);
     return operations.run(operationId, work, {
       onFinished: ({ catalog, adoption, disabledSubscriptions, isCold }) => {
         const at = now();

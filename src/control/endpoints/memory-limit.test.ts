@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { quietSample, World } from '../../../test/harness/fake-world.ts';
-import { WAIT_LIMIT_MS } from '../admission/wake-queue.ts';
+import { RECENT_START_MS, WAIT_LIMIT_MS } from '../admission/wake-queue.ts';
 import { withComputes } from '../diff/branch-rows.ts';
 import { examine } from '../doctor.ts';
 
@@ -66,6 +66,52 @@ test('a wake fails for lack of memory rather than suspend a busy or always-on en
   assert.deepEqual(running(), [0, 1, 2, 3, 4]);
   const findings = await examine(world.control, false);
   assert.match(findings.find(({ about }) => about === 'compute memory')!.problem, /1 wake has failed/);
+});
+
+test('a wake waits for memory beyond 30 seconds while the wakes before it are admitted', async () => {
+  await using world = new World();
+  const { ids, lifecycle, pass, visit, running } = await setUp(world, 4, 1);
+  for (const id of ids) world.computes.samples.set(id, { ...quietSample, clientCount: 1 });
+  await visit(0);
+  const visits = Promise.all([1, 2, 3].map((index) => visit(index)));
+  await pass(0);
+  for (const index of [0, 1, 2]) {
+    await pass(WAIT_LIMIT_MS - 5000);
+    world.computes.samples.set(ids[index]!, quietSample);
+    for (let step = 0; step < 4; step++) await pass(1000);
+    assert.deepEqual(running(), [index + 1]);
+  }
+  await visits;
+  assert.equal(lifecycle.wakes.status.rejectedCount, 0);
+});
+
+test('a wake waits for memory while a recently started compute runs queries, but not indefinitely', async () => {
+  await using world = new World();
+  const { ids, lifecycle, pass, visit } = await setUp(world, 2, 1);
+  world.computes.samples.set(ids[0]!, { ...quietSample, clientCount: 1, isRunningQuery: true });
+  await visit(0);
+  const failed = assert.rejects(visit(1), { code: 'out-of-memory', message: /after waiting 620 s/ });
+  await pass(0);
+  for (let waitedMs = 0; waitedMs < RECENT_START_MS; waitedMs += 10_000) await pass(10_000);
+  assert.equal(lifecycle.wakes.status.waitingCount, 1);
+  for (let step = 0; step < 3; step++) await pass(10_000);
+  await failed;
+});
+
+test("the wake of a project's default branch goes before the queued wakes of its other branches", async () => {
+  await using world = new World();
+  const { project, ids, lifecycle, pass, visit } = await setUp(world, 2, 1);
+  const main = world.control.endpointFor(project.id);
+  const holder = await lifecycle.admit(ids[0]!);
+  const client = new AbortController();
+  const earlier = assert.rejects(visit(1, client.signal), { name: 'AbortError' });
+  await pass(0);
+  void lifecycle.admit(main.id);
+  holder.settled();
+  await pass(5000);
+  assert.notEqual(world.computes.running(main.id), undefined);
+  client.abort();
+  await earlier;
 });
 
 test('a queued wake is cancelled when its last client leaves or its endpoint is deleted', async () => {

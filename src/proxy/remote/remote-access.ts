@@ -16,11 +16,6 @@ import { GatewaySessions } from './sessions.ts';
 /** How long a client waits while the control plane or the compute's agent is unreachable. */
 const UNREACHABLE_FOR_MS = 30_000;
 const RETRY_DELAY_MAX_MS = 250;
-/**
- * The timeout of the proxy's wake request to the control plane. It is longer than any wake, so that the control plane's
- * own time limit always expires first.
- */
-const WAKE_TIMEOUT_MS = 600_000;
 const ROUTE_CHECK_MS = 100;
 const GATEWAY_IDLE_MS = 60_000;
 
@@ -146,7 +141,7 @@ export class RemoteAccess implements ComputeAccess {
  */
 async function wake(control: Peer, request: EndpointRequest, signal: AbortSignal): Promise<Destination | undefined> {
   try {
-    const { result } = await control.call('wake', request, { signal, timeoutMs: WAKE_TIMEOUT_MS });
+    const { result } = await control.call('wake', request, { signal, hasOwnLimit: true });
     return (result as Destination | null) ?? undefined;
   } catch (error) {
     if (control.signal.aborted) return undefined;

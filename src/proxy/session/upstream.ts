@@ -44,9 +44,10 @@ export async function enterCompute<T>(
   signal: AbortSignal,
   enter: (passage: Passage) => Promise<T | undefined>,
 ): Promise<T> {
-  const deadline = Date.now() + REFUSED_FOR_MS;
+  let deadline: number | undefined;
   for (let attempt = 1; ; attempt++) {
     const passage = await access.admit(request, signal);
+    deadline ??= Date.now() + REFUSED_FOR_MS;
     let cause: unknown;
     try {
       const entered = await enter(passage);
