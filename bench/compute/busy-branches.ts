@@ -23,7 +23,7 @@ export async function busyBranches({ quick }: { readonly quick: boolean }): Prom
     await strata.timedQueries(strata.connectionString, [SETUP, 'VACUUM ANALYZE']);
     const uris: string[] = [];
     for (let n = 0; n < BRANCH_COUNT; n++) uris.push(await strata.createEndpoint(`busy-${n}`));
-    return await measure(strata, uris, quick ? 8 : 60);
+    return await measure(strata, uris, quick ? 20 : 60);
   } finally {
     await strata.destroy();
   }
@@ -47,7 +47,6 @@ async function measure(strata: BenchedPlatform, uris: readonly string[], seconds
       queryCount++;
       if (round === 0 && ++warmCount === clients.length) firstRound.resolve();
     }
-    await client.end();
   };
   const measurePhases = async (): Promise<Row[]> => {
     const cold = await probe(strata, `${uris.length} cold busy branches`, firstRound.promise);
@@ -57,7 +56,9 @@ async function measure(strata: BenchedPlatform, uris: readonly string[], seconds
     const question = 'heavy queries of the warm busy branches';
     return [...cold, ...warm, { question, unit: 'per minute', vanilla: undefined, strata: rate, isRate: true }];
   };
-  const [rows] = await Promise.all([measurePhases().finally(() => (isOver = true)), ...clients.map(keepBusy)]);
+  // The last queries are not awaited. They fail when the platform is destroyed.
+  const failure = Promise.all(clients.map(keepBusy)).then(() => []);
+  const rows = await Promise.race([measurePhases(), failure]).finally(() => (isOver = true));
   return [latency(`connecting to ${uris.length} new branches at once`, connects), ...rows];
 }
 
