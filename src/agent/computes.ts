@@ -34,7 +34,7 @@ import type { Lsn } from '../postgres/lsn.ts';
 import { Lenders } from './lenders.ts';
 import { replicaLagBytes } from './replica-lag.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
-import { adjustQueryPriority } from './resources/query-priority.ts';
+import { adjustQueryPriority, isCrowded } from './resources/query-priority.ts';
 import { Remover } from './resources/remover.ts';
 import { WalSealer } from './wal-sealer.ts';
 
@@ -148,7 +148,8 @@ export class LocalComputes implements ComputeLifecycle {
     this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
     // A compute with a cgroup is left out, because the cgroup's weight decides its share of the CPUs.
     const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
-    void adjustQueryPriority(() => withoutCgroup().flatMap(({ processId }) => processId ?? []), this.#closing.signal);
+    const postmasters = (): number[] => withoutCgroup().flatMap(({ processId }) => processId ?? []);
+    adjustQueryPriority(postmasters, options.log, this.#closing.signal);
     options.certificates.watch(() => {
       for (const compute of this.#computes.values()) void this.#renewCertificate(compute);
     });
@@ -258,7 +259,8 @@ export class LocalComputes implements ComputeLifecycle {
     const { timelineId } = options.spec;
     const isFollowed = (): boolean =>
       [...this.#computes.values()].some((each) => each instanceof Replica && each.timelineId === timelineId);
-    const starting = Compute.start({ ...options, environment, isFollowed });
+    const hasOneAutogroup = isCrowded(this.#computes.size + this.#starting.size);
+    const starting = Compute.start({ ...options, environment, isFollowed, hasOneAutogroup });
     this.#starting.set(timelineId, starting);
     try {
       return await starting;

@@ -91,6 +91,8 @@ export interface ComputeOptions {
   readonly signal?: AbortSignal;
   /** Returns whether read replicas currently follow this compute. */
   readonly isFollowed?: () => boolean;
+  /** If true, Linux schedules all processes of this compute as one group (shim/autogroup.c). */
+  readonly hasOneAutogroup?: boolean;
   readonly log: Logger;
 }
 
@@ -130,6 +132,7 @@ export function shimEnvironment(
     ...(base === undefined ? {} : { STRATA_BASE: base.directory }),
     ...(options.spec.shard === undefined ? {} : { STRATA_SHARD: shardVariable(options.spec.shard, instanceDir) }),
     STRATA_PARENT_DEATH: '1',
+    ...(options.hasOneAutogroup === true ? { STRATA_ONE_AUTOGROUP: '1' } : {}),
     STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),

@@ -11,8 +11,10 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { availableParallelism, getPriority, setPriority } from 'node:os';
-import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Worker } from 'node:worker_threads';
 import { childrenOf, readProcessTitle } from '../../base/busy-process.ts';
+import type { Logger } from '../../base/log.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import {
   isBusy,
@@ -25,8 +27,10 @@ import {
 } from './priority-decision.ts';
 import { readScheduling, type Scheduling } from './process-usage.ts';
 
-/** Sampling yields to the event loop after this long, because the same thread sends commits to the safekeepers. */
-const SLICE_MS = 5;
+/** Read once, because the agent may later pin itself to one CPU. */
+const CPU_COUNT = availableParallelism();
+/** How often to wait for the kernel's limit on autogroup changes before the next sample, which may reorder them. */
+const WAITS_PER_SAMPLE = 20;
 /** The kernel accepts one change of an autogroup per 100 ms from all unprivileged processes together. */
 const AUTOGROUP_RETRY_MS = 105;
 /**
@@ -60,10 +64,34 @@ interface AutogroupChange {
   readonly urgency: number;
 }
 
-/** Adjusts the priorities of the computes whose postmasters' PIDs `postmasters` returns, until `signal` is aborted. */
-export async function adjustQueryPriority(postmasters: () => readonly number[], signal: AbortSignal): Promise<void> {
-  const host = new HostPriority();
-  while (await sleep(SAMPLE_MS, true, { signal, ref: false }).catch(() => false)) await host.update(postmasters());
+/**
+ * Adjusts the priorities of the computes whose postmasters' PIDs `postmasters` returns, until `signal` is aborted. The
+ * work runs in a thread of its own, because during an overload each iteration of the agent's event loop takes seconds.
+ * The thread starts with the second compute.
+ */
+export function adjustQueryPriority(postmasters: () => readonly number[], log: Logger, signal: AbortSignal): void {
+  let thread: Worker | undefined;
+  const timer = setInterval(() => {
+    const pids = postmasters();
+    if (thread === undefined && pids.length > 1) {
+      thread = new Worker(new URL('priority-thread.ts', import.meta.url));
+      thread.on('error', (error) => log.warn({ err: error }, 'the CPU priority of queries is no longer adjusted'));
+      thread.unref();
+    }
+    thread?.postMessage(pids, []);
+  }, SAMPLE_MS).unref();
+  signal.addEventListener('abort', () => {
+    clearInterval(timer);
+    void thread?.terminate();
+  });
+}
+
+/**
+ * Whether the host has so many computes that one busy backend in each would overload it. A further compute then keeps
+ * all its processes in one autogroup, which takes only one change to lower.
+ */
+export function isCrowded(computeCount: number): boolean {
+  return computeCount >= overloadCount(CPU_COUNT, false);
 }
 
 /** Whether this process may restore a child's priority. RLIMIT_NICE allows nice values from 20 - limit up. */
@@ -74,53 +102,47 @@ export function canRestorePriority(): boolean {
   return isCapable || limit === 'unlimited' || 20 - Number(limit) <= getPriority();
 }
 
-class HostPriority {
-  /** Read once, because the agent may later pin itself to one CPU. */
-  readonly #cpuCount = availableParallelism();
+export class HostPriority {
   readonly #canRestore = canRestorePriority();
   /** The sampled computes, by the PID of their postmaster. */
   #computes = new Map<number, ComputePriority>();
   #sampledAtMs = performance.now();
-  #isOverloaded = false;
-  #changes: AutogroupChange[] = [];
-  #retry: NodeJS.Timeout | undefined;
+  /** Whether any priority is lowered because of an overload, or still has to be restored. */
+  #isAdjusting = false;
 
+  /** Samples the computes and changes their priorities. Resolves when the next sample is due. */
   async update(postmasters: readonly number[]): Promise<void> {
     this.#computes = new Map(postmasters.map((pid) => [pid, this.#computes.get(pid) ?? new ComputePriority(pid)]));
     const computes = [...this.#computes.values()];
     const elapsedMs = performance.now() - this.#sampledAtMs;
     this.#sampledAtMs += elapsedMs;
-    if (this.#isOverloaded || this.#mayBeOverloaded(computes)) await this.#adjust(computes, elapsedMs);
+    if (this.#isAdjusting || this.#mayBeOverloaded(computes)) await this.#adjust(computes, elapsedMs);
     else for (const compute of computes) compute.load = withSample(compute.load, 0, elapsedMs);
+    await sleep(SAMPLE_MS);
   }
 
   /** A cheap check of the whole machine, which avoids reading the state of every backend on a host with idle CPUs. */
   #mayBeOverloaded(computes: readonly ComputePriority[]): boolean {
     const isAnyLowered = computes.some(({ isLowered }) => isLowered);
-    return computes.length > 1 && machineRunnableCount() > overloadCount(this.#cpuCount, isAnyLowered);
+    return computes.length > 1 && machineRunnableCount() > overloadCount(CPU_COUNT, isAnyLowered);
   }
 
   async #adjust(computes: readonly ComputePriority[], elapsedMs: number): Promise<void> {
-    await forEachInSlices(computes, (compute) => compute.sample(elapsedMs));
+    for (const compute of computes) compute.sample(elapsedMs);
     const isAnyLowered = computes.some(({ isLowered, load }) => isLowered && isBusy(load));
     const loads = computes.map(({ load }) => load);
-    const increments = niceIncrements(loads, this.#cpuCount, isAnyLowered);
-    this.#isOverloaded = increments.some((increment) => increment > 0);
-    await forEachInSlices(computes, (compute, index) => compute.renice(increments[index]!, this.#canRestore));
-    this.#changes = computes
+    const increments = niceIncrements(loads, CPU_COUNT, isAnyLowered);
+    computes.forEach((compute, index) => compute.renice(increments[index]!, this.#canRestore));
+    const changes = computes
       .flatMap((compute, index) => compute.autogroupChanges(increments[index]!))
-      .sort((a, b) => a.urgency - b.urgency);
-    if (this.#retry === undefined) this.#changeAutogroups();
-  }
-
-  #changeAutogroups(): void {
-    this.#retry = undefined;
-    for (let change = this.#changes.at(-1); change !== undefined; change = this.#changes.at(-1)) {
-      if (!change.compute.tryChangeAutogroup(change)) {
-        this.#retry = setTimeout(() => this.#changeAutogroups(), AUTOGROUP_RETRY_MS).unref();
-        return;
+      .sort((a, b) => b.urgency - a.urgency);
+    this.#isAdjusting = changes.length > 0 || increments.some((increment) => increment > 0);
+    let waitCount = 0;
+    for (const change of changes) {
+      while (!change.compute.tryChangeAutogroup(change)) {
+        if (++waitCount > WAITS_PER_SAMPLE) return;
+        await sleep(AUTOGROUP_RETRY_MS);
       }
-      this.#changes.pop();
     }
   }
 }
@@ -215,16 +237,6 @@ function kindOf(pid: number): ProcessKind | undefined {
 function remember(byPid: Map<number, number>, pid: number, nice: number): void {
   if (nice === 0) byPid.delete(pid);
   else byPid.set(pid, nice);
-}
-
-async function forEachInSlices<T>(items: readonly T[], use: (item: T, index: number) => void): Promise<void> {
-  let sinceMs = performance.now();
-  for (const [index, item] of items.entries()) {
-    use(item, index);
-    if (performance.now() - sinceMs < SLICE_MS) continue;
-    await yieldToOthers();
-    sinceMs = performance.now();
-  }
 }
 
 /** The number of runnable threads on the machine, including those outside this container. */

@@ -3,6 +3,9 @@
  * Linux creates an autogroup at normal priority (sched(7)). The agent can lower only ten autogroups per second, which
  * is too few for short-lived parallel workers. It lowers the postmaster's autogroup instead
  * (agent/resources/query-priority.ts), and children stay in that autogroup if it is lowered when they start.
+ *
+ * On a host with many computes, they always stay in it. Their autogroups would otherwise take so much of the CPUs that
+ * the agent could hardly run to lower them.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -28,7 +31,8 @@ EXPORT pid_t setsid(void)
 {
 	ready();
 	/* Postgres needs only a process group, so that a signal also reaches the programs that a backend runs. */
-	if (config.postmaster != 0 && getppid() == config.postmaster && is_autogroup_lowered())
+	if (config.postmaster != 0 && getppid() == config.postmaster &&
+	    (config.has_one_autogroup || is_autogroup_lowered()))
 		return setpgid(0, 0) == 0 ? getpid() : -1;
 	return (pid_t)syscall(SYS_setsid);
 }

@@ -57,6 +57,8 @@ struct shim_config {
 	char wal_socket[108];
 	dev_t data_dir_dev;
 	ino_t data_dir_ino;
+	/* The postmaster's children always stay in its autogroup. */
+	bool has_one_autogroup;
 	pid_t postmaster; /* the postmaster's PID, or 0 */
 	bool own_wal;     /* Postgres' locally flushed WAL counts as durable, so a commit waits for no safekeeper. */
 };

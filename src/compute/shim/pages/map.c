@@ -20,6 +20,7 @@
  *                            walsender.c, subscriber.c)
  *   STRATA_WAL_SOCKET        set if wal_level is logical: serves WAL from before this server's start (decoding.c)
  *   STRATA_PROCESSORS        the server's CPU affinity, such as 0-1,4; overrides the affinity of its parent
+ *   STRATA_ONE_AUTOGROUP     1: the postmaster's children stay in its autogroup (autogroup.c)
  *   STRATA_EXTENSIONS        additional extensions that a project owner may create (extension.c)
  *   STRATA_EXTENSION_REFUSALS  the reasons why other extensions are rejected (extension.c)
  *   STRATA_SOCKETS           the directory with the sockets of all computes (outgoing.c)
@@ -739,6 +740,7 @@ __attribute__((constructor)) static void load(void)
 		return;
 	config.postmaster = getpid();
 	config.own_wal = getenv("STRATA_OWN_WAL") != NULL;
+	config.has_one_autogroup = getenv("STRATA_ONE_AUTOGROUP") != NULL;
 	if (getenv("STRATA_WAL_SOCKET") != NULL &&
 	    copy_variable("STRATA_WAL_SOCKET", config.wal_socket, sizeof config.wal_socket) != NULL)
 		shim_log("STRATA_WAL_SOCKET is too long: logical replication slots will not be persisted");
