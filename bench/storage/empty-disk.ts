@@ -36,40 +36,49 @@ export async function emptyDisk({ quick }: { readonly quick: boolean }): Promise
   stack.defer(() => platform.destroy());
   await load(platform.connectionString, scale);
 
-  const restart = async (...removed: readonly string[]): Promise<[firstRow: Step, scan: Step]> => {
+  const restart = async (...removed: readonly string[]): Promise<[start: Step, firstRow: Step, scan: Step]> => {
     await platform.stop();
     for (const path of [join(platform.runDir, 'computes'), ...removed.map((name) => join(platform.dataDir, name))]) {
       rmSync(path, { recursive: true, force: true });
     }
     proxy.chooseFault = () => ({ kind: 'slow', delayMs: LATENCY_MS });
-    await platform.start();
-    const connectionString = withoutVerification(platform.connectionString);
-    const firstRow = await timed(s3, connectionString, 'SELECT aid FROM pgbench_accounts WHERE aid = 7', 7);
+    const start = await timed(s3, () => platform.start());
+    const query = (sql: string, expected: number): Promise<Step> =>
+      timed(s3, () => assertResult(withoutVerification(platform.connectionString), sql, expected));
     return [
-      firstRow,
-      await timed(s3, connectionString, 'SELECT count(abalance) FROM pgbench_accounts', scale * ROWS_PER_SCALE),
+      start,
+      await query('SELECT aid FROM pgbench_accounts WHERE aid = 7', 7),
+      await query('SELECT count(abalance) FROM pgbench_accounts', scale * ROWS_PER_SCALE),
     ];
   };
   const local = await restart('computes');
   const remote = await restart('computes', 'pageserver');
-  return ['first row', `scan of ${scale * MB_PER_SCALE} MB of pgbench data`].map((what, at) => ({
-    question: `${what} from an object store with ${LATENCY_MS} ms of latency`,
-    unit: 'ms',
-    vanilla: local[at]!.ms,
-    strata: remote[at]!.ms,
-    isRate: false,
-    note: `compared with the pageserver's disk; ${remote[at]!.note}`,
-  }));
+  return ['start of the platform', 'first row', `scan of ${scale * MB_PER_SCALE} MB of pgbench data`].map(
+    (what, at) => ({
+      question: `${what} from an object store with ${LATENCY_MS} ms of latency`,
+      unit: 'ms',
+      vanilla: local[at]!.ms,
+      strata: remote[at]!.ms,
+      isRate: false,
+      note: `compared with the pageserver's disk; ${remote[at]!.note}`,
+    }),
+  );
 }
 
-/** Times a connection and a query that must return `expected`, and counts the downloads of layers meanwhile. */
-async function timed(s3: MemoryS3, connectionString: string, sql: string, expected: number): Promise<Step> {
+async function assertResult(connectionString: string, sql: string, expected: number): Promise<void> {
   const client = new Client({ connectionString });
-  s3.requests.length = 0;
-  const ms = await elapsedMs(async () => {
-    await client.connect();
+  await client.connect();
+  try {
     assert.equal(Number((await client.query<unknown[]>({ text: sql, rowMode: 'array' })).rows[0]?.[0]), expected);
-  }).finally(() => client.end());
+  } finally {
+    await client.end();
+  }
+}
+
+/** Times `work`, and counts the downloads of layers meanwhile. */
+async function timed(s3: MemoryS3, work: () => Promise<void>): Promise<Step> {
+  s3.requests.length = 0;
+  const ms = await elapsedMs(work);
   const downloads = s3.requests.filter(({ method, key }) => method === 'GET' && key.includes('/layers/'));
   const sizes = downloads.map(({ key, headers }) => {
     const [, first, last] = /^bytes=(\d+)-(\d+)$/.exec(headers.range ?? '') ?? [];
