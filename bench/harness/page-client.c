@@ -12,6 +12,7 @@
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <netdb.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -20,7 +21,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "../../src/compute/shim/shim.h"
+#include "../../src/compute/shim/pages/pages.h"
 
 #define TIMEOUT_MS 30000
 
@@ -51,6 +52,11 @@ bool log_is_due(int64_t *logged_ms)
 }
 
 int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length) { return connect(fd, address, length); }
+
+int outgoing_resolve(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found)
+{
+	return getaddrinfo(host, port, hints, found);
+}
 
 static void fail(const char *what)
 {
