@@ -1,10 +1,12 @@
 /**
  * Measures how fast the pageserver catches up with recorded WAL, on one timeline and on two at once, until their layers
- * are durable. The WAL comes from memory, so safekeepers and the network do not count. The baseline flushes on the main
- * thread. The main thread's CPU time is the serial part, which limits the rate on a machine with enough cores.
+ * are durable. The WAL comes from memory, so safekeepers and the network do not count. The baseline uses no worker
+ * threads. The main thread's CPU time is the serial part, which limits the rate on a machine with enough cores.
  */
 import { createLog } from '../../src/base/log.ts';
+import { IngestThreads } from '../../src/pageserver/ingest/threaded-ingest.ts';
 import type { TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
+import { threadCount } from '../../src/pageserver/thread-pool.ts';
 import { ThreadFlusher } from '../../src/pageserver/upkeep/flusher.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
 import { branchOf } from './ingest.ts';
@@ -17,25 +19,30 @@ interface Round {
 }
 
 export async function catchUp({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  const flusher = new ThreadFlusher(createLog({ name: 'bench', level: 'warn' }));
+  const log = createLog({ name: 'bench', level: 'warn' });
+  const threads = new IngestThreads(log, threadCount());
+  const flusher = new ThreadFlusher(log, threadCount() + 1);
+  const inThreads: TimelinesOptions['flush'] = (layer, options) => flusher.flush(layer, options);
   const rows: Row[] = [];
   let branchCount = 0;
   await withRecordedCluster({ rows: quick ? 150_000 : 700_000 }, async (recorded) => {
-    const measure = async (timelineCount: number, flush?: TimelinesOptions['flush']): Promise<Round> => {
+    const measure = async (timelineCount: number, isThreaded: boolean): Promise<Round> => {
       // The quick run has little WAL, so it uses small layers, whose flushes can still overlap with ingest.
-      const reopened = await recorded.reopen(quick ? { flushBytes: 20 * 1024 * 1024 } : {}, flush);
+      const reopened = await recorded.reopen(
+        quick ? { flushBytes: 20 * 1024 * 1024 } : {},
+        isThreaded ? inThreads : undefined,
+      );
       const numbers = Array.from({ length: timelineCount }, () => branchCount++);
-      return ingestInto({ ...recorded, ...reopened }, numbers);
+      return ingestInto({ ...recorded, ...reopened }, numbers, isThreaded ? threads : undefined);
     };
-    const threaded: TimelinesOptions['flush'] = (layer, options) => flusher.flush(layer, options);
-    // Warm up the JIT in both threads.
-    await measure(1);
-    await measure(1, threaded);
+    // Warm up the JIT in all threads.
+    await measure(1, false);
+    await measure(2, true);
     for (const timelineCount of [1, 2]) {
       const [inline, ours]: [Round[], Round[]] = [[], []];
       for (let round = 0; round < (quick ? 3 : 5); round++) {
-        inline.push(await measure(timelineCount));
-        ours.push(await measure(timelineCount, threaded));
+        inline.push(await measure(timelineCount, false));
+        ours.push(await measure(timelineCount, true));
       }
       const both = (field: keyof Round): { vanilla: number; strata: number } => ({
         vanilla: median(inline.map((round) => round[field])),
@@ -49,7 +56,7 @@ export async function catchUp({ quick }: { readonly quick: boolean }): Promise<R
           unit: 'MB/s',
           ...both('megabytesPerSecond'),
           isRate: true,
-          note: 'compared with flushes on the main thread',
+          note: 'compared with the main thread alone',
         },
         {
           question: `${what}: CPU time of the main thread`,
@@ -60,16 +67,22 @@ export async function catchUp({ quick }: { readonly quick: boolean }): Promise<R
         },
       );
     }
-  }).finally(() => flusher.rest());
+  }).finally(() => Promise.all([threads.stop(), flusher.rest()]));
   return rows;
 }
 
 /** Ingests the recorded WAL concurrently into one new branch for each of the numbers. */
-async function ingestInto(recorded: RecordedCluster, numbers: readonly number[]): Promise<Round> {
+async function ingestInto(
+  recorded: RecordedCluster,
+  numbers: readonly number[],
+  threads?: IngestThreads,
+): Promise<Round> {
   const timelines = await Promise.all(numbers.map((number) => branchOf(recorded, number)));
   const [mainBefore, allBefore] = [process.threadCpuUsage(), process.cpuUsage()];
   const ms = await elapsedMs(() =>
-    Promise.all(timelines.map((timeline) => ingestAll({ ...recorded, timeline }).then(() => timeline.flush()))),
+    Promise.all(
+      timelines.map((timeline) => ingestAll({ ...recorded, timeline }, threads).then(() => timeline.flush())),
+    ),
   );
   const [main, all] = [process.threadCpuUsage(mainBefore), process.cpuUsage(allBefore)];
   for (const { timelineId } of timelines) await recorded.store.delete(timelineId);

@@ -2,14 +2,17 @@
  * Sets up the pageserver's store without a platform. It imports a fresh cluster, and records the WAL of many small
  * changes from a real server, ready to ingest.
  */
+import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { MAX_WAL_BYTES } from '../../src/api/safekeeper-protocol.ts';
 import { createLog } from '../../src/base/log.ts';
 import { ThreadCompactor } from '../../src/pageserver/upkeep/compactor.ts';
 import { importDataDirectory } from '../../src/pageserver/import/import.ts';
 import { inspectDataDirectory } from '../../src/pageserver/import/import-check.ts';
 import { Ingest } from '../../src/pageserver/ingest/ingest.ts';
+import type { IngestThreads } from '../../src/pageserver/ingest/threaded-ingest.ts';
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
@@ -104,19 +107,37 @@ export async function withRecordedCluster<T>(
   }
 }
 
-/** Ingests the recorded WAL as the WAL receiver does, but without the network. */
-export async function ingestAll(recorded: RecordedCluster): Promise<void> {
+/** Ingests the rest of the recorded WAL as the WAL receiver does, but without the network. */
+export async function ingestAll(recorded: RecordedCluster, threads?: IngestThreads): Promise<void> {
   const { timeline, startLsn, wal } = recorded;
-  const reader = new WalReader(startLsn, timeline.pgVersion, { prevLsn: timeline.lastRecordStartLsn });
+  const { lastRecordLsn, lastRecordStartLsn } = timeline;
+  const reader = new WalReader(lastRecordLsn, timeline.pgVersion, { prevLsn: lastRecordStartLsn });
   const ingest = new Ingest(timeline);
-  for (let at = 0; at < wal.length; at += CHUNK_BYTES) {
+  for (let at = lastRecordLsn - startLsn; at < wal.length; at += CHUNK_BYTES) {
     reader.push(startLsn + at, wal.subarray(at, at + CHUNK_BYTES));
     for (let record = reader.next(); record !== undefined; record = reader.next()) {
       ingest.ingest(record);
       timeline.freezeIfFull();
     }
     await (timeline.writable() ?? new Promise<void>((resolve) => setImmediate(resolve)));
+    if (threads?.isAvailable(wal.length - at) !== true) continue;
+    await ingestInThread(recorded, threads, ingest);
+    return ingestAll(recorded, threads);
   }
+}
+
+/** Ingests WAL in a worker thread for as long as the thread accepts it. */
+async function ingestInThread(recorded: RecordedCluster, threads: IngestThreads, ingest: Ingest): Promise<void> {
+  const { timeline, startLsn, wal } = recorded;
+  const onFailure = (): never => assert.fail('the ingest thread has failed');
+  const threaded = threads.takeOver(ingest, { timeline, onProgress() {}, onFailure });
+  for (let at = timeline.lastRecordLsn - startLsn; at < wal.length; at += MAX_WAL_BYTES) {
+    const chunk = { lsn: startLsn + at, commitLsn: startLsn + wal.length, bytes: wal.subarray(at, at + MAX_WAL_BYTES) };
+    if (!threaded.accepts(chunk)) break;
+    await threaded.push(chunk);
+    await timeline.writable();
+  }
+  await threaded.finish();
 }
 
 async function runWorkload(

@@ -37,6 +37,8 @@ import { removeUnfinished, restoreAtStart, restoreTimeline } from './remote/rest
 import { type StoreLimits, Timelines, type TimelinesOptions } from './store/timelines.ts';
 import { TenantRemotes } from './tenants/tenant-remotes.ts';
 import { Tenants } from './tenants/tenants.ts';
+import { IngestThreads } from './ingest/threaded-ingest.ts';
+import { threadCount } from './thread-pool.ts';
 import { readWalOfAny, WalReceiver } from './ingest/wal-receiver.ts';
 
 export interface PageserverConfig {
@@ -115,11 +117,14 @@ export function runPageserverProcess(): Promise<void> {
 export async function runPageserver(config: PageserverConfig): Promise<Pageserver> {
   const { dataDir, host, identity, safekeepers, log } = config;
   const startMs = performance.now();
+  const threads = threadCount();
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
   try {
     const limits = config.limits ?? {};
     const compactor = new ThreadCompactor();
-    const flusher = new ThreadFlusher(log);
+    const ingestThreads = new IngestThreads(log, threads);
+    // The main thread ingests too, so there is one more flush thread than there are ingest threads.
+    const flusher = new ThreadFlusher(log, threads === 0 ? 0 : threads + 1);
     const readsEnabled = enableBackgroundReads(config.libraryDirs ?? []).catch((error: unknown) =>
       log.warn({ err: error }, 'could not load the addon for background disk reads; a slow read delays all projects'),
     );
@@ -138,6 +143,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       safekeepers,
       groupSize: config.cluster?.safekeeperGroupSize,
       storesUnseenXid: config.cluster?.storesUnseenXid,
+      threads: ingestThreads,
       token: identity,
       timelines,
       log,
@@ -190,7 +196,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       timelines,
       log,
       repair: timelines.repair,
-      threads: new PageThreads(log),
+      threads: new PageThreads(log, threads),
       isInCluster: tenants !== undefined,
     });
     receiver.start();
@@ -215,6 +221,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         dropCaches: async () => {
           await timelines.rest();
           await compactor.rest();
+          await ingestThreads.rest();
           await flusher.rest();
           await pages.rest();
         },
@@ -231,6 +238,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         clearInterval(garbageTimer);
         await Promise.all([rpc.close(), pages.close()]);
         await receiver.stop();
+        await ingestThreads.stop();
         await eviction?.stop();
         await timelines.close();
         await flusher.rest();

@@ -149,14 +149,15 @@ export class CheckpointTracker {
   #storedSeenNextXid = -1;
   #stepEndLsn: Lsn = 0;
 
-  constructor(state: CheckpointState, version: PgVersion) {
+  /** `earlierNextXid` is the `unseenFullXid` of the previous tracker, if it ended at the same record. */
+  constructor(state: CheckpointState, version: PgVersion, earlierNextXid = state.checkPoint.nextXid) {
     this.#offsetsWrap = versionFacts(version).multixactOffsetBytes === 4;
     this.#checkPoint = { ...state.checkPoint };
     this.#parameters = state.parameters;
     this.#checkpointLsn = state.checkpointLsn;
     this.#shutdownLsn = state.shutdownLsn;
     this.#unseenXid = state.unseenXid;
-    this.#earlierNextXid = state.checkPoint.nextXid;
+    this.#earlierNextXid = earlierNextXid;
   }
 
   /** The current checkpoint state. It is not a copy, so ingesting later records changes it. */
@@ -172,6 +173,11 @@ export class CheckpointTracker {
 
   get nextXid(): number {
     return this.#checkPoint.nextXid;
+  }
+
+  /** A 64-bit xid above all xids in the WAL so far. Unlike `nextXid`, it is not rounded. */
+  get unseenFullXid(): number {
+    return Math.max(this.#earlierNextXid, this.#seenNextXid);
   }
 
   get trackCommitTimestamp(): boolean {
@@ -196,7 +202,7 @@ export class CheckpointTracker {
     // Store the state even if unseenXid stays equal. The stored state may lack it, as after a repair.
     if (this.#storedSeenNextXid === this.#seenNextXid) return;
     this.#storedSeenNextXid = this.#seenNextXid;
-    this.#unseenXid = Math.max(this.#earlierNextXid, this.#seenNextXid) % TWO_32;
+    this.#unseenXid = this.unseenFullXid % TWO_32;
     this.changed = true;
   }
 

@@ -58,6 +58,15 @@ import type { WalIndexChunk } from '../timeline/wal-index.ts';
 
 const TOMBSTONE = encodeTombstone();
 
+/**
+ * What an `Ingest` knows at `lsn` more exactly than the timeline stores it. Without this, its successor would make
+ * searches for changed rows begin earlier than necessary.
+ */
+export interface Handover {
+  readonly lsn: Lsn;
+  readonly unseenFullXid: number;
+}
+
 export class Ingest {
   readonly #writer: TimelineWriter;
   readonly #version: PgVersion;
@@ -75,9 +84,10 @@ export class Ingest {
   /**
    * Throws unless the timeline that `writer` writes has a checkpoint state. Imported timelines and their descendants
    * have one. `storesUnseenXid` must return false if the WAL that follows may be, or was, ingested by release 0.4.0,
-   * which would leave that field of the checkpoint state stale.
+   * which would leave that field of the checkpoint state stale. `handover` is ignored unless it is from the timeline's
+   * last record.
    */
-  constructor(writer: TimelineWriter, storesUnseenXid = () => true) {
+  constructor(writer: TimelineWriter, storesUnseenXid = () => true, handover?: Handover) {
     const state = writer.get(CHECKPOINT_STATE_KEY);
     if (state === undefined) throw new Error('cannot ingest WAL into a timeline without checkpoint state');
     this.#writer = writer;
@@ -88,7 +98,8 @@ export class Ingest {
     this.#slrus = new SlruStore(writer);
     this.#prepared = new PreparedTransactions(writer);
     this.#origins = new ReplicationOrigins(writer);
-    this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state), this.#version);
+    const unseenFullXid = handover?.lsn === writer.lastRecordLsn ? handover.unseenFullXid : undefined;
+    this.#checkpoint = new CheckpointTracker(decodeCheckpointState(state), this.#version, unseenFullXid);
     // A previous `Ingest` of this timeline may still hold the newest entries of the WAL index (record boundaries and
     // commit times) in memory. Store them before a new index writer starts.
     writer.beforeFlush?.();
@@ -103,6 +114,10 @@ export class Ingest {
    */
   get indexTail(): WalIndexChunk | undefined {
     return this.#index.tail;
+  }
+
+  get handover(): Handover {
+    return { lsn: this.#writer.lastRecordLsn, unseenFullXid: this.#checkpoint.unseenFullXid };
   }
 
   /**

@@ -8,6 +8,8 @@
  * A record that cannot be ingested stops only its own timeline. The error is logged once, appears in the timeline's
  * status, and fails requests that wait for an LSN. Corrupt WAL is first requested from the other safekeepers.
  *
+ * A timeline with a large backlog is ingested in a worker thread, if one is free (threaded-ingest.ts).
+ *
  * Invariant: each timeline has at most one stream at a time, which starts at the end of the last ingested record.
  */
 
@@ -24,7 +26,8 @@ import { WalError } from '../../postgres/wal/error.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
 import { attemptRead, UncachedError } from '../disk/kernel-cache.ts';
-import { Ingest } from './ingest.ts';
+import { type Handover, Ingest } from './ingest.ts';
+import type { IngestThreads, ThreadedIngest } from './threaded-ingest.ts';
 import { LayerCorruptError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -41,6 +44,8 @@ export interface WalReceiverOptions {
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
   /** See the parameter of this name in the constructor of `Ingest`. */
   readonly storesUnseenXid?: (() => boolean) | undefined;
+  /** Worker threads for timelines that lag behind. If absent, the main thread ingests all WAL. */
+  readonly threads?: IngestThreads;
   readonly idleMs?: number;
 }
 
@@ -71,6 +76,10 @@ interface Reception {
   /** The end of the received WAL, which may lie beyond the last complete record. */
   receivedLsn: Lsn;
   ingest: Ingest | undefined;
+  /** What the last worker thread that ingested this timeline has left for the next `Ingest`. */
+  handover: Handover | undefined;
+  /** No worker thread takes over ingest before this LSN. */
+  threadFromLsn: Lsn;
   isRunning: boolean;
   /** The currently open WAL stream, if any. */
   stream: Stream | undefined;
@@ -335,7 +344,8 @@ export class WalReceiver {
     this.#stopped.signal.addEventListener('abort', onStop, { once: true });
     const idleMs = this.#options.idleMs ?? IDLE_MS;
     const idle = setTimeout(() => aborter.abort(), idleMs);
-    const reader = new WalReader(fromLsn, timeline.pgVersion, { prevLsn: timeline.lastRecordStartLsn });
+    let reader = readerAtEnd(timeline);
+    let threaded: ThreadedIngest | undefined;
     const { waiters } = timeline;
     const onConnected = (hurry: (lsn: Lsn) => void): void => {
       waiters.onWait = hurry;
@@ -349,17 +359,24 @@ export class WalReceiver {
         if (chunk.bytes.length === 0) continue;
         idle.refresh();
         stream.waitingSinceMs = undefined;
-        reader.push(chunk.lsn, chunk.bytes);
-        const ingested = this.#ingestAll(reader, reception, timeline, signal);
-        if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
-        reception.receivedLsn = reader.pushLsn;
-        ingestedBytes.value += chunk.bytes.length;
-        reception.damagedAt.clear();
-        timelines.relieveMemory();
+        if (threaded?.accepts(chunk) === false) {
+          const unfinished = await threaded.finish();
+          threaded = undefined;
+          reader = readerAtEnd(timeline);
+          for (const { lsn, bytes } of unfinished) reader.push(lsn, bytes);
+        }
+        if (threaded === undefined) {
+          reader.push(chunk.lsn, chunk.bytes);
+          const ingested = this.#ingestAll(reader, reception, timeline, signal);
+          if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
+          this.#progressed(reception, reader.pushLsn);
+          threaded = this.#startThread(reception, timeline, stream, chunk);
+        }
+        // A thread that has just taken over also gets the chunk, for the incomplete record at its end.
+        if (threaded !== undefined) await threaded.push(chunk);
         await timeline.writable();
         await timelines.memoryRoom(signal);
         stream.waitingSinceMs = performance.now();
-        if (reception.receivedLsn >= highestCommit(reception)) reception.stallCount = 0;
       }
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
@@ -370,10 +387,44 @@ export class WalReceiver {
       throw new StrataError('internal', error.message, { cause: error });
     } finally {
       clearTimeout(idle);
+      await threaded?.finish();
       waiters.onWait = undefined;
       this.#stopped.signal.removeEventListener('abort', onStop);
       reception.stream = undefined;
     }
+  }
+
+  /** Call when all complete records before `receivedLsn` have been ingested. */
+  #progressed(reception: Reception, receivedLsn: Lsn): void {
+    ingestedBytes.value += receivedLsn - reception.receivedLsn;
+    reception.receivedLsn = receivedLsn;
+    reception.damagedAt.clear();
+    if (receivedLsn >= highestCommit(reception)) reception.stallCount = 0;
+    this.#options.timelines.relieveMemory();
+  }
+
+  /** Moves ingest to a worker thread if the backlog is large and a thread is free. `chunk` has just been ingested. */
+  #startThread(reception: Reception, timeline: Timeline, stream: Stream, chunk: WalChunk): ThreadedIngest | undefined {
+    const { threads, timelines, storesUnseenXid } = this.#options;
+    const { ingest, commitLsns, receivedLsn, threadFromLsn } = reception;
+    // The thread starts at the end of the last record, which must therefore lie in this chunk.
+    if (ingest === undefined || timeline.lastRecordLsn <= Math.max(chunk.lsn, threadFromLsn)) return undefined;
+    if (timeline.isStopped || threads?.isAvailable(commitLsns[stream.safekeeper]! - receivedLsn) !== true)
+      return undefined;
+    reception.ingest = undefined;
+    return threads.takeOver(ingest, {
+      timeline,
+      storesUnseenXid,
+      onProgress: (lsn, handover) => {
+        reception.handover = handover;
+        timelines.moved(timeline);
+        this.#progressed(reception, lsn);
+      },
+      onFailure: (untilLsn) => {
+        reception.threadFromLsn = untilLsn;
+        stream.aborter.abort();
+      },
+    });
   }
 
   /** Ingests all complete records in `reader`. Returns false if it stopped early, so that the stream must restart. */
@@ -382,7 +433,7 @@ export class WalReceiver {
     let count = 0;
     let abortCount = 0;
     const repair = (damage: LayerCorruptError): Promise<void> => this.#options.timelines.repair(damage);
-    const newIngest = (): Ingest => new Ingest(timeline, this.#options.storesUnseenXid);
+    const newIngest = (): Ingest => new Ingest(timeline, this.#options.storesUnseenXid, reception.handover);
     for (let record = reader.next(); record !== undefined;) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {
@@ -538,6 +589,11 @@ class NotPrepared extends Error {
   }
 }
 
+/** Returns a reader for the WAL after the timeline's last record. */
+function readerAtEnd({ lastRecordLsn, lastRecordStartLsn, pgVersion }: Timeline): WalReader {
+  return new WalReader(lastRecordLsn, pgVersion, { prevLsn: lastRecordStartLsn });
+}
+
 function attemptIngest(abortCount: number, ingest: Ingest, record: WalRecord): void {
   attemptRead(abortCount, () => ingest.ingest(record));
 }
@@ -557,6 +613,8 @@ function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
     commitLsns,
     receivedLsn: 0,
     ingest: undefined,
+    handover: undefined,
+    threadFromLsn: 0,
     isRunning: false,
     stream: undefined,
     stallCount: 0,

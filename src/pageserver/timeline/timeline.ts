@@ -24,6 +24,7 @@ import { writeBulkLayers } from './bulk-layers.ts';
 import type { flushMemoryLayer } from './flush.ts';
 import { FlushQueue } from './flush-queue.ts';
 import type { FrozenLayer } from './flush-queue.ts';
+import { putImages } from './hot-images.ts';
 import { Indexed } from './indexed-timeline.ts';
 import type { WalIndexChunk } from './wal-index.ts';
 import { chunkAt } from './wal-search.ts';
@@ -34,7 +35,7 @@ import type { LayerCache } from '../layers/layer-file.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import { LayerMap } from '../layers/layer-map.ts';
-import { MemoryLayer } from '../layers/memory-layer.ts';
+import { type LayerEntries, MemoryLayer } from '../layers/memory-layer.ts';
 import { makeLineage } from './lineage.ts';
 import { LsnWaiters } from './lsn-waiters.ts';
 import { candidateKeys } from './read.ts';
@@ -52,7 +53,6 @@ import {
   TIMELINE_INDEX_NAME,
 } from './timeline-index.ts';
 import type { TimelineIndex } from './timeline-index.ts';
-import { encodeImage } from '../value.ts';
 import { type WalVersions, walVersionsOf } from './wal-versions.ts';
 
 export interface TimelineOptions {
@@ -377,6 +377,11 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.memory.bytes += this.#open.putRecord(record, block, needsNoPrior);
   }
 
+  /** Stores the values of several WAL records, which become visible together with `advance`. */
+  putAll(entries: LayerEntries): void {
+    this.#options.memory.bytes += this.#open.putAll(entries);
+  }
+
   /**
    * Writes the pages of a WAL record that is too large for memory directly to layer files. The timeline's index file
    * lists these layers only once the record's remaining values have been flushed from memory. A crash before then
@@ -406,7 +411,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#lastRecordLsn = endLsn;
     this.#lastRecordStartLsn = recordStartLsn;
     const hot = this.#open.takeHot();
-    if (hot.length > 0) this.#putImages(hot);
+    if (hot.length > 0) putImages(this, hot);
     if (this.#bulk !== undefined) this.#takeBulk(this.#bulk.endLsn, this.#bulk.layers);
     this.waiters.reached(endLsn);
   }
@@ -683,23 +688,6 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     }
     this.#bulk = undefined;
     this.#freeze(layers);
-  }
-
-  /**
-   * Stores a current image of each of these frequently changed pages, at the last record's LSN. Full-page writes are
-   * off, so a read of such a page would otherwise replay a long chain of records. The records stay stored too. A page
-   * that cannot be read now is skipped, and its next reader gets the error.
-   */
-  #putImages(keys: readonly Key[]): void {
-    for (const key of keys) {
-      let image: Buffer | undefined;
-      try {
-        image = this.get(key);
-      } catch {
-        continue;
-      }
-      if (image !== undefined) this.put(key, this.#lastRecordLsn, encodeImage(image));
-    }
   }
 
   #lastFrozenLsn(): Lsn {

@@ -14,7 +14,7 @@ import { ThreadFlusher } from './flusher.ts';
 
 const LSN = 2 ** 32 - 40_000;
 const root = mkdtempSync(join(tmpdir(), 'strata-flusher-'));
-const flusher = new ThreadFlusher(silent, 0);
+const flusher = new ThreadFlusher(silent, 2, 0);
 after(async () => {
   await flusher.rest();
   rmSync(root, { recursive: true });
