@@ -161,5 +161,5 @@ async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
 async function runJob(job: Job, report: Report): Promise<void> {
   const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
   const env = { ...process.env, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
-  await report.follow(job, run({ files: [job.file], execArgv, env }));
+  await report.follow(job, run({ files: [job.file], execArgv, env, testNamePatterns: job.only }));
 }

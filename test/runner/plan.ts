@@ -4,7 +4,7 @@ import { testsAll } from '../extent.ts';
 import { type Affected, affectedBy } from './affected.ts';
 import { OTHER_MAJORS, ROWS } from './areas.ts';
 import { changedPaths, readTestedCommit, runsTheSame, type TestedCommit } from './changes.ts';
-import { isQuick } from './quick-suite.ts';
+import { isQuick, SAMPLE_OF } from './quick-suite.ts';
 import { allFiles, filterFiles } from './tiers.ts';
 
 /** A test file that runs in one process. */
@@ -14,6 +14,8 @@ export interface Job {
    * The Postgres major version that the test file runs on. If absent, the environment variables or the default decide.
    */
   readonly major?: number;
+  /** If present, only the tests whose name contains this text run. */
+  readonly only?: string | undefined;
 }
 
 export interface Plan {
@@ -56,7 +58,8 @@ export function planRun(request: Request): Plan {
   }
   if (isFiltered) return { jobs: jobsOf(files), description: filter };
   if (request.all || testsAll) return { jobs: jobsOf(files), description: 'all tests' };
-  return { jobs: jobsOf(files.filter(isQuick)), description: 'the quick suite ("npm run test:all" runs all tests)' };
+  const jobs = files.filter(isQuick).map((file) => ({ file, only: SAMPLE_OF.get(file) }));
+  return { jobs, description: 'the quick suite ("npm run test:all" runs all tests)' };
 }
 
 /**

@@ -2,6 +2,7 @@
  * Selects the quick suite, which `npm test` runs: all unit tests, the integration tests that are not listed in SLOW,
  * and the end-to-end files listed in HEADLINES. They must pass on a machine that has only what the README requires.
  */
+import { readFileSync } from 'node:fs';
 import { readDurations } from './durations.ts';
 import { tierOf } from './tiers.ts';
 
@@ -32,6 +33,22 @@ const HEADLINES: Readonly<Record<string, string>> = {
   'a database for each test': 'library/shared-platform',
 };
 
+/** For each long file of HEADLINES, a part of the name of the one test that `npm test` runs. CI runs all tests. */
+const SAMPLES: Readonly<Record<string, string>> = {
+  'branches/branches': 'branches at an LSN and a time before a DELETE',
+  'branches/rehearse': 'the migrations of Knex are reported',
+  'cluster/cluster': 'a cluster serves queries',
+  'compute/publications': 'a subscriber catches up across catalog changes',
+  'compute/read-replicas': 'replicas are added under load',
+  'connect/serverless': 'HTTP results have the same values',
+  'connect/wake': 'a wake reuses the kept cache after a clean suspend',
+  'data/dumps': 'a dump in any format is restored completely',
+  'follow/guides': 'the guide to following works as written',
+  'library/shared-platform': 'a test database on a shared platform',
+  'masks/workflow': 'suggested rules contain no values',
+  'storage/survival': 'no commit is lost when a safekeeper',
+};
+
 /**
  * Path prefixes of the integration and simulation test files that are too slow for `npm test`. Each needs a row in the
  * test selection table (areas.ts).
@@ -46,6 +63,7 @@ const SLOW: readonly string[] = [
   'src/compute/shim/internals/probe',
   'src/compute/shim/lease',
   'src/compute/shim/postgres',
+  'src/compute/shim/read-ahead',
   'src/compute/shim/stress/',
   'src/compute/wal/',
   'src/control/metadata/',
@@ -57,6 +75,7 @@ const SLOW: readonly string[] = [
   'src/orchestration/host/metadata-location',
   'src/orchestration/quorum/',
   'src/orchestration/storage/',
+  'src/pageserver/ingest/threaded-ingest',
   'src/pageserver/ingest/workload',
   'src/pageserver/pageserver',
   'src/pageserver/redo/',
@@ -77,9 +96,15 @@ const SLOW: readonly string[] = [
 ];
 
 /** The maximum share of the total test time that the quick suite may take. A ratio holds on any machine. */
-const TIME_SHARE_MAX = 0.1;
+const TIME_SHARE_MAX = 0.12;
 
-const HEADLINE_FILES = Object.values(HEADLINES).map((name) => `test/end-to-end/${name}.test.ts`);
+const fileOf = (name: string): string => `test/end-to-end/${name}.test.ts`;
+const HEADLINE_FILES = Object.values(HEADLINES).map(fileOf);
+
+/** A part of the name of the only test that `npm test` runs, by file. */
+export const SAMPLE_OF: ReadonlyMap<string, string> = new Map(
+  Object.entries(SAMPLES).map(([name, test]) => [fileOf(name), test]),
+);
 
 export function isQuick(file: string): boolean {
   const tier = tierOf(file);
@@ -88,12 +113,15 @@ export function isQuick(file: string): boolean {
 }
 
 /**
- * Checks the quick suite, which `npm test` runs. Returns one message for each entry of HEADLINES or SLOW that matches
- * no file, and one if the suite exceeds its time budget.
+ * Checks the quick suite, which `npm test` runs. Returns one message for each entry of HEADLINES, SAMPLES or SLOW that
+ * matches nothing, and one if the suite exceeds its time budget.
  */
 export function quickSuiteViolations(files: readonly string[], durations = readDurations()): string[] {
   const stale = [...HEADLINE_FILES, ...SLOW].filter((prefix) => !files.some((file) => file.startsWith(prefix)));
   const problems = stale.map((prefix) => `no file matches ${prefix}`);
+  for (const [file, test] of SAMPLE_OF) {
+    if (files.includes(file) && !readFileSync(file, 'utf8').includes(test)) problems.push(`${file} lacks "${test}"`);
+  }
   const secondsOf = (some: readonly string[]) => some.reduce((sum, file) => sum + (durations.get(file) ?? 0), 0);
   const [seconds, secondsMax] = [secondsOf(files.filter(isQuick)), Math.round(secondsOf(files) * TIME_SHARE_MAX)];
   if (seconds > secondsMax) problems.push(`the files take ${seconds} s, at most ${secondsMax} s allowed: add to SLOW`);

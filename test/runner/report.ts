@@ -59,7 +59,7 @@ export class Report {
       }
     }
     const seconds = (performance.now() - startMs) / 1000;
-    if (job.major === undefined && !isBatch) this.seconds.set(job.file, seconds);
+    if (job.major === undefined && job.only === undefined && !isBatch) this.seconds.set(job.file, seconds);
     if (!hasFailed) this.passedJobs.add(jobName);
     const position = `${++this.#endedCount}`.padStart(`${this.#jobCount}`.length);
     const mark = hasFailed ? '✖' : '✔';
