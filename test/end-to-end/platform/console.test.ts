@@ -324,9 +324,20 @@ describe('the web console shows and changes projects, branches and data', { skip
     await waitUntil(async () => (await platform.psql('SHOW work_mem')) === '7MB', 'the setting is in force');
   });
 
-  test('the Platform page reports an unresponsive process with a hint, and streams logs', async () => {
+  test('the Platform page reports an unresponsive process with a hint, and streams logs', async (context) => {
     await goTo('Platform');
-    await page.getByText('No problems found.').waitFor();
+    // The page checks only once, and the cleanup after the earlier tests may still be running.
+    const health = page.locator('section.part', { hasText: 'Branch and storage health' });
+    const checkAgain = health.getByRole('button', { name: 'Check again' });
+    const isHealthy = async () => {
+      await checkAgain.waitFor();
+      const text = await health.innerText();
+      if (text.includes('No problems found.')) return true;
+      context.diagnostic(text);
+      await checkAgain.click();
+      return false;
+    };
+    await waitUntil(isHealthy, 'the Platform page shows no problem', 60_000);
     const { pid } = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!;
     const alert = page.getByRole('alert');
     process.kill(pid, 'SIGSTOP');
