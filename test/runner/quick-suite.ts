@@ -46,7 +46,7 @@ const SAMPLES: Readonly<Record<string, string>> = {
   'follow/guides': 'the guide to following works as written',
   'library/shared-platform': 'a test database on a shared platform',
   'masks/workflow': 'suggested rules contain no values',
-  'storage/survival': 'no commit is lost when a safekeeper',
+  'storage/survival': 'every acknowledged commit survives SIGKILL',
 };
 
 /**
