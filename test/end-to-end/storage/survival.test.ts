@@ -87,10 +87,9 @@ describe('committed data survives crashes under pgbench load', () => {
         // The writer stops when the platform is killed.
       }
     });
-    await sleep(2000);
+    await waitUntil(() => acknowledged.length > 300, 'the writers have committed 300 rows');
     await platform.killEverything();
     await Promise.all(writers);
-    assert(acknowledged.length > 100, `only ${acknowledged.length} commits were made`);
 
     await platform.start();
     const found = new Set((await platform.psql('SELECT n FROM marks')).split('\n').map(Number));
