@@ -31,8 +31,7 @@ EXPORT pid_t setsid(void)
 {
 	ready();
 	/* Postgres needs only a process group, so that a signal also reaches the programs that a backend runs. */
-	if (config.postmaster != 0 && getppid() == config.postmaster &&
-	    (config.has_one_autogroup || is_autogroup_lowered()))
+	if (is_postmasters_child() && (config.has_one_autogroup || is_autogroup_lowered()))
 		return setpgid(0, 0) == 0 ? getpid() : -1;
 	return (pid_t)syscall(SYS_setsid);
 }

@@ -450,6 +450,27 @@ test('a fetch timeout fails only the statement, with an I/O error', async () => 
   );
 });
 
+test('backends that wait for the pageserver exit when their postmaster is killed', async (context) => {
+  const { client, cluster, postgres } = await startCold({ STRATA_FETCH_TIMEOUT_MS: '300000' });
+  const clients = [client, await connectTo(cluster)];
+  const pids: string[] = [];
+  for (const each of clients) {
+    each.on('error', () => {});
+    await each.query('select from wide limit 0');
+    pids.push(await one(each, 'select pg_backend_pid()'));
+  }
+  await server.stop();
+  context.after(() => server.start());
+  const reads = clients.map((each) => assert.rejects(each.query('select sum(length(text)) from wide')));
+  await sleep(300);
+  process.kill(postgres.pid!, 'SIGKILL');
+  const isRunning = (pid: string): boolean => existsSync(`/proc/${pid}/fd/0`);
+  for (const deadline = Date.now() + 30_000; pids.some(isRunning); await sleep(20)) {
+    assert(Date.now() < deadline, 'the backends have exited');
+  }
+  await Promise.all(reads);
+});
+
 test('page fetches succeed under a constant stream of signals', async () => {
   const running = await startCold();
   const { client, cluster } = running;

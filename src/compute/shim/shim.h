@@ -29,6 +29,7 @@
 #include <sys/stat.h>
 #include <sys/types.h>
 #include <sys/uio.h>
+#include <unistd.h>
 
 #include "format.h"
 #include "server.h"
@@ -64,6 +65,9 @@ struct shim_config {
 };
 
 extern struct shim_config config;
+
+/* Returns true if this process is a child of the postmaster, and the postmaster is still running. */
+static inline bool is_postmasters_child(void) { return config.postmaster != 0 && getppid() == config.postmaster; }
 
 /* libc's implementations of the wrapped functions, resolved on first use. */
 struct real_calls {

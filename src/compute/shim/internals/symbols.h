@@ -296,7 +296,6 @@ FUNCTION(void, on_shmem_exit, (pg_on_exit_callback callback, Datum argument))
 VARIABLE(bool, proc_exit_inprogress)
 VARIABLE(bool, IsPostmasterEnvironment)
 VARIABLE(bool, IsUnderPostmaster)
-VARIABLE(pid_t, PostmasterPid)
 VARIABLE(int64_t, PgStartTime)
 /* The descriptor at POSTMASTER_FD_WATCH becomes readable when the postmaster has died. */
 ARRAY(int, postmaster_alive_fds)

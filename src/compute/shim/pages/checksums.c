@@ -381,7 +381,7 @@ static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn,
 		block_signals(&signals);
 		enum wire_result result = wire_get_pages(request, page, now_ms() + config.fetch_timeout_ms / 3 + 1);
 		restore_signals(&signals);
-		if (result != WIRE_LOST || now_ms() >= deadline_ms)
+		if (result != WIRE_LOST || is_overdue(deadline_ms))
 			return result == WIRE_OK && page_lsn(page) <= lsn;
 	}
 }

@@ -15,8 +15,8 @@
  * `absent`. Its claim only prevents this compute's processes from fetching it twice. Each request is either for the
  * base or for the local file.
  *
- * A call fails with EIO if no page arrives for `config.fetch_timeout_ms`, or if the pageserver returns errors for
- * REFUSED_PATIENCE_MS.
+ * A call fails with EIO if no page arrives for `config.fetch_timeout_ms`, if the pageserver returns errors for
+ * REFUSED_PATIENCE_MS, or if the postmaster dies while the call waits.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -50,6 +50,7 @@
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 /* How long a process stops reading ahead after other processes have fetched the pages that it requested. */
 #define SHARED_SCAN_MS 1000
+#define POSTMASTER_DIED "the postmaster has died"
 
 struct open_file open_files[MAX_TRACKED_FD];
 
@@ -176,7 +177,7 @@ static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 		uint32_t value = atomic_load(word);
 		if (((value >> shift) & 0xff) != PAGE_CLAIMED_AWAITED)
 			continue;
-		if (now_ms() >= deadline_ms)
+		if (is_overdue(deadline_ms))
 			return false;
 		struct timespec timeout = {.tv_nsec = FUTEX_TIMEOUT_MS * 1000000L};
 		syscall(SYS_futex, word, FUTEX_WAIT, value, &timeout, NULL, 0);
@@ -756,7 +757,11 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 			return 0;
 		}
 		if (!absent) {
-			if (!wait_for_claim(&map_states(entry)[block], deadline_ms) && !keeps_waiting(&deadline_ms))
+			if (wait_for_claim(&map_states(entry)[block], deadline_ms))
+				continue;
+			if (is_orphaned())
+				return give_up(entry, block, POSTMASTER_DIED);
+			if (!keeps_waiting(&deadline_ms))
 				return time_out(entry, block, "another process did not finish fetching or writing it");
 			continue;
 		}
@@ -778,6 +783,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 			refused_since_ms = backoff_ms = 0;
 			continue;
 		}
+		if (is_orphaned())
+			return give_up(entry, block, POSTMASTER_DIED);
 		if (now >= deadline_ms && result != WIRE_LOST)
 			return time_out(entry, block, "the pageserver rejected the request");
 		if (now >= deadline_ms && !keeps_waiting(&deadline_ms))

@@ -341,6 +341,10 @@ int wire_fd(void);
  * earlier value get no response.
  */
 uint64_t wire_generation(void);
+/* Returns true if this process has outlived its postmaster. No other process would then end its waits. */
+bool is_orphaned(void);
+/* Returns true if a wait for a page must end, because its deadline has passed or the postmaster has died. */
+bool is_overdue(int64_t deadline_ms);
 int64_t now_ms(void);
 void pause_ms(int64_t duration_ms);
 

@@ -118,7 +118,7 @@ int slru_opened(const char *path, int fd)
 		}
 		if (result == WIRE_REFUSED && deadline_ms > now_ms() + REFUSED_PATIENCE_MS)
 			deadline_ms = now_ms() + REFUSED_PATIENCE_MS;
-		if (error != 0 || now_ms() >= deadline_ms)
+		if (error != 0 || is_overdue(deadline_ms))
 			break;
 		pause_ms(backoff_ms);
 		backoff_ms = backoff_ms * 2 > MAX_PAUSE_MS ? MAX_PAUSE_MS : backoff_ms * 2;

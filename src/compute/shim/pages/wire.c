@@ -53,6 +53,10 @@ int64_t now_ms(void)
 	return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
+bool is_orphaned(void) { return config.postmaster != 0 && getpid() != config.postmaster && !is_postmasters_child(); }
+
+bool is_overdue(int64_t deadline_ms) { return now_ms() >= deadline_ms || is_orphaned(); }
+
 /* Closes the socket, unless other code has already closed it and reused its descriptor number. */
 static void forget_connection(void)
 {
@@ -95,7 +99,7 @@ enum wire_result wire_send(const void *bytes, size_t length, int64_t deadline_ms
 			length -= (size_t)sent;
 			continue;
 		}
-		if (sent < 0 && (errno == EINTR || errno == EAGAIN) && now_ms() < deadline_ms)
+		if (sent < 0 && (errno == EINTR || errno == EAGAIN) && !is_overdue(deadline_ms))
 			continue;
 		wire_drop();
 		return WIRE_LOST;
@@ -113,7 +117,7 @@ enum wire_result wire_receive(void *bytes, size_t length, int64_t deadline_ms)
 			length -= (size_t)got;
 			continue;
 		}
-		if (got < 0 && (errno == EINTR || errno == EAGAIN) && now_ms() < deadline_ms)
+		if (got < 0 && (errno == EINTR || errno == EAGAIN) && !is_overdue(deadline_ms))
 			continue;
 		wire_drop();
 		return WIRE_LOST;

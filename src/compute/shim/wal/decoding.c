@@ -186,7 +186,7 @@ static bool fetch_segment(const char *name)
 	if (outgoing_connect(fd, (struct sockaddr *)&address, sizeof address) == 0 &&
 	    real.send(fd, name, strlen(name), MSG_NOSIGNAL) > 0) {
 		struct pollfd agent = {.fd = fd, .events = POLLIN};
-		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && getppid() == config.postmaster)
+		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && is_postmasters_child())
 			;
 		if (real.recv(fd, &answer, 1, MSG_DONTWAIT) != 1)
 			answer = 0;

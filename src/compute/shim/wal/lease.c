@@ -96,7 +96,7 @@ int lease_await(int fd)
 	for (int64_t wait_ms = 1; !has_given_up; wait_ms = wait_ms < MOST_PAUSE_MS ? 2 * wait_ms : wait_ms) {
 		if (is_held())
 			return 0;
-		has_given_up = lease->is_revoked || ProcDiePending || getppid() != config.postmaster || now_ms() > deadline_ms;
+		has_given_up = lease->is_revoked || ProcDiePending || !is_postmasters_child() || now_ms() > deadline_ms;
 		if (has_given_up)
 			shim_log("closing a session: this primary has no lease from a majority of the safekeepers");
 		else

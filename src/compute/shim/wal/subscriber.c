@@ -57,7 +57,7 @@ int quorum_await(uint64_t end)
 		return 0;
 	struct timespec wait = {.tv_nsec = FIRST_WAIT_NS};
 	while (quorum_lsn() < end) {
-		if (ProcDiePending || getppid() != PostmasterPid) {
+		if (ProcDiePending || !is_postmasters_child()) {
 			errno = EPIPE;
 			return -1;
 		}

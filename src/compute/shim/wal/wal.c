@@ -55,7 +55,7 @@ void wal_await_room(const char *path, int flags)
 	    start > GetXLogInsertRecPtr())
 		return;
 	int64_t logged_ms = now_ms();
-	while (start >= read_room() && getppid() == config.postmaster) {
+	while (start >= read_room() && is_postmasters_child()) {
 		pause_ms(LOOK_AGAIN_MS);
 		if (log_is_due(&logged_ms))
 			shim_log("WAL writes are paused until the safekeepers have received the pending WAL");
