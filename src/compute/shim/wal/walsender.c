@@ -144,10 +144,10 @@ EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 		return got;
 	if (fd != client_fd || !is_unanswered())
 		return tunnel_recv(fd, bytes, length, flags);
-	got = real.recv(fd, bytes, length, flags);
+	got = tunnel_recv(fd, bytes, length, flags);
 	if (got < 0 && errno == EAGAIN) {
 		if (wait_for_client())
-			got = real.recv(fd, bytes, length, flags);
+			got = tunnel_recv(fd, bytes, length, flags);
 		else
 			errno = EAGAIN;
 	} else if (got > 1) {
