@@ -84,8 +84,8 @@ export interface Pageserver extends Pick<WalReceiver, 'setSafekeepers'> {
 }
 
 /**
- * How long to wait for the data directory lock. The previous pageserver may still hold it: when its supervisor is
- * killed, it uploads what it can before it exits.
+ * How long to wait for the data directory lock. The previous pageserver may still hold it, because it exits only
+ * after it has noticed the death of its supervisor.
  */
 const LOCK_WAIT_MS = 20_000;
 const FLUSH_CHECK_MS = 10_000;

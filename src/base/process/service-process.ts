@@ -1,19 +1,21 @@
 /**
  * The protocol between the supervisor and a service that runs as its child process (pageserver, safekeeper):
  * - The configuration is one line of JSON on standard input. It is not in the arguments, because it contains secrets.
- * - When the service is ready, it writes one line of JSON to standard output.
- * - Standard input stays open while the service runs. Closing it requests a clean stop, and also happens if the
- *   supervisor dies.
+ * - When the service is ready, it writes a JSON object as one line to standard output. If it cannot start, it writes
+ *   FAILED followed by the reason as a JSON string, and exits.
+ * - A STOP line requests a clean stop.
+ * - Standard input stays open while the service runs. If it closes, the supervisor has died, and the service kills
+ *   itself. The service has its own Unix session, so a SIGKILL to the supervisor's process group does not reach it.
  * - The service responds to each PING line with an ALIVE line, which shows that it is not stuck.
  * - The service responds to a METRICS line with METRICS followed by its metrics (metrics.ts) as JSON.
  * - A line that begins with CREDENTIALS carries JSON credentials that replace those of the configuration.
- * - The service only reports a SIGTERM, as an ASKED line. A SIGTERM to the whole process group must not stop the
- *   services before the Postgres servers that need them, and only the supervisor knows whether the group or one service
- *   was signalled. SIGINT (Ctrl-C) and SIGHUP (a closed terminal) also reach the group, and only the supervisor handles
- *   them.
+ * - The service only reports a SIGTERM, as an ASKED line. A SIGTERM to all processes must not stop the services before
+ *   the Postgres servers that need them, and only the supervisor knows whether all or one service were signalled. For
+ *   the same reason, the service ignores SIGINT and SIGHUP.
  */
 import { flushCompileCache } from 'node:module';
 import { createInterface } from 'node:readline';
+import { toStrataError } from '../errors.ts';
 import { ignoreOutputErrors } from '../log-writer.ts';
 import { type Metric, readCounted } from '../metrics.ts';
 import type { Credentials } from '../trust/credentials.ts';
@@ -23,6 +25,8 @@ import { type IdleHooks, freeMemoryWhenIdle } from './idle-memory.ts';
 export const PING = 'ping';
 export const ALIVE = 'alive';
 export const ASKED = 'asked';
+export const STOP = 'stop';
+export const FAILED = 'failed';
 export const METRICS = 'metrics';
 export const CREDENTIALS = 'credentials';
 
@@ -58,7 +62,11 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   process.on('SIGINT', () => {});
   process.on('SIGHUP', () => {});
   const lines = createInterface({ input: process.stdin });
-  const ended = new Promise<void>((resolve) => lines.once('close', resolve));
+  const stopping = new Promise<void>((resolve) => {
+    lines.on('line', (line) => {
+      if (line === STOP) resolve();
+    });
+  });
   let identity: Identity | undefined;
   // This listener is registered first, because a CREDENTIALS line may arrive in the same chunk as the configuration.
   lines.on('line', (line) => {
@@ -77,21 +85,24 @@ export async function runServiceProcess<Config extends { readonly credentials: C
     lines.once('close', refuse);
     if (process.stdin.isTTY) refuse();
   });
-  lines.off('close', refuse);
+  lines.off('close', refuse).once('close', () => process.kill(process.pid, 'SIGKILL'));
   identity ??= new Identity(config.credentials);
   let metrics: ServiceHandle['metrics'];
   lines.on('line', (line) => {
     if (line === PING) say(ALIVE);
     else if (line === METRICS) say(`${METRICS} ${JSON.stringify([...readCounted(), ...(metrics?.() ?? [])])}`);
   });
-  const { service, ready } = await start(config, identity);
+  const { service, ready } = await start(config, identity).catch((error: unknown) => {
+    say(`${FAILED} ${JSON.stringify(toStrataError(error).message)}`);
+    throw error;
+  });
   flushCompileCache();
   metrics = service.metrics?.bind(service);
   freeMemoryWhenIdle(service.resting);
   say(JSON.stringify(ready));
   isReady = true;
   if (isAsked) say(ASKED);
-  await ended;
+  await stopping;
   await service.close();
   process.exit(0);
 }

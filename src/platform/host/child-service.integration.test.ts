@@ -3,21 +3,28 @@
  * script again, which in this test is this file.
  */
 import assert from 'node:assert/strict';
-import { spawnSync } from 'node:child_process';
-import { mkdtempSync, readlinkSync, rmSync } from 'node:fs';
+import { spawn, spawnSync } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, readFileSync, readlinkSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import type { Writable } from 'node:stream';
+import { text } from 'node:stream/consumers';
 import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { createLog } from '../../base/log.ts';
 import { runServiceProcess } from '../../base/process/service-process.ts';
+import type { Credentials } from '../../base/trust/credentials.ts';
 import { credentialsOf } from '../../base/trust/identity.test-data.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';
 
 const ROLE = 'a-service-for-tests';
 
 if (process.argv[2] === ROLE) {
-  await runServiceProcess(() => Promise.resolve({ service: { close: () => Promise.resolve() }, ready: {} }));
+  await runServiceProcess(async (config: { credentials: Credentials; failure?: string }) => {
+    if (config.failure !== undefined) throw new Error(config.failure);
+    return { service: { close: async () => void process.stderr.write('closed\n') }, ready: {} };
+  });
 }
 
 async function startService(context: TestContext, options: Partial<ChildServiceOptions> = {}): Promise<ChildService> {
@@ -44,6 +51,31 @@ test('a service that is started by hand prints an explanation without a stack tr
     assert.equal(status, 2);
     assert.match(stderr, new RegExp(`^strata: ${ROLE} is an internal service: run "strata start" .*\n$`));
   }
+});
+
+test('a service closes cleanly when asked to stop, and dies at once if its supervisor dies', async () => {
+  const config = JSON.stringify({ credentials: await credentialsOf(Buffer.alloc(32), 'proxy') });
+  const run = async (end: (input: Writable) => void) => {
+    const child = spawn(process.execPath, [import.meta.filename, ROLE]);
+    child.stdin.write(`${config}\n`);
+    await once(child.stdout, 'data');
+    end(child.stdin);
+    return Promise.all([once(child, 'exit'), text(child.stderr)]);
+  };
+  assert.deepEqual(await run((input) => input.write('stop\n')), [[0, null], 'closed\n']);
+  assert.deepEqual(await run((input) => input.end()), [[null, 'SIGKILL'], '']);
+});
+
+test('a service that cannot start reports the reason', async (context) => {
+  const credentials = await credentialsOf(Buffer.alloc(32), 'proxy');
+  const config = () => ({ credentials, failure: 'a setting is "wrong"' });
+  await assert.rejects(startService(context, { config }), /test stopped while starting \(a setting is "wrong"\): see /);
+});
+
+test('a service has its own Unix session', async (context) => {
+  const { pid } = await startService(context);
+  const [, , , sessionId] = readFileSync(`/proc/${pid}/stat`, 'latin1').split(') ')[1]!.split(' ');
+  assert.equal(Number(sessionId), pid);
 });
 
 async function until(condition: () => boolean, what: string): Promise<void> {

@@ -14,7 +14,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { openLogFile } from '../../base/log-file.ts';
 import type { Metric } from '../../base/metrics.ts';
-import { ALIVE, ASKED, CREDENTIALS, METRICS, PING } from '../../base/process/service-process.ts';
+import { ALIVE, ASKED, CREDENTIALS, FAILED, METRICS, PING, STOP } from '../../base/process/service-process.ts';
 import { startTimeLimit } from '../../base/time-limit.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
@@ -143,7 +143,7 @@ export class ChildService {
     const child = this.#child;
     if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
     const gone = new Promise<void>((resolve) => child.once('exit', () => resolve()));
-    child.stdin?.end();
+    child.stdin?.write(`${STOP}\n`);
     // Kill a service that has stopped answering pings, instead of waiting for it. SIGKILL is safe, and only costs the
     // service some recovery time at its next start.
     if (this.#unansweredPings > 1) child.kill('SIGKILL');
@@ -169,6 +169,9 @@ export class ChildService {
     const child = spawn(process.execPath, [...process.execArgv, ...nodeFlags, script ?? '', ...command], {
       stdio: ['pipe', 'pipe', logHandle],
       env: withoutPgVariables(process.env),
+      // Linux divides CPU time among Unix sessions (sched(7)), and each Postgres process has its own. In the
+      // supervisor's session, all services together would get only the share of one backend.
+      detached: true,
     });
     closeSync(logHandle);
     this.#child = child;
@@ -188,11 +191,17 @@ export class ChildService {
     };
     const endLimit = startTimeLimit(limit, stalled.resolve);
     const lines = createInterface({ input: child.stdout! });
+    let failure: string | undefined;
     const ready = await Promise.race([
-      new Promise<string>((resolve) => lines.once('line', resolve)),
-      exited.then(
-        (reason) => new StrataError('unavailable', `${name} stopped while starting (${reason}): see ${logFile}`),
-      ),
+      new Promise<void>((resolve) => {
+        lines.on('line', (line) => {
+          if (line.startsWith('{')) resolve();
+          else if (line.startsWith(FAILED)) failure = JSON.parse(line.slice(FAILED.length)) as string;
+        });
+      }),
+      exited.then((reason) => {
+        return new StrataError('unavailable', `${name} stopped while starting (${failure ?? reason}): see ${logFile}`);
+      }),
       stalled.promise,
     ]);
     endLimit();
@@ -249,7 +258,7 @@ export class ChildService {
    */
   #asked(child: ChildProcess): void {
     const timer = setTimeout(() => {
-      if (this.#options.isPlatformStopping?.() !== true) child.stdin?.end();
+      if (this.#options.isPlatformStopping?.() !== true) child.stdin?.write(`${STOP}\n`);
     }, SIGTERM_GRACE_MS);
     timer.unref();
   }
