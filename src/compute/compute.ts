@@ -33,7 +33,7 @@ import { ownTurn } from '../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { hasChanged, within, withTimeLimit } from '../base/time-limit.ts';
 import { endJointCommits } from '../postgres/joint-commit.ts';
-import { formatLsn, type Lsn, parseLsn } from '../postgres/lsn.ts';
+import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { moveSequences } from '../postgres/sequence-steps.ts';
 import { ADMIN_DATABASE, type AdminAddress, applyCatalog, readCatalog } from './admin/admin.ts';
 import { replaceSecrets } from './admin/inherited-secrets.ts';
@@ -306,10 +306,8 @@ export class Compute extends BaseCompute {
    */
   async #flushLsn(signal: AbortSignal): Promise<Lsn> {
     for (;;) {
-      const client = await this.sessions.shared();
       try {
-        const { rows } = await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn');
-        return parseLsn(rows[0]!.lsn);
+        return await this.sessions.flushLsn();
       } catch (error) {
         const isTimeout = error instanceof DatabaseError && TIMEOUT_STATES.includes(error.code ?? '');
         if (!isTimeout || signal.aborted) throw error;

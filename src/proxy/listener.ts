@@ -10,6 +10,7 @@ import type { AddressInfo, Server } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import { getSystemErrorName } from 'node:util';
 import { isAnyAddress } from '../base/net/addresses.ts';
+import { LISTEN_BACKLOG } from '../base/net/rpc.ts';
 import { loadNativeSockets } from './native/native.ts';
 
 const LOOPBACK = '127.0.0.1';
@@ -41,7 +42,7 @@ export async function listenForClients(newServer: () => Server, options: ListenO
     const server = newServer();
     await new Promise<void>((resolve, reject) => {
       server.once('error', reject);
-      server.listen(place, () => {
+      server.listen(place, LISTEN_BACKLOG, () => {
         server.off('error', reject);
         resolve();
       });

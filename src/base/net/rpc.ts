@@ -58,11 +58,17 @@ export async function serveRpc(options: RpcServerOptions): Promise<RpcServer> {
   };
 }
 
+/**
+ * How many connections may wait to be accepted. The kernel caps this at `net.core.somaxconn`. Node accepts only one per
+ * iteration of the event loop, so its default of 511 overflows if many clients connect to a busy process at once.
+ */
+export const LISTEN_BACKLOG = 65_535;
+
 /** `server.listen` as a promise; rejects with the bind error. */
 export async function listen(server: Server, host: string, port: number): Promise<void> {
   await new Promise<void>((resolve, reject) => {
     server.once('error', reject);
-    server.listen(port, host, () => {
+    server.listen(port, host, LISTEN_BACKLOG, () => {
       server.off('error', reject);
       resolve();
     });

@@ -1,8 +1,10 @@
 /** The platform's own sessions in one running Postgres. Frequent queries share one long-lived session. */
 import type { Client } from 'pg';
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
+import { sharedRead } from '../../base/concurrency/shared-read.ts';
 import type { ActivitySample, ClusterCatalog } from '../../api/control.ts';
 import type { RoleLogin } from '../../api/wake.ts';
+import { type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import {
   ActivityMonitor,
   type AdminAddress,
@@ -63,6 +65,14 @@ export class AdminSessions {
    * open.
    */
   readonly #mutex = new Semaphore(1);
+  /**
+   * Returns the end of Postgres' flushed WAL. Every new branch needs it. With one query each, hundreds of concurrent
+   * branch creations would time out in the queue of the shared session.
+   */
+  readonly flushLsn = sharedRead(async (): Promise<Lsn> => {
+    const { rows } = await (await this.shared()).query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn');
+    return parseLsn(rows[0]!.lsn);
+  });
 
   constructor(address: AdminAddress) {
     this.address = address;

@@ -23,6 +23,8 @@ export const MEMORY_ADVICE =
   'or add memory (see --compute-memory of "strata start")';
 
 const RETRY_MS = 100;
+/** A longer queue is checked only every `RETRY_MS`, and not at each event, because a check visits every queued wake. */
+const LONG_QUEUE = 64;
 /**
  * An endpoint must be unused for this long before it may be suspended to free memory. An endpoint that turns out to be
  * busy is checked again after the same time.
@@ -198,14 +200,18 @@ export class WakeQueue {
    * called periodically, because the memory use of running computes grows.
    */
   check(): void {
-    this.#isCheckDue = true;
-    if (!this.#isChecking) void inRequest(undefined, () => this.#checkWhileDue());
+    if (this.#waiting.size <= LONG_QUEUE) this.#checkNow();
   }
 
   /** Rejects all queued wakes. */
   close(): void {
     this.#isClosed = true;
-    this.check();
+    this.#checkNow();
+  }
+
+  #checkNow(): void {
+    this.#isCheckDue = true;
+    if (!this.#isChecking) void inRequest(undefined, () => this.#checkWhileDue());
   }
 
   async #checkWhileDue(): Promise<void> {
@@ -221,7 +227,7 @@ export class WakeQueue {
       }
     }
     this.#isChecking = false;
-    if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.check(), RETRY_MS);
+    if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#checkNow(), RETRY_MS);
     else this.#turns = [];
   }
 

@@ -114,6 +114,16 @@ test("the wake of a project's default branch goes before the queued wakes of its
   await earlier;
 });
 
+test('a long queue of wakes is served without further events', async () => {
+  await using world = new World();
+  const { lifecycle, ids, pass, visit, running } = await setUp(world, 80, 1);
+  const visits = Promise.all(ids.map((_, index) => visit(index)));
+  while (lifecycle.wakes.status.waitingCount < 79) await pass(0);
+  world.computes.capacity = 80;
+  await visits;
+  assert.equal(running().length, 80);
+});
+
 test('a queued wake is cancelled when its last client leaves or its endpoint is deleted', async () => {
   await using world = new World();
   const { project, ids, lifecycle, pass, visit, running } = await setUp(world, 3, 1);

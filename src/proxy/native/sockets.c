@@ -16,8 +16,6 @@
 
 #include "connections.h"
 
-#define BACKLOG 511 /* Node's default listen backlog */
-
 /*
  * Opens a socket that listens on an address (0.0.0.0 for any) on one network device. Linux allows that without
  * privileges since 5.7.
@@ -33,7 +31,7 @@ static int listen_on_device(const char *device, struct in_addr host, uint16_t po
 	/* Bind to the device before the address. Otherwise, the socket would briefly be open on all devices. */
 	if (setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, device, strlen(device) + 1) != 0 ||
 	    setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) != 0 ||
-	    bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 || listen(fd, BACKLOG) != 0) {
+	    bind(fd, (struct sockaddr *)&address, sizeof(address)) != 0 || listen(fd, SOMAXCONN) != 0) {
 		int error = errno;
 
 		close(fd);
