@@ -4,8 +4,8 @@
  * without data loss. Other problems are reported with a next step.
  *
  * A timeline is created after its branch's row, and removed before that row. To avoid races, a timeline counts as
- * unknown only if the metadata lacks it after storage was listed. It counts as missing only if its branch also existed
- * before the listing. An unresponsive service is reported as a finding, and the other checks still run.
+ * unknown only if the metadata lacks it both before and after storage is listed. It counts as missing only if its
+ * branch exists at both times. An unresponsive service is reported as a finding, and the other checks still run.
  */
 import { hostname } from 'node:os';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
@@ -47,6 +47,7 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
     .where('state', '=', lit('ready'))
     .where('deleted_at', 'is', null);
   const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
+  const knownBefore = metadata.all(db.selectFrom('branches').select('timeline_id'));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
   const { timelines, silent, safekeeperCount } = found;
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
@@ -68,7 +69,7 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
         ...examineLog(nameOf(row), timeline?.logFaults ?? [], safekeeperCount),
       ];
     }),
-    ...examineUnknown(timelines, new Set(branches.map((row) => row.timeline_id))),
+    ...examineUnknown(timelines, new Set([...knownBefore, ...branches].map((row) => row.timeline_id))),
     ...examineDeletions(parts, nameOf, repair && silent.size === 0),
     ...examineEndpoints(parts, repair),
     ...examineSizes(parts),
