@@ -43,10 +43,13 @@ const PERMANENT_INCREMENT = 10;
 const CAP_SYS_NICE = 1n << 23n;
 
 /** The titles of the processes that keep their priority: Strata's own sessions, and Postgres' server processes. */
-const PLATFORM_TITLE = new RegExp(
-  `^postgres: ((walsender )?${ADMIN_ROLE}|checkpointer|background writer|walwriter|walreceiver|startup|io worker|` +
+const ADMIN_TITLE = new RegExp(`^postgres: (walsender )?${ADMIN_ROLE} `);
+const SERVER_TITLE = new RegExp(
+  '^postgres: (checkpointer|background writer|walwriter|walreceiver|startup|io worker|' +
     '(autovacuum|logical replication) launcher)( |$)',
 );
+/** Matches the client's address in a title. The title of a backend begins with its role, which may be `startup`. */
+const CLIENT_ADDRESS = / (\[local\]|\S+\(\d+\))( |$)/;
 
 type ProcessKind = 'platform' | 'parallel worker' | 'backend';
 
@@ -230,7 +233,7 @@ class ComputePriority {
 function kindOf(pid: number): ProcessKind | undefined {
   const title = readProcessTitle(pid);
   if (!title.startsWith('postgres: ')) return undefined;
-  if (PLATFORM_TITLE.test(title)) return 'platform';
+  if (ADMIN_TITLE.test(title) || (SERVER_TITLE.test(title) && !CLIENT_ADDRESS.test(title))) return 'platform';
   return title.startsWith('postgres: parallel worker') ? 'parallel worker' : 'backend';
 }
 

@@ -62,6 +62,9 @@ test('queries that overload the CPUs get a lower priority than Strata until they
     AS $$ BEGIN LOOP END LOOP; END $$`);
   const [serialUri, parallelUri] = [await createBranch('serial'), await createBranch('parallel')];
   const serial = await Promise.all(Array.from({ length: 8 }, () => open(serialUri)));
+  await serial[0]!.client.query(`CREATE ROLE startup LOGIN PASSWORD 'named-like-a-server-process'`);
+  const namedLikeServer = await open(serialUri.replace(/\/\/[^@]*@/, '//startup:named-like-a-server-process@'));
+  serial.push(namedLikeServer);
   const parallel = [await open(parallelUri), await open(parallelUri)];
   for (const { client } of parallel) {
     await client.query(`SELECT set_config(name, 'on', false) FROM pg_settings
@@ -96,7 +99,7 @@ test('queries that overload the CPUs get a lower priority than Strata until they
 
   for (const { client } of late) {
     await client.query(`SELECT pg_cancel_backend(pid) FROM pg_stat_activity
-      WHERE usename = current_user AND backend_type = 'client backend' AND pid <> pg_backend_pid()`);
+      WHERE usename IN (current_user, 'startup') AND backend_type = 'client backend' AND pid <> pg_backend_pid()`);
   }
   for (const result of await cancelled) assert.match(String(result.status === 'rejected' && result.reason), /cancel/);
   const isRestored = canRestorePriority() ? isNormal : hasNormalAutogroup;
