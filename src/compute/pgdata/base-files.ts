@@ -209,7 +209,8 @@ function compare(words: Uint32Array, at: number, { spc, db, rel, fork }: Relatio
   return words[at]! - spc || words[at + 1]! - db || words[at + 2]! - rel || words[at + 3]! - fork;
 }
 
-function createSparseFile(path: string, start: Buffer, length: number, owner: FileOwner | undefined): void {
+/** Creates a file of `length` bytes that begins with `start`. Throws if the file exists. */
+export function createSparseFile(path: string, start: Buffer, length: number, owner: FileOwner | undefined): void {
   const file = openSync(path, 'wx', 0o600);
   try {
     if (owner !== undefined) fchownSync(file, owner.uid, owner.gid);

@@ -18,9 +18,10 @@
  *
  * `<page map>.lender`, in the borrower's directory, has the path of the lender's page map.
  */
-import { closeSync, fchownSync, ftruncateSync, openSync, readSync, rmSync, writeFileSync } from 'node:fs';
+import { closeSync, openSync, readSync, rmSync } from 'node:fs';
 import { crc32 } from 'node:zlib';
 import { type Lsn, writeLsn } from '../../postgres/lsn.ts';
+import { createSparseFile } from './base-files.ts';
 import { type FileOwner, readLending, writeLending } from './page-map.ts';
 
 const VERSION = 1;
@@ -42,7 +43,7 @@ export function beginStamps(pageMap: string, lsn: Lsn, owner: FileOwner | undefi
   writeLsn(header, lsn, FIRST_LSN_OFFSET);
   // Replace the file instead of truncating it, because borrowers may have mapped it.
   rmSync(stampsOf(pageMap), { force: true });
-  writeOwned(stampsOf(pageMap), header, PIECE_BYTES * (1 + PIECE_COUNT), owner);
+  createSparseFile(stampsOf(pageMap), header, PIECE_BYTES * (1 + PIECE_COUNT), owner);
   writeLending(pageMap, 'stampsLsn', lsn);
 }
 
@@ -66,7 +67,8 @@ export function areStampsIntact(pageMap: string): boolean {
 
 /** Makes the running compute with this page map start borrowing from the compute with the page map `lendersMap`. */
 export function beginBorrowing(pageMap: string, lendersMap: string, owner: FileOwner | undefined): void {
-  writeOwned(`${pageMap}.lender`, Buffer.from(lendersMap), Buffer.byteLength(lendersMap), owner);
+  rmSync(`${pageMap}.lender`, { force: true });
+  createSparseFile(`${pageMap}.lender`, Buffer.from(lendersMap), Buffer.byteLength(lendersMap), owner);
   writeLending(pageMap, 'isBorrowing', 1);
 }
 
@@ -94,16 +96,5 @@ function crcOf(pageMap: string): number | undefined {
     return undefined;
   } finally {
     if (file !== undefined) closeSync(file);
-  }
-}
-
-function writeOwned(path: string, start: Buffer, length: number, owner: FileOwner | undefined): void {
-  const file = openSync(path, 'w', 0o600);
-  try {
-    if (owner !== undefined) fchownSync(file, owner.uid, owner.gid);
-    writeFileSync(file, start);
-    ftruncateSync(file, length);
-  } finally {
-    closeSync(file);
   }
 }
