@@ -32,6 +32,8 @@ export interface Collector {
   pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean;
   /** Ends the search for a key's values, because it has reached the lowest LSN to be searched. */
   reachFloor(): true;
+  /** Called if a layer file cannot be searched. If it returns true, the search continues with the older layers. */
+  skipsLayer?(error: unknown): boolean;
   /** Discards the collected page images and WAL records, so that this object can be reused for another key. */
   clear(): void;
 }

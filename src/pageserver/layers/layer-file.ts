@@ -131,9 +131,14 @@ export class LayerFile implements ValueSource {
   }
 
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
-    const { history, newest } = this.#opened();
-    if (!newest.isEmpty && newest.collect(key, lsn, floor, chain)) return true;
-    return history.collect(key, lsn, floor, chain);
+    try {
+      const { history, newest } = this.#opened();
+      if (!newest.isEmpty && newest.collect(key, lsn, floor, chain)) return true;
+      return history.collect(key, lsn, floor, chain);
+    } catch (error) {
+      if (chain.skipsLayer?.(error) === true) return false;
+      throw error;
+    }
   }
 
   forEachKey(range: KeyRange, visit: (key: Key) => void): void {

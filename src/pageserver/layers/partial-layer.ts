@@ -16,6 +16,9 @@ export interface ByteRange {
 
 const CHUNK_BYTES = 256 * 1024;
 const TAIL_BYTES = 128 * 1024;
+/** Reads count as sequential once they have needed this many consecutive chunks. */
+const SEQUENTIAL_CHUNKS = 3;
+const CHUNKS_AHEAD_MAX = 16;
 
 export class PartialLayer {
   readonly path: string;
@@ -57,6 +60,17 @@ export class PartialLayer {
     }
     if (first === undefined) return undefined;
     return { start: first * CHUNK_BYTES, end: Math.min(this.#sizeBytes, (last + 1) * CHUNK_BYTES) };
+  }
+
+  /**
+   * Returns the range that a sequential read will need after `missing`. It is as long as the downloaded range before
+   * `missing`, so it doubles with each round trip. It is empty if the reads do not look sequential.
+   */
+  ahead({ start, end }: ByteRange): ByteRange {
+    const isRequested = (chunk: number): boolean => this.#filled[chunk] === 1 || this.#filling.has(chunk);
+    let count = 0;
+    while (count < CHUNKS_AHEAD_MAX && isRequested(start / CHUNK_BYTES - count - 1)) count++;
+    return { start: end, end: count < SEQUENTIAL_CHUNKS ? end : Math.min(this.#sizeBytes, end + count * CHUNK_BYTES) };
   }
 
   /** The byte range to download first. It has the layer's footer, and usually its index. */

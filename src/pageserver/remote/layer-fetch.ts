@@ -6,6 +6,7 @@
 
 import { renameSync } from 'node:fs';
 import { open } from 'node:fs/promises';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { LayerAbsentError, LayerLostError } from '../layers/block.ts';
 import type { LayerCorruptError } from '../layers/block.ts';
 import type { LayerFile } from '../layers/layer-file.ts';
@@ -21,6 +22,8 @@ const REST_FROM_FRACTION = 1 / 4;
 const REST_FROM_BYTES = 2 * 1024 * 1024;
 /** The rest of a layer is downloaded in steps of this size. A read that needs a part of a step waits for all of it. */
 const STEP_BYTES = 2 * 1024 * 1024;
+/** The concurrent steps of one layer. Those of all layers must leave some requests free for reads (remote.ts). */
+const CONCURRENT_STEPS = 3;
 
 type FetchedTimeline = UploadedTimeline & { readonly isStopped: boolean };
 type Download = (range: ByteRange) => Promise<Buffer>;
@@ -63,7 +66,10 @@ export async function fetchWanted(
   }
   // If the pieces were created, evicted or completed since the read failed, the next read finds out what it needs.
   if (missing === undefined || partial === undefined) return true;
-  if (!(await partial.fill(missing, download))) {
+  const filled = partial.fill(missing, download);
+  // A read that needs the range ahead downloads it again after a failure, and reports the error.
+  partial.fill(partial.ahead(missing), download).catch(() => {});
+  if (!(await filled)) {
     // The next read opens the layer again, and so notices that its file is gone.
     layer.close();
     return true;
@@ -106,11 +112,13 @@ async function fetchRest(
   const { sizeBytes } = layer.description;
   const isWanted = (): boolean => layer.partial === partial && !timeline.isStopped;
   const stepCount = Math.ceil(sizeBytes / STEP_BYTES);
-  for (let step = 0; step < stepCount; step++) {
+  let isKept = true;
+  await forEachLimited(Array(stepCount).keys(), CONCURRENT_STEPS, async (step) => {
     const start = ((Math.floor(offset / STEP_BYTES) + step) % stepCount) * STEP_BYTES;
     const range = { start, end: Math.min(sizeBytes, start + STEP_BYTES) };
-    if (!isWanted() || !(await partial.fill(range, download))) return;
-  }
+    if (!isKept || !isWanted() || !(await partial.fill(range, download))) isKept = false;
+  });
+  if (!isKept) return;
   if ((await crc32OfFile(partial.path)) !== (await remote.crc32Of(timeline, layer.description))) return;
   await using file = await open(partial.path, 'r');
   await file.sync();

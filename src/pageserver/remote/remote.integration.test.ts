@@ -644,6 +644,24 @@ describe('a pageserver uploads its timelines to the object store and can recover
     return blocks;
   }
 
+  test('read-ahead starts the downloads of all layers that a page may need, and changes no result', async () => {
+    for (let layer = 0; layer < 4; layer++) {
+      write(node, 50);
+      await node.timelines.get(id(1)).flush();
+    }
+    await node.close();
+    await start('b');
+    const timeline = node.timelines.get(id(1));
+    const layers = [...timeline.layerMap.all()].filter(({ description }) => description.lsnStart > LSN);
+    assert.deepEqual(
+      layers.map(({ isLocal }) => isLocal),
+      [false, false, false, false],
+    );
+    timeline.readAhead({ ...fork, rel: 1 }, 7, 1, timeline.lastRecordLsn);
+    await waitUntil(() => layers.every(({ isLocal }) => isLocal), 'the layers are downloaded', 10_000);
+    await assertRight(node);
+  });
+
   test('a large layer is downloaded in parts at first, and completely after many reads', async ({ mock }) => {
     const blocks = await uploadLargeLayer();
     await start('b', { piecesFromBytes: 1_000_000, cacheBytes: 500_000 });

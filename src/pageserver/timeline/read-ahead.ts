@@ -9,32 +9,24 @@ import type { ChainEnd, Collector, StoredValues } from '../layers/chain.ts';
 import type { KeyBlock } from '../layers/key-block.ts';
 import { needsNoPrior } from '../value.ts';
 
+/** The most layers whose downloads one search starts. */
+const LAYERS_AHEAD_MAX = 16;
+
 /** Returns true if a read was aborted because layer data must first be loaded from the disk or the object store. */
 export function isMiss(error: unknown): error is UncachedError | LayerAbsentError {
   return error instanceof UncachedError || error instanceof LayerAbsentError;
 }
 
-/** Follows a search of the layers without reading any value, and starts to load the blocks that hold the values. */
-export class BlockLoader implements Collector {
+/** Follows a search of the layers without reading any value. */
+abstract class Follower implements Collector {
   length = 0;
   end: ChainEnd | undefined;
-  readonly #blockIds = new Set<number>();
 
   push(value: Buffer): boolean {
     return this.#added(value[0]!);
   }
 
-  pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean {
-    const number = keys.valueBlocks[entry]!;
-    const blockId = values.blockId(number);
-    if (!this.#blockIds.has(blockId)) {
-      this.#blockIds.add(blockId);
-      try {
-        values.assertPresent(number);
-      } catch (error) {
-        if (!isMiss(error)) throw error;
-      }
-    }
+  pushStored(_values: StoredValues, keys: KeyBlock, entry: number): boolean {
     return this.#added(keys.kinds[entry]!);
   }
 
@@ -53,5 +45,36 @@ export class BlockLoader implements Collector {
     if (!needsNoPrior(kind)) return false;
     this.end = 'base';
     return true;
+  }
+}
+
+/** Starts to load the blocks that hold the values of a search. */
+export class BlockLoader extends Follower {
+  readonly #blockIds = new Set<number>();
+
+  override pushStored(values: StoredValues, keys: KeyBlock, entry: number): boolean {
+    const number = keys.valueBlocks[entry]!;
+    const blockId = values.blockId(number);
+    if (!this.#blockIds.has(blockId)) {
+      this.#blockIds.add(blockId);
+      try {
+        values.assertPresent(number);
+      } catch (error) {
+        if (!isMiss(error)) throw error;
+      }
+    }
+    return super.pushStored(values, keys, entry);
+  }
+}
+
+/**
+ * Starts to download the index and the key block of every layer that a search may reach. The search itself would wait
+ * for one layer after the other. It skips layers, so its result says nothing about the key, and must not be cached.
+ */
+export class IndexLoader extends Follower {
+  #skippedCount = 0;
+
+  skipsLayer(error: unknown): boolean {
+    return error instanceof LayerAbsentError && ++this.#skippedCount < LAYERS_AHEAD_MAX;
   }
 }

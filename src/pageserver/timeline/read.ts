@@ -18,13 +18,14 @@ import type { PgVersion } from '../../postgres/version.ts';
 import { compareKeys, makeKey, KEY_KIND, relationSizeKey } from '../key.ts';
 import type { Key, KeyRange, RelationFork } from '../key.ts';
 import type { BlockCache } from '../layers/block-cache.ts';
+import { LayerAbsentError } from '../layers/block.ts';
 import { Chain } from '../layers/chain.ts';
 import type { Collector } from '../layers/chain.ts';
 import { firstHash, secondHash } from '../layers/key-filter.ts';
 import type { KeyFilter } from '../layers/key-filter.ts';
 import type { LayerMap } from '../layers/layer-map.ts';
 import type { MemoryLayer } from '../layers/memory-layer.ts';
-import { BlockLoader, isMiss } from './read-ahead.ts';
+import { BlockLoader, IndexLoader, isMiss } from './read-ahead.ts';
 import { SMALL_VALUE_BYTES } from './page-cache.ts';
 import type { PageCache } from './page-cache.ts';
 import { IMAGE_HEADER_BYTES, VALUE_KIND } from '../value.ts';
@@ -330,13 +331,29 @@ export class HistoryReader {
   /** Starts to load the layer blocks that reads of the keys will need (read-ahead.ts). Never throws. */
   readAhead(lineage: Lineage, keys: readonly Key[], lsn: Lsn): void {
     const loader = new BlockLoader();
+    let unindexed: Key | undefined;
     for (const key of keys) {
       try {
         this.#find(lineage, key, lsn, loader);
-      } catch {
+      } catch (error) {
         // A miss has started its load. Any other error occurs again when the key is read.
+        if (error instanceof LayerAbsentError) unindexed ??= key;
       }
     }
+    if (unindexed !== undefined) loadIndexes(lineage, unindexed, lsn);
+  }
+}
+
+/** Starts to download what a search for the key needs of each layer, except for the values. Never throws. */
+function loadIndexes(lineage: Lineage, key: Key, lsn: Lsn): void {
+  const loader = new IndexLoader();
+  try {
+    for (const { history, endLsn, filter } of lineage) {
+      if (filter?.mayHave(firstHash(key), secondHash(key)) === false) continue;
+      if (collect(history, key, Math.min(lsn, endLsn), -1, loader)) return;
+    }
+  } catch {
+    // The read of the key gets the same error, if it reaches that layer.
   }
 }
 
