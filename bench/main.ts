@@ -153,7 +153,7 @@ const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
   names.some((name) => name.startsWith('shard-')) ||
-  ['space', 'proxy-overhead', 'pool', 'new-branch', 'empty-disk', 'cluster'].some((name) => names.includes(name))
+  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster'].some((name) => names.includes(name))
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);

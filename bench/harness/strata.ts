@@ -237,6 +237,11 @@ export class BenchedPlatform {
     rmSync(join(dirname(directory), 'bases'), { recursive: true, force: true, maxRetries: 3 });
   }
 
+  /** Deletes all files of the stopped platform's pageserver. */
+  emptyPageserverDisk(): void {
+    rmSync(join(this.#platform.dataDir, 'pageserver'), { recursive: true });
+  }
+
   async createBranch(name: string): Promise<void> {
     await this.#create(name, []);
   }

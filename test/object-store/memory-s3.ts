@@ -33,6 +33,8 @@ interface Upload {
 
 export const MEMORY_S3_CREDENTIALS: S3Credentials = { accessKeyId: 'MEMORY', secretAccessKey: 'memory' };
 const LIST_LIMIT = 1000;
+/** Computed when an object is stored. Otherwise, each request for a range would hash the whole object. */
+const etags = new WeakMap<Buffer, string>();
 
 export class MemoryS3 {
   readonly bucket = 'strata';
@@ -134,8 +136,9 @@ export class MemoryS3 {
     this.#uploads.delete(id);
     if (method === 'DELETE') return { status: 204 };
     const parts = [...upload.parts].sort(([a], [b]) => a - b).map(([, bytes]) => bytes);
-    this.objects.set(upload.key, Buffer.concat(parts));
-    return xml('<CompleteMultipartUploadResult><ETag>"whole-1"</ETag></CompleteMultipartUploadResult>');
+    const whole = Buffer.concat(parts);
+    this.objects.set(upload.key, whole);
+    return xml(`<CompleteMultipartUploadResult><ETag>${etagOf(whole)}</ETag></CompleteMultipartUploadResult>`);
   }
 
   #list(query: URLSearchParams): S3Answer {
@@ -186,5 +189,6 @@ export function s3Error(status: number, code: string, more = ''): S3Answer {
 }
 
 function etagOf(bytes: Buffer): string {
-  return `"${createHash('md5').update(bytes).digest('hex')}"`;
+  if (!etags.has(bytes)) etags.set(bytes, `"${createHash('md5').update(bytes).digest('hex')}"`);
+  return etags.get(bytes)!;
 }
