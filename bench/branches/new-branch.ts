@@ -22,6 +22,8 @@ const READS = ['-S', '-c', '8', '-j', '2'];
 const SLOW_READS = ['-S', '--rate', '500'];
 /** Pause between timed page reads or commits, so that they take little CPU from the work that runs beside them. */
 const SAMPLE_PAUSE_MS = 1;
+/** The figures of a first branch are medians of this many rounds, each on a new branch. */
+const ROUNDS = 3;
 
 export async function newBranch({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.15 : 0.75));
@@ -68,20 +70,33 @@ class Comparison {
     const dataBytes = await sizeOf("pg_total_relation_size('pgbench_accounts')");
     const unvacuumedBytes = await sizeOf("pg_relation_size('unvacuumed')");
 
-    const warmScansMs: number[] = [];
-    for (let round = 0; round < 3; round++) warmScansMs.push(await this.#scanMs(this.#parent));
-    const warmTps = await tps(this.#parent, READS, this.#seconds);
-    const scan = (question: string, ms: number, note: string): Row => {
-      const [vanilla, strata] = [tableBytes / 1000 / median(warmScansMs), tableBytes / 1000 / ms];
+    const warm: { scansMs: number[]; tps: number[] } = { scansMs: [], tps: [] };
+    const lentScans: Counted<number>[] = [];
+    const lentReads: Counted<number>[] = [];
+    // The parent's first scan is not warm yet.
+    await this.#scanMs(this.#parent);
+    for (let round = 0; round < ROUNDS; round++) {
+      warm.scansMs.push(await this.#scanMs(this.#parent));
+      lentScans.push(await this.#inFirstBranch(0, ({ uri }) => this.#scanMs(uri)));
+      warm.tps.push(await tps(this.#parent, READS, this.#seconds));
+      lentReads.push(await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds)));
+    }
+    const scan = (question: string, { value: ms, note }: Counted<number>): Row => {
+      const [vanilla, strata] = [tableBytes / 1000 / median(warm.scansMs), tableBytes / 1000 / ms];
       return { question, unit: 'MB/s', vanilla, strata, isRate: true, note };
     };
-    const reads = (which: string, strata: number, note: string): Row => {
+    const reads = (which: string, { value: strata, note }: Counted<number>): Row => {
       const question = `${which}: first ${this.#seconds} s of pgbench -S`;
-      return { question, unit: 'tps', vanilla: warmTps, strata, isRate: true, note };
+      return {
+        question,
+        unit: 'tps',
+        vanilla: median(warm.tps),
+        strata,
+        isRate: true,
+        note: `${megabytes(dataBytes)} of data; ${note}`,
+      };
     };
 
-    const lentScan = await this.#inFirstBranch(0, ({ uri }) => this.#scanMs(uri));
-    const lentReads = await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds));
     await platform.value(this.#parent, 'CREATE TABLE commits (n int)');
     const aloneMs = await this.#commitsMs(() => sleep(this.#seconds * 1000));
     const lendingMs = await this.#commitsMs(() =>
@@ -91,10 +106,13 @@ class Comparison {
     // Delete the parent's cache, so that it has no pages to lend.
     await platform.suspend();
     platform.forgetCache();
-    const firstScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
-    const nextScan = await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri));
+    const firstScans: Counted<number>[] = [];
+    const firstReads: Counted<number>[] = [];
+    for (let round = 0; round < ROUNDS; round++) {
+      firstScans.push(await this.#inFirstBranch(tableBytes, ({ uri }) => this.#scanMs(uri)));
+      firstReads.push(await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds)));
+    }
     const singles = await this.#inFirstBranch(tableBytes, (branch) => this.#singleReadsMs(branch, unvacuumedBytes));
-    const firstReads = await this.#inFirstBranch(0, ({ uri }) => tps(uri, READS, this.#seconds));
 
     const sibling = await this.#branch();
     await platform.timedQueries(sibling.uri, [SCAN, UNVACUUMED_SCAN, INDEX_SCAN]);
@@ -110,8 +128,8 @@ class Comparison {
     const allBytes = await platform.diskBytes();
 
     return [
-      reads('first branch beside its parent', lentReads.value, `${megabytes(dataBytes)} of data; ${lentReads.note}`),
-      scan('first branch beside its parent: first scan', lentScan.value, lentScan.note),
+      reads('first branch beside its parent', medianOf(lentReads)),
+      scan('first branch beside its parent: first scan', medianOf(lentScans)),
       {
         question: "a parent's commits while its first branch starts and borrows pages, p50",
         unit: 'ms',
@@ -120,11 +138,11 @@ class Comparison {
         isRate: false,
         note: `${tail(lendingMs)}; without a branch, ${tail(aloneMs)}`,
       },
-      reads('first branch without a lender', firstReads.value, firstReads.note),
-      scan('first branch without a lender: first scan', firstScan.value, firstScan.note),
-      scan('first branch without a lender: first scan, directly after another', nextScan.value, nextScan.note),
-      reads('later branch', laterReads.value, laterReads.note),
-      scan('later branch: first scan', laterScan.value, laterScan.note),
+      reads('first branch without a lender', medianOf(firstReads)),
+      scan('first branch without a lender: first scan', medianOf(firstScans)),
+      scan('the same, in the first round, with a cold pageserver', firstScans[0]!),
+      reads('later branch', laterReads),
+      scan('later branch: first scan', laterScan),
       disk('disk for a later branch that scans a vacuumed table', vacuumedBytes - emptyBytes, tableBytes),
       disk('more disk when it scans a table that is not vacuumed', allBytes - vacuumedBytes, unvacuumedBytes),
       {
@@ -230,6 +248,10 @@ interface Counted<T> {
   readonly value: T;
   readonly fetchedBytes: number;
   readonly note: string;
+}
+
+function medianOf(rounds: readonly Counted<number>[]): Counted<number> {
+  return rounds.toSorted((one, other) => one.value - other.value)[rounds.length >> 1]!;
 }
 
 function disk(question: string, grownBytes: number, tableBytes: number): Row {
