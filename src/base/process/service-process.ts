@@ -3,7 +3,7 @@
  * - The configuration is one line of JSON on standard input. It is not in the arguments, because it contains secrets.
  * - When the service is ready, it writes a JSON object as one line to standard output. If it cannot start, it writes
  *   FAILED followed by the reason as a JSON string, and exits.
- * - A STOP line requests a clean stop.
+ * - A STOP line requests a clean stop. The service then answers no more pings, so that a stuck stop is noticed.
  * - Standard input stays open while the service runs. If it closes, the supervisor has died, and the service kills
  *   itself. The service has its own Unix session, so a SIGKILL to the supervisor's process group does not reach it.
  * - The service responds to each PING line with an ALIVE line, which shows that it is not stuck.
@@ -62,9 +62,11 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   process.on('SIGINT', () => {});
   process.on('SIGHUP', () => {});
   const lines = createInterface({ input: process.stdin });
+  let isStopping = false;
   const stopping = new Promise<void>((resolve) => {
     lines.on('line', (line) => {
-      if (line === STOP) resolve();
+      isStopping ||= line === STOP;
+      if (isStopping) resolve();
     });
   });
   let identity: Identity | undefined;
@@ -89,7 +91,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
   identity ??= new Identity(config.credentials);
   let metrics: ServiceHandle['metrics'];
   lines.on('line', (line) => {
-    if (line === PING) say(ALIVE);
+    if (line === PING && !isStopping) say(ALIVE);
     else if (line === METRICS) say(`${METRICS} ${JSON.stringify([...readCounted(), ...(metrics?.() ?? [])])}`);
   });
   const { service, ready } = await start(config, identity).catch((error: unknown) => {

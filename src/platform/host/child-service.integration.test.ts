@@ -19,12 +19,25 @@ import { credentialsOf } from '../../base/trust/identity.test-data.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';
 
 const ROLE = 'a-service-for-tests';
+const SUPERVISOR = 'a-supervisor-for-tests';
 
 if (process.argv[2] === ROLE) {
-  await runServiceProcess(async (config: { credentials: Credentials; failure?: string }) => {
+  await runServiceProcess(async (config: { credentials: Credentials; failure?: string; isStuck?: boolean }) => {
     if (config.failure !== undefined) throw new Error(config.failure);
-    return { service: { close: async () => void process.stderr.write('closed\n') }, ready: {} };
+    const close = async (): Promise<void> => {
+      if (config.isStuck === true) await sleep(600_000);
+      process.stderr.write('closed\n');
+    };
+    return { service: { close }, ready: {} };
   });
+}
+
+if (process.argv[2] === SUPERVISOR) {
+  const credentials = await credentialsOf(Buffer.alloc(32), 'proxy');
+  const log = createLog({ name: 'test', level: 'silent' });
+  const options = { name: 'test', command: [ROLE], config: () => ({ credentials }), logFile: process.argv[3]!, log };
+  console.log(String((await ChildService.start(options)).pid));
+  await sleep(600_000);
 }
 
 async function startService(context: TestContext, options: Partial<ChildServiceOptions> = {}): Promise<ChildService> {
@@ -121,6 +134,28 @@ test('SIGTERM to a single service restarts it', async (context) => {
   const { pid } = service;
   process.kill(pid!, 'SIGTERM');
   await until(() => service.pid !== pid && isAlive(service.pid), 'it runs again');
+});
+
+test('a service that gets stuck while it stops after a SIGTERM is killed and restarted', async (context) => {
+  const credentials = await credentialsOf(Buffer.alloc(32), 'proxy');
+  let startCount = 0;
+  const config = () => ({ credentials, isStuck: ++startCount === 1 });
+  const service = await startService(context, { config, pingIntervalMs: 100 });
+  const { pid } = service;
+  process.kill(pid!, 'SIGTERM');
+  await until(() => service.pid !== pid && isAlive(service.pid), 'it runs again');
+});
+
+const skip = spawnSync('setpriv', ['--pdeathsig', 'KILL', 'true']).status !== 0 && 'setpriv is not installed';
+
+test('a hung service dies with its supervisor', { skip }, async (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-child-service-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  const supervisor = spawn(process.execPath, [import.meta.filename, SUPERVISOR, join(directory, 'log')]);
+  const pid = Number(String(await once(supervisor.stdout, 'data')));
+  process.kill(pid, 'SIGSTOP');
+  supervisor.kill('SIGKILL');
+  await until(() => !isAlive(pid), 'it has died');
 });
 
 test('during platform shutdown, a service ignores signals until the supervisor stops it', async (context) => {

@@ -5,7 +5,7 @@
  * A service counts as hung after several consecutive unanswered pings. Pings are counted, not timed, so a pause of the
  * supervisor or of the whole machine costs at most one ping.
  */
-import { type ChildProcess, spawn } from 'node:child_process';
+import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { closeSync } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -166,7 +166,9 @@ export class ChildService {
     const startedAtMs = performance.now();
     const logHandle = openLogFile(logFile);
     const [, script] = process.argv;
-    const child = spawn(process.execPath, [...process.execArgv, ...nodeFlags, script ?? '', ...command], {
+    const node = [process.execPath, ...process.execArgv, ...nodeFlags];
+    const [program, ...args] = [...dieWithParent(), ...node, script ?? '', ...command];
+    const child = spawn(program!, args, {
       stdio: ['pipe', 'pipe', logHandle],
       env: withoutPgVariables(process.env),
       // Linux divides CPU time among Unix sessions (sched(7)), and each Postgres process has its own. In the
@@ -282,4 +284,16 @@ export class ChildService {
       }
     }
   }
+}
+
+let hasSetpriv: boolean | undefined;
+
+/**
+ * Returns the prefix for a command that the kernel must kill when this process dies. Without `setpriv`, a service only
+ * kills itself when its standard input closes, which a stuck service does not notice.
+ */
+function dieWithParent(): readonly string[] {
+  const args = ['--pdeathsig', 'KILL'];
+  hasSetpriv ??= spawnSync('setpriv', [...args, 'true'], { stdio: 'ignore' }).status === 0;
+  return hasSetpriv ? ['setpriv', ...args] : [];
 }
