@@ -11,7 +11,7 @@ test('doctor does not report a timeline whose branch is removed while storage is
   await control.operations.idle();
   const listed = await storage.listTimelines();
   assert(listed.timelines.some(({ timelineId }) => timelineId === branch.timeline_id));
-  context.mock.method(storage, 'listTimelines', async () => {
+  context.mock.method(storage, 'listTimelines').mock.mockImplementationOnce(async () => {
     control.branches.remove(control.context.metadata.byId('branches', branch.id)!, '');
     await control.operations.idle();
     assert.equal(control.context.metadata.byId('branches', branch.id), undefined);

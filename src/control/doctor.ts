@@ -4,8 +4,8 @@
  * without data loss. Other problems are reported with a next step.
  *
  * A timeline is created after its branch's row, and removed before that row. To avoid races, a timeline counts as
- * unknown only if the metadata lacks it both before and after storage is listed. It counts as missing only if its
- * branch exists at both times. An unresponsive service is reported as a finding, and the other checks still run.
+ * unknown only if storage lists it both before and after the metadata is read. It counts as missing only if its branch
+ * also existed before the listing. An unresponsive service is reported as a finding, and the other checks still run.
  */
 import { hostname } from 'node:os';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
@@ -47,7 +47,6 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
     .where('state', '=', lit('ready'))
     .where('deleted_at', 'is', null);
   const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
-  const knownBefore = metadata.all(db.selectFrom('branches').select('timeline_id'));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
   const { timelines, silent, safekeeperCount } = found;
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
@@ -69,12 +68,12 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
         ...examineLog(nameOf(row), timeline?.logFaults ?? [], safekeeperCount),
       ];
     }),
-    ...examineUnknown(timelines, new Set([...knownBefore, ...branches].map((row) => row.timeline_id))),
     ...examineDeletions(parts, nameOf, repair && silent.size === 0),
     ...examineEndpoints(parts, repair),
     ...examineSizes(parts),
     ...examineOperations(parts, access),
     ...examineMasks(parts.context),
+    ...(await examineUnknown(storage, timelines, new Set(branches.map((row) => row.timeline_id)))),
     ...ofObjectStore,
     ...(await examineReferenceCopies(parts, nameOf)),
   ];
@@ -162,9 +161,16 @@ function examineLog(about: string, faults: readonly LogFault[], safekeeperCount:
  * Reports timelines that belong to no branch. They are never removed automatically: if the metadata database was
  * restored from an older copy, they may hold the data of newer branches.
  */
-function examineUnknown(timelines: readonly StoredTimeline[], known: ReadonlySet<string>): readonly Finding[] {
-  return timelines
-    .filter(({ timelineId, isTemplate }) => !isTemplate && !known.has(timelineId))
+async function examineUnknown(
+  storage: Storage,
+  listed: readonly StoredTimeline[],
+  known: ReadonlySet<string>,
+): Promise<readonly Finding[]> {
+  const unknown = listed.filter(({ timelineId, isTemplate }) => !isTemplate && !known.has(timelineId));
+  const unknownIds = new Set(unknown.map(({ timelineId }) => timelineId));
+  if (unknownIds.size === 0) return [];
+  return (await storage.listTimelines()).timelines
+    .filter(({ timelineId }) => unknownIds.has(timelineId))
     .map(({ timelineId, places }) => ({
       about: `timeline ${timelineId}`,
       problem: `stored on ${places.join(' and ')}, but belongs to no branch`,
