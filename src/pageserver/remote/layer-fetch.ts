@@ -1,7 +1,8 @@
 /**
  * Downloads layers from the object store. A read of a large layer downloads only the pieces that it needs
- * (layers/partial-layer.ts), and different pieces download concurrently. Once reads have needed a good part of a layer,
- * its remaining pieces are downloaded in the background, and the file of pieces becomes the layer's file.
+ * (layers/partial-layer.ts), and a scan also those ahead of it. Different pieces download concurrently. Once reads have
+ * needed a good part of a layer, its remaining pieces are downloaded in the background, and the file of pieces becomes
+ * the layer's file.
  */
 
 import { renameSync } from 'node:fs';
@@ -22,7 +23,6 @@ const REST_FROM_FRACTION = 1 / 4;
 const REST_FROM_BYTES = 2 * 1024 * 1024;
 /** The rest of a layer is downloaded in steps of this size. A read that needs a part of a step waits for all of it. */
 const STEP_BYTES = 2 * 1024 * 1024;
-/** The concurrent steps of one layer. Those of all layers must leave some requests free for reads (remote.ts). */
 const CONCURRENT_STEPS = 3;
 
 type FetchedTimeline = UploadedTimeline & { readonly isStopped: boolean };

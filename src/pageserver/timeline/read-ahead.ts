@@ -9,8 +9,8 @@ import type { ChainEnd, Collector, StoredValues } from '../layers/chain.ts';
 import type { KeyBlock } from '../layers/key-block.ts';
 import { needsNoPrior } from '../value.ts';
 
-/** The most layers whose downloads one search starts. */
-const LAYERS_AHEAD_MAX = 16;
+/** The most layers whose downloads one search starts. This is half of the concurrent downloads of a pageserver. */
+const LAYERS_AHEAD_MAX = 8;
 
 /** Returns true if a read was aborted because layer data must first be loaded from the disk or the object store. */
 export function isMiss(error: unknown): error is UncachedError | LayerAbsentError {
@@ -68,8 +68,9 @@ export class BlockLoader extends Follower {
 }
 
 /**
- * Starts to download the index and the key block of every layer that a search may reach. The search itself would wait
- * for one layer after the other. It skips layers, so its result says nothing about the key, and must not be cached.
+ * Starts to download the index and the key block of the layers that a search may reach, or all of a small layer. The
+ * search itself would wait for one layer after the other. This one skips layers, so its result says nothing about the
+ * key, and must not be cached.
  */
 export class IndexLoader extends Follower {
   #skippedCount = 0;

@@ -344,7 +344,7 @@ export class HistoryReader {
   }
 }
 
-/** Starts to download what a search for the key needs of each layer, except for the values. Never throws. */
+/** Starts the downloads that a search for the key may need to find its values. Never throws. */
 function loadIndexes(lineage: Lineage, key: Key, lsn: Lsn): void {
   const loader = new IndexLoader();
   try {
