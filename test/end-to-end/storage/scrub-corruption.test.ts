@@ -93,7 +93,7 @@ test('scrub reports corrupt and missing WAL objects, and repairs them from the s
       .filter((name) => name.includes(timelineId) && /[0-9A-F]{16}-[0-9A-F]{16}$/.test(name))
       .map((name) => join('wal', name))
       .sort();
-  await waitUntil(() => list().length > 0, 'WAL is offloaded', 90_000);
+  await waitUntil(() => existsSync(join(root, 'wal')) && list().length > 0, 'WAL is offloaded', 90_000);
   const clean = await scrub('--sample', '0');
   assert.equal(clean.code, 0, JSON.stringify(clean.report));
   assert(clean.report.wal_objects > 0);
