@@ -88,10 +88,11 @@ function whyForbidden(path: string, target: string): string | undefined {
 /**
  * Finds where a file stands in its directory's import order. `order` lists that directory's subdirectories and some of
  * its files. Returns the file's subdirectory if it is in one, or else the file's name if `order` lists it. Returns `.`
- * for any other file.
+ * for any other file. A feature's `routes/` folder counts as `routes`.
  */
 function rowOf(path: string, order: readonly string[]): string {
   const [, name, below] = path.split('/');
+  if (below === 'routes') return below;
   return below !== undefined || order.includes(name!) ? name! : '.';
 }
 

@@ -43,7 +43,8 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
 /**
  * The allowed import order within each directory of src/. Each list has the directory's subdirectories and some of its
  * files. An entry is allowed to import only from entries later in the list. `.` stands for the directory's own files
- * that the list does not name.
+ * that the list does not name. `routes` also stands for the `routes/` folder of each feature, such as
+ * `control/masks/routes/`: a route may use every feature, and no feature may import a route.
  */
 export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   agent: ['main.ts', 'gateway', 'shards', 'masking', 'following', '.', 'merging', 'scripts', 'recording', 'resources'],
@@ -115,26 +116,8 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     ],
   ],
   control: [
-    ...[
-      'main.ts',
-      'http',
-      'admin-routes',
-      'merge-routes',
-      'mask-routes',
-      'users',
-      'routes',
-      '.',
-      'follow',
-      'gateways',
-      'shards',
-      'masks',
-      'merge',
-      'diff',
-      'upgrade',
-      'history',
-      'projects',
-      'branches',
-    ],
+    ...['main.ts', 'http', 'admin', 'routes', 'users', '.', 'follow', 'gateways', 'shards', 'masks', 'merge', 'diff'],
+    ...['upgrade', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'admission', 'usage', 'audit', 'access', 'core', 'metadata'],
   ],
   follow: ['check', 'logical', 'physical', 'source'],

@@ -8,7 +8,7 @@ import { OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { publicCode, StrataError } from '../../base/errors.ts';
-import { backupResponse } from '../../control/admin-routes/backup-routes.ts';
+import { backupResponse } from '../../control/admin/backup-routes.ts';
 import { CountingStream } from '../../object-store/counting-stream.ts';
 import { ObjectStoreError } from '../../object-store/object-store.ts';
 import { type BackupSource, KEY_FILES } from '../../orchestration/admin/backup-source.ts';

@@ -1,0 +1,130 @@
+/**
+ * Neon-compatible routes for API keys. A key's text appears only in the response that creates it. A new key belongs to
+ * the owner of the key that created it. Users manage their own keys, and maintainers also those of their projects.
+ */
+import type { FastifyInstance } from 'fastify';
+import type { ApiKey } from '../../../api/v2/accounts.ts';
+import type { BodyOf } from '../../../api/v2/routes.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { Access } from '../access.ts';
+import { passwordsOfKey, recordAllPasswords } from '../seen-passwords.ts';
+import { expiryAt } from '../../branches/branch-expiry.ts';
+import type { Control } from '../../control.ts';
+import { isFileKey, type KeyTerms } from '../../core/api-keys.ts';
+import { serve } from '../../routes/serve.ts';
+import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
+import type { ApiKeyRow } from '../../metadata/metadata.ts';
+import { clusterVersionObstacle } from '../../metadata/settings.ts';
+import { formatTimestampMs } from '../../core/timestamps.ts';
+import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
+import { assertOrganization } from '../../users/routes/user-routes.ts';
+
+const ID = /^[1-9]\d{0,14}$/;
+const SANDBOX_DEFAULTS = { max_branches: 20, branch_ttl_seconds: 7 * 24 * 60 * 60 };
+/**
+ * The first cluster version that supports API keys with an expiration time or a sandbox. An earlier control plane would
+ * ignore those limits.
+ */
+const LIMITS_CLUSTER_VERSION = 8;
+const KEY_FIELDS = {
+  key_name: 'served',
+  scope: 'served',
+  project_id: 'served',
+  expires_at: 'served',
+  sandbox: { branch_id: 'served', max_branches: 'served', branch_ttl_seconds: 'served' },
+} as const;
+
+/** The organization's API key routes serve the same keys as the user's, because there is only one organization. */
+export function registerApiKeys(api: FastifyInstance, control: Control): void {
+  const { apiKeys: keys, projects, context } = control;
+  const ownerOf = ({ user_id: id }: ApiKeyRow) => ({
+    id: id ?? USER_ID,
+    name: context.metadata.byId('users', id)?.name ?? 'Strata',
+    image: '',
+  });
+
+  for (const path of ['/api_keys', '/organizations/:organization/api_keys'] as const) {
+    serve(api, `GET ${path}`, ({ params, access }) => {
+      assertOwner(params);
+      const visible = keys.list().filter((row) => isVisible(row, access));
+      return visible.map((row) => ({ ...shown(row), created_by: ownerOf(row) }));
+    });
+
+    serve(api, `POST ${path}`, ({ params, body, access }) => {
+      assertOwner(params);
+      rejectUnsupportedFields(body, KEY_FIELDS);
+      if (body.project_id !== undefined) access.require('project.read', body.project_id);
+      const projectId = body.project_id === undefined ? null : projects.get(body.project_id).id;
+      const { key, ...row } = keys.create(body.key_name, body.scope, projectId, termsOf(control, access, body));
+      const { id, name, created_at, last_used_from_addr: _unused, ...others } = shown(row);
+      return { id, key, name, created_at, created_by: ownerOf(row).id, ...others };
+    });
+
+    serve(api, `DELETE ${path}/:key`, ({ params, access }) => {
+      assertOwner(params);
+      const row = context.metadata.byId('api_keys', keyIdOf(params.key));
+      if (row === undefined || !isVisible(row, access)) {
+        throw new StrataError('not-found', `API key ${params.key} does not exist`);
+      }
+      if (isFileKey(row)) recordAllPasswords(context.metadata, row.id);
+      const passwords = passwordsOfKey(context.metadata, row.id, access);
+      return { ...shown(keys.revoke(row.id)), created_by: ownerOf(row).id, revoked: true, passwords };
+    });
+  }
+
+  serve(api, 'GET /api_keys/:key/passwords', ({ params, access }) => ({
+    passwords: passwordsOfKey(context.metadata, keyIdOf(params.key), access),
+  }));
+}
+
+function keyIdOf(text: string): number {
+  if (ID.test(text)) return Number(text);
+  throw new StrataError('bad-request', `invalid API key ID "${text}": list the keys with GET /api_keys`);
+}
+
+function isVisible(key: ApiKeyRow, access: Access): boolean {
+  const { is_admin: isAdmin, user_id: userId } = access.principal;
+  if (isAdmin || key.user_id === userId) return true;
+  return key.project_id !== null && access.mayOnProject('members.manage', key.project_id);
+}
+
+function termsOf({ branches, context }: Control, access: Access, body: BodyOf<'POST /api_keys'>): Partial<KeyTerms> {
+  const { sandbox, project_id: projectId, scope = 'all' } = body;
+  const expiresAt = expiryAt(body.expires_at, context.now())?.expires_at ?? null;
+  const terms = { user_id: access.key.user_id, expires_at: expiresAt };
+  if (sandbox === undefined && expiresAt === null) return terms;
+  const obstacle = clusterVersionObstacle(context.metadata, LIMITS_CLUSTER_VERSION);
+  if (obstacle !== undefined) throw new StrataError('conflict', `cannot limit an API key yet, because ${obstacle}`);
+  if (sandbox === undefined) return terms;
+  if (projectId === undefined) throw new StrataError('bad-request', 'a sandbox key needs a project: set project_id');
+  if (scope !== 'all') {
+    throw new StrataError('bad-request', `a sandbox key cannot have the scope "${scope}": omit the scope`);
+  }
+  access.require('branch.create', projectId);
+  const { branch_id: baseId, ...limits } = sandbox;
+  return { ...terms, ...SANDBOX_DEFAULTS, ...limits, sandbox_branch_id: branches.get(projectId, baseId).id };
+}
+
+function assertOwner({ organization = ORGANIZATION_ID }: Readonly<Record<string, string>>): void {
+  assertOrganization(organization);
+}
+
+function shown(row: ApiKeyRow): Omit<ApiKey, 'created_by'> {
+  return {
+    id: row.id,
+    name: row.name,
+    created_at: formatTimestampMs(row.created_at),
+    ...(row.last_used_at === null ? {} : { last_used_at: formatTimestampMs(row.last_used_at) }),
+    last_used_from_addr: row.last_used_from_addr,
+    ...(row.scope === 'all' ? {} : { scope: row.scope }),
+    ...(row.project_id === null ? {} : { project_id: row.project_id }),
+    ...(row.expires_at !== null && { expires_at: formatTimestampMs(row.expires_at) }),
+    ...(row.sandbox_branch_id !== null && {
+      sandbox: {
+        branch_id: row.sandbox_branch_id,
+        max_branches: row.max_branches!,
+        branch_ttl_seconds: row.branch_ttl_seconds!,
+      },
+    }),
+  };
+}

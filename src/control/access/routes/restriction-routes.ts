@@ -1,0 +1,35 @@
+/** Connects every API request to the rule for restricted rows (branches/restricted-rows.ts), and lists exposed rows. */
+import type { FastifyInstance, FastifyRequest } from 'fastify';
+import { exposureOf } from '../exposure.ts';
+import { requestEntry } from '../../audit/request-audit.ts';
+import type { RowRequest } from '../../branches/restricted-rows.ts';
+import type { Control } from '../../control.ts';
+import { serve } from '../../routes/serve.ts';
+
+export function registerRestriction(api: FastifyInstance, { projects, branches, context }: Control): void {
+  const running = new WeakMap<FastifyRequest, RowRequest>();
+  api.addHook('preHandler', (request, _reply, done) => {
+    const state: RowRequest = {
+      warnings: new Set(),
+      stops: [],
+      auditEntry: (entity) => ({ ...requestEntry(request, request.access, 'change', entity), status: 200 }),
+    };
+    running.set(request, state);
+    branches.restrictedRows.requests.run(state, done);
+  });
+  api.addHook('preSerialization', (request, _reply, payload: object, done) => {
+    const state = running.get(request);
+    if (state === undefined) return done(null, payload);
+    running.delete(request);
+    // Background work that the request has started keeps the state, but must open nothing.
+    state.openedName = undefined;
+    if (state.warnings.size === 0) return done(null, payload);
+    const respond = () => done(null, { ...payload, restriction_warnings: [...state.warnings] });
+    const fail = (error: Error) => done(error);
+    void Promise.all(state.stops).then(respond, fail);
+  });
+
+  serve(api, 'GET /projects/:project/exposure', ({ params }) => ({
+    exposed: exposureOf(context.metadata, projects.get(params.project).id),
+  }));
+}

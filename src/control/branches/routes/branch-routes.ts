@@ -1,0 +1,179 @@
+/** API routes that create, list and update branches. */
+import type { FastifyInstance } from 'fastify';
+import { markDeletedHolders } from '../../access/exposure.ts';
+import { limitedExpiry } from '../../access/sandbox-limits.ts';
+import { restrictBranch } from '../restricting.ts';
+import { branchChanges } from '../../diff/branch-changes.ts';
+import type { Control } from '../../control.ts';
+import { areSeparate } from '../../endpoints/isolation.ts';
+import { withPgSettings } from '../../endpoints/pg-settings.ts';
+import * as fields from '../../routes/request-fields.ts';
+import { rejectUnsupportedFields, withFormerNames } from '../../routes/request-fields.ts';
+import { serve } from '../../routes/serve.ts';
+import * as shapes from '../../routes/shapes.ts';
+import type { BranchRow } from '../../metadata/metadata.ts';
+import { hasShardHistory } from '../../metadata/shard-layouts.ts';
+import {
+  connectionDetails,
+  defaultBranchId,
+  operationsOf,
+  pageOf,
+  type PasswordOf,
+  rolesWithPasswords,
+} from '../../routes/answers.ts';
+
+const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
+
+export function registerBranches(api: FastifyInstance, control: Control): void {
+  const { projects, branches, context } = control;
+  const changed = (row: BranchRow, operationIds: readonly string[] = []) => ({
+    branch: shapes.branch(row),
+    operations: operationsOf(control, operationIds),
+  });
+
+  serve(api, 'POST /projects/:project/branches', async (request) => {
+    rejectUnsupportedFields(request.body, fields.branchCreateFields);
+    const project = projects.get(request.params.project);
+    const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
+    const { access } = request;
+    const isSchemaOnly = branch?.init_source === 'schema-only';
+    const creator = isSchemaOnly ? control.schemaBranches : branches;
+    const parentId = branch?.parent_id ?? defaultBranchId(control, access, project.id);
+    access.requireOnBranch(isSchemaOnly ? 'schema.read' : 'branch.copy', project.id, parentId);
+    if (branch?.protected === true) access.require('branch.protect', project.id);
+    if (branch?.restricted === true) access.require('branch.restrict', project.id);
+    const parent = branches.get(project.id, parentId);
+    // A caller who may not restrict branches can copy only rows that all developers may read anyway.
+    const isRestrictedCopy =
+      branch?.temporary === true && !isSchemaOnly && parent.restricted === 1 && access.may('branch.restrict', parent);
+    if (branch?.open === true) {
+      const restricted = Number(isRestrictedCopy || branch.restricted === true);
+      branches.restrictedRows.keepOpen(access, { project_id: project.id, name: branch.name, restricted });
+    }
+    const pgVersion = branch?.pg_version ?? parent.pg_version;
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, pgVersion, each)));
+    const expiresAt = limitedExpiry(access.key, branch?.expires_at, context.now(), parent.expires_at);
+    const options = {
+      ...withFormerNames(branch ?? {}, 'branch', { disjoint_sequences: 'ids_apart' }),
+      ...(expiresAt !== undefined && { expires_at: expiresAt }),
+      ...(isRestrictedCopy && { restricted: true }),
+      parent_id: parentId,
+      annotation,
+      isCopy: false,
+      owner: access.asOwner,
+    };
+    const upgraded = await control.upgrades.createBranch(project, options, checked);
+    const created = upgraded ?? (await creator.create(project, options, checked));
+    const endpoint = created.endpoints[0];
+    const isSeparate = areSeparate(context.metadata, created.branch, parent);
+    const generated = isSeparate ? await control.generatePasswords(created.branch) : undefined;
+    const passwordOf: PasswordOf = (role) => generated?.get(role.name) ?? control.catalog.password(role);
+    // If the new branch has no endpoint, no compute starts, and the response has the parent's current roles and
+    // databases.
+    if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
+      await control.endpoints.catalogSync.refreshOrWake(created.branch);
+    return {
+      ...changed(created.branch, created.operationIds),
+      ...(upgraded && { upgrade: upgraded.upgrade }),
+      endpoints: created.endpoints.map((row) => shapes.endpoint(row, context.config)),
+      roles: rolesWithPasswords(control, created.branch.id, passwordOf),
+      databases: control.catalog.databases(created.branch.id).map(shapes.database),
+      ...(endpoint === undefined ? {} : { connection_uris: connectionDetails(control, endpoint, passwordOf) }),
+    };
+  });
+
+  serve(api, 'GET /projects/:project/branches', (request) => {
+    const { search, sort_by = 'updated_at', sort_order = 'desc' } = request.query;
+    const page = branches.list(projects.get(request.params.project).id, {
+      ...pageOf(request.query, BRANCHES_LIMIT),
+      ...(search === undefined ? {} : { search }),
+      sortBy: sort_by,
+      descending: sort_order === 'desc',
+      withDeleted: request.query.include_deleted === 'true',
+      viewer: request.access.principal,
+    });
+    // For a sandbox key, report the branch that the sandbox is based on as the default branch. Clients then use that
+    // branch whenever the user names none.
+    const { sandbox_branch_id: baseId } = request.access.key;
+    const asSeen = (row: BranchRow) => (baseId === null ? row : { ...row, is_default: row.id === baseId ? 1 : 0 });
+    const listed = page.items.map((row) => shapes.branch(asSeen(row)));
+    return {
+      branches: markDeletedHolders(context.metadata, listed),
+      annotations: Object.fromEntries(
+        page.items.filter((row) => row.annotation !== '{}').map((row) => [row.id, shapes.annotation(row)]),
+      ),
+      // Omit the pagination cursor `next` on the last page, because clients keep requesting pages as long as it is
+      // present.
+      pagination: {
+        ...(page.cursor === undefined ? {} : { next: page.cursor }),
+        sort_by,
+        sort_order: sort_order.toUpperCase(),
+      },
+    };
+  });
+
+  serve(api, 'GET /projects/:project/branches/count', (request) => ({
+    count: branches.count(projects.get(request.params.project).id, request.query.search, request.access.principal),
+  }));
+
+  serve(api, 'GET /projects/:project/branches/:branch', async (request) => {
+    const row = branches.get(request.params.project, request.params.branch);
+    return {
+      branch: shapes.branch(row, await logicalSize(control, row)),
+      annotation: shapes.annotation(row),
+    };
+  });
+
+  // An extension to Neon's API: converts between a time and an LSN, and reports which branch's history contains the
+  // point. Defaults to the head.
+  serve(api, 'GET /projects/:project/branches/:branch/point', async (request) => {
+    const { project, branch } = request.params;
+    const point = await branches.point(project, branch, request.query);
+    const isSharded = hasShardHistory(context.metadata, point.keeper.timeline_id);
+    return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
+  });
+
+  // An extension to Neon's API: lists the changed pages of each relation.
+  serve(api, 'GET /projects/:project/branches/:branch/changes', async (request) => {
+    const { project, branch } = request.params;
+    const { compare_to: otherId } = request.query;
+    if (otherId !== undefined) request.access.requireOnBranch('schema.read', project, otherId);
+    return shapes.branchChanges(await branchChanges(context, branches, project, branch, request.query));
+  });
+
+  serve(api, 'PATCH /projects/:project/branches/:branch', async (request) => {
+    rejectUnsupportedFields(request.body, fields.branchUpdateFields);
+    const { access, params, body } = request;
+    const row = branches.get(params.project, params.branch);
+    const { protected: isProtected = row.protected === 1, expires_at: expiresAt } = body.branch;
+    if (isProtected !== (row.protected === 1)) access.requireOnBranch('branch.protect', params.project, row.id);
+    const { restricted: isRestricted = row.restricted === 1 } = body.branch;
+    if (isRestricted || row.restricted === 1) access.requireOnBranch('branch.restrict', params.project, row.id);
+    if (row.restricted === 1 && !isRestricted) {
+      branches.restrictedRows.keepOpen(access, { ...row, name: body.branch.name ?? row.name, restricted: 0 });
+    }
+    const sinceMs = row.last_reset_at ?? row.created_at;
+    const expiry = expiresAt !== undefined && { expires_at: limitedExpiry(access.key, expiresAt, sinceMs) ?? null };
+    const update = () => branches.update(params.project, params.branch, { ...body.branch, ...expiry });
+    if (body.branch.restricted !== true) return changed(update());
+    const restriction = await restrictBranch(control, row, update);
+    return { ...changed(branches.get(params.project, params.branch)), restriction };
+  });
+
+  serve(api, 'POST /projects/:project/branches/:branch/set_as_default', ({ params }) =>
+    changed(branches.setDefault(params.project, branches.ready(params.project, params.branch).id)),
+  );
+}
+
+/**
+ * Returns the branch's logical size, or undefined if storage fails. A storage outage must not prevent reading the
+ * branch.
+ */
+async function logicalSize(control: Control, branch: BranchRow): Promise<number | undefined> {
+  try {
+    return (await control.context.storage.status(branch.timeline_id)).logicalSizeBytes;
+  } catch (error) {
+    control.context.log.debug({ err: error, branchId: branch.id }, 'could not read the size of a branch');
+    return undefined;
+  }
+}

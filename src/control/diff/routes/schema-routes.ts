@@ -1,0 +1,38 @@
+/** API routes that read and compare schemas. Neon's clients fetch the SQL and compute the diff themselves. */
+import type { FastifyInstance } from 'fastify';
+import { compareObjects } from '../branch-objects.ts';
+import { beginningOf, pointsOf } from '../branch-rows.ts';
+import { compareSchemas, readSchema, readTables } from '../branch-schemas.ts';
+import type { Control } from '../../control.ts';
+import { serve } from '../../routes/serve.ts';
+
+export function registerSchemas(api: FastifyInstance, control: Control): void {
+  serve(api, 'GET /projects/:project/branches/:branch/schema', async ({ params, query }) => {
+    const { db_name: database, format, ...at } = query;
+    const wanted = { branchId: params.branch, database, ...at };
+    if (format === 'json') return { json: { tables: await readTables(control, params.project, wanted) } };
+    return { sql: await readSchema(control, params.project, wanted) };
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/compare_schema', async ({ params, query, access }) => {
+    const { db_name: database, lsn, timestamp } = query;
+    const branch = control.branches.get(params.project, params.branch);
+    const baseId = query.base_branch_id ?? branch.parent_id;
+    if (baseId !== null) access.requireOnBranch('schema.read', params.project, baseId);
+    const at = { lsn: query.base_lsn, timestamp: query.base_timestamp };
+    const hasBase = baseId !== null || (at.lsn ?? at.timestamp) !== undefined;
+    const base = { database, ...(hasBase ? { branchId: baseId ?? branch.id, ...at } : beginningOf(branch)) };
+    return {
+      diff: await compareSchemas(control, params.project, base, { branchId: branch.id, database, lsn, timestamp }),
+    };
+  });
+
+  serve(
+    api,
+    'GET /projects/:project/branches/:branch/compare_objects',
+    ({ params: { project, branch }, query, access }) => {
+      if (query.base_branch_id !== undefined) access.requireOnBranch('schema.read', project, query.base_branch_id);
+      return compareObjects(control, project, pointsOf(branch, query), query.db_name);
+    },
+  );
+}

@@ -1,0 +1,133 @@
+/** API routes for endpoints. */
+import type { FastifyInstance } from 'fastify';
+import type { Endpoint } from '../../../api/v2/endpoints.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { assertWithinSandbox } from '../../access/sandbox-limits.ts';
+import type { Control } from '../../control.ts';
+import { hasSizeOptions } from '../compute-size.ts';
+import { withPgSettings } from '../pg-settings.ts';
+import * as fields from '../../routes/request-fields.ts';
+import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
+import { serve } from '../../routes/serve.ts';
+import * as shapes from '../../routes/shapes.ts';
+import type { EndpointRow, Metadata } from '../../metadata/metadata.ts';
+import { branchesWithLayouts, retainedShards, shardNameOf } from '../../metadata/shard-layouts.ts';
+import { operationsOf } from '../../routes/answers.ts';
+
+export function registerEndpoints(api: FastifyInstance, control: Control): void {
+  const { projects, branches, endpoints, context } = control;
+  const changed = (change: { endpoint: EndpointRow; operationIds: readonly string[] }) => ({
+    endpoint: shapes.endpoint(change.endpoint, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
+    operations: operationsOf(control, change.operationIds),
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/endpoints', async (request) => {
+    const row = branches.get(request.params.project, request.params.branch);
+    return { endpoints: await withLag(control, control.endpoints.records.ofBranch(row.id)) };
+  });
+
+  serve(api, 'GET /projects/:project/endpoints', async ({ params, access }) => {
+    const rows = endpoints.records.listed(projects.get(params.project).id);
+    return {
+      endpoints: await withLag(
+        control,
+        rows.filter((row) => access.sees(row.branch_id)),
+      ),
+    };
+  });
+
+  serve(api, 'POST /projects/:project/endpoints', async (request) => {
+    rejectUnsupportedFields(request.body, fields.endpointCreateFields);
+    const project = projects.get(request.params.project);
+    request.access.requireOnBranch('branch.manage', project.id, request.body.endpoint.branch_id);
+    const { pg_version: pgVersion } = branches.get(project.id, request.body.endpoint.branch_id);
+    const endpoint = await withPgSettings(context, pgVersion, request.body.endpoint);
+    const branch = branches.ready(project.id, endpoint.branch_id);
+    if (request.access.key.sandbox_branch_id !== null) assertWithinSandbox(context.metadata, branch);
+    const made = endpoints.records.create(project, branch, endpoint);
+    await control.shards.matchEndpoints(branch);
+    if (endpoints.lifecycle.isAsleep(made.endpoint)) return changed(made);
+    const { id } = made.endpoint;
+    await endpoints.lifecycle.resize(id);
+    const operationIds = await endpoints.lifecycle.configure(project.id, id);
+    return changed({ endpoint: endpoints.records.get(project.id, id), operationIds });
+  });
+
+  serve(api, 'GET /projects/:project/endpoints/:endpoint', async (request) => {
+    const [endpoint] = await withLag(control, [endpoints.records.get(request.params.project, request.params.endpoint)]);
+    return { endpoint: endpoint! };
+  });
+
+  serve(api, 'PATCH /projects/:project/endpoints/:endpoint', async (request) => {
+    const { project, endpoint } = request.params;
+    const { branch_id: branchId, ...options } = request.body.endpoint;
+    const row = endpoints.records.get(project, endpoint);
+    rejectUnsupportedFields(request.body, fields.endpointUpdateFields, { endpoint: row });
+    if (branchId !== undefined && branchId !== row.branch_id) {
+      throw new StrataError(
+        'not-implemented',
+        `moving endpoint ${endpoint} to branch ${branchId} is not supported yet`,
+      );
+    }
+    const checked = await withPgSettings(
+      context,
+      context.metadata.byId('branches', row.branch_id)!.pg_version,
+      options,
+    );
+    const change = endpoints.lifecycle.update(project, endpoint, checked);
+    if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
+    if (checked.settings === undefined) return changed(change);
+    const restart = await endpoints.lifecycle.configure(project, endpoint);
+    return changed({
+      endpoint: endpoints.records.get(project, endpoint),
+      operationIds: [...change.operationIds, ...restart],
+    });
+  });
+
+  serve(api, 'DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
+    const project = projects.get(params.project);
+    const endpoint = endpoints.records.find(params.endpoint);
+    // Like Neon, respond with 204 if the endpoint does not exist.
+    if (endpoint?.project_id !== project.id) return reply.code(204).send();
+    endpoints.shards.rejectNeeded(endpoint);
+    const change = changed(endpoints.lifecycle.remove(endpoint));
+    await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
+    return change;
+  });
+  serve(api, 'POST /projects/:project/endpoints/:endpoint/start', (request) =>
+    changed(endpoints.lifecycle.start(request.params.project, request.params.endpoint)),
+  );
+  serve(api, 'POST /projects/:project/endpoints/:endpoint/suspend', (request) =>
+    changed(endpoints.lifecycle.suspend(request.params.project, request.params.endpoint)),
+  );
+  serve(api, 'POST /projects/:project/endpoints/:endpoint/restart', (request) =>
+    changed(endpoints.lifecycle.restart(request.params.project, request.params.endpoint)),
+  );
+}
+
+/** Converts endpoint rows for the API, with the replication lag of read replicas. */
+function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]): Promise<Endpoint[]> {
+  const sizeRefusal = endpoints.lifecycle.sizes?.refusal;
+  const shards = shardsByBranch(context.metadata, rows[0]?.project_id);
+  const show = async (row: EndpointRow): Promise<Endpoint> => ({
+    ...shapes.endpoint(row, context.config, {
+      lagBytes: await endpoints.lifecycle.lagBytes(row),
+      inForce: endpoints.lifecycle.sizes?.inForce?.(row.id),
+      sizeRefusal,
+    }),
+    ...(shards.has(row.branch_id) && { shard: shards.get(row.branch_id)! }),
+  });
+  return Promise.all(rows.map(show));
+}
+
+function shardsByBranch(
+  metadata: Metadata,
+  projectId: string | undefined,
+): Map<string, NonNullable<Endpoint['shard']>> {
+  const homes = projectId === undefined ? [] : branchesWithLayouts(metadata, projectId);
+  return new Map(
+    homes.flatMap((home) =>
+      retainedShards(metadata, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
+    ),
+  );
+}

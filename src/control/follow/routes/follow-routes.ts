@@ -1,0 +1,108 @@
+/** API routes for following an outside Postgres. Only admins can make Strata connect to an address. */
+import type { FastifyInstance } from 'fastify';
+import type { Follow, Login } from '../../../api/v2/follow/follows.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { isLocalUrl } from '../../../base/net/addresses.ts';
+import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
+import type { Control } from '../../control.ts';
+import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
+import { describeFollow } from '../follow-status.ts';
+import { type Credentials, prepareLogins } from '../logins.ts';
+import type { FollowRow } from '../../metadata/metadata.ts';
+import { serve } from '../../routes/serve.ts';
+
+const CUTOVER_TIMEOUT_SECONDS = 300;
+const BYPASS_WARNING =
+  `the project's role ${DEFAULT_ROLE_NAME} bypasses row-level security, and has the privileges of all roles: ` +
+  'give the application the connection string of the role that it used in the source';
+
+export function registerFollows(api: FastifyInstance, control: Control): void {
+  const { follows } = control;
+  const current = (projectId: string): Follow => describeFollow(control, follows.get(projectId));
+
+  /** Errors can quote the source's rows, so they and its address are only for callers who may read the branch. */
+  const shown = (row: FollowRow, access: Access): Follow => {
+    const follow = describeFollow(control, row);
+    if (access.seesErrorsOf(row.project_id, row.branch_id)) return follow;
+    const { source: _, error, ...rest } = follow;
+    return { ...rest, notes: [], ...(error !== undefined && { error: HIDDEN_ERROR }) };
+  };
+
+  serve(api, 'GET /follows', ({ access }) => ({
+    follows: follows
+      .list()
+      .filter((row) => access.mayOnProject('project.read', row.project_id) && access.sees(row.branch_id))
+      .map((row) => shown(row, access)),
+  }));
+
+  serve(api, 'POST /follows/check', async ({ body }) => ({ check: await follows.check(body.follow) }));
+
+  serve(api, 'POST /follows', async ({ body }) => {
+    const { row, check } = await follows.start(body.follow);
+    return { follow: describeFollow(control, row), check };
+  });
+
+  serve(api, 'POST /follows/forget', ({ body }) => ({
+    forgotten: follows.reconciler.leftovers.forget(body.slot_name),
+  }));
+
+  serve(api, 'GET /projects/:project/follow', ({ params, access }) => {
+    const row = follows.get(params.project);
+    access.requireOnBranch('branch.read', row.project_id, row.branch_id);
+    return { follow: shown(row, access) };
+  });
+
+  serve(api, 'PATCH /projects/:project/follow', async ({ params, body }) => {
+    const left = await follows.change(params.project, body.follow);
+    return { follow: current(params.project), left_in_source: left };
+  });
+
+  serve(api, 'POST /projects/:project/follow/copy', async ({ params, body }) => {
+    const left = await follows.copyAgain(params.project, body?.exclude, body?.copy_jobs);
+    return { follow: current(params.project), left_in_source: left };
+  });
+
+  serve(api, 'POST /projects/:project/follow/cutover', async ({ params, body, hostname }, reply) => {
+    const {
+      checksums = true,
+      timeout_seconds: seconds = CUTOVER_TIMEOUT_SECONDS,
+      accepted_notes: accepted = [],
+      passwords = {},
+    } = body ?? {};
+    // Cancel the cutover if the client disconnects. Otherwise it could complete later, when the source happens to have
+    // no writes.
+    const abandoned = new AbortController();
+    reply.raw.once('close', () => abandoned.abort(new StrataError('conflict', 'the cutover was cancelled')));
+    const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000 };
+    const setPasswords = await prepareLogins(control, params.project, new Map(Object.entries(passwords)));
+    const { left, tableCount, notes } = await follows.cutover(params.project, options, accepted, abandoned.signal);
+    const warnings = [BYPASS_WARNING];
+    // The cutover has happened, so a failure from here on must not look like its failure.
+    const logins = await setPasswords()
+      .then((roles) => roles.map((role) => loginOf(control, params.project, role, hostname)))
+      .catch((error: Error) => {
+        const hint = 'use "strata connection-string --role", or ALTER ROLE … PASSWORD';
+        warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
+        return [];
+      });
+    return { follow: current(params.project), left_in_source: left, table_count: tableCount, notes, logins, warnings };
+  });
+
+  serve(api, 'DELETE /projects/:project/follow', async ({ params }) => {
+    const before = current(params.project);
+    const { left, isProjectDeleted } = await follows.unfollow(params.project);
+    const follow = isProjectDeleted ? { ...before, state: 'ended' as const } : current(params.project);
+    return { follow, left_in_source: left, is_project_deleted: isProjectDeleted };
+  });
+}
+
+/** A platform on one machine has loopback addresses. From another machine, its proxy is at the host of its API. */
+function loginOf(control: Control, projectId: string, credentials: Credentials, apiHost: string): Login {
+  const { branchId, role, database, password } = credentials;
+  const endpoint = control.endpointFor(projectId, branchId);
+  const uriOf = (isPooled: boolean, host?: string): string =>
+    control.connectionUri(endpoint, role, database, { host, isPooled, passwordOf: () => password });
+  const isRemote = isLocalUrl(new URL(uriOf(false))) && !isLocalUrl(new URL(`http://${apiHost}`));
+  const host = isRemote ? apiHost.replace(/^\[|\]$/g, '') : undefined;
+  return { role, connection_uri: uriOf(false, host), pooled_connection_uri: uriOf(true, host) };
+}

@@ -1,0 +1,478 @@
+import assert from 'node:assert/strict';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { Api, type Json } from '../../../../test/clients/control-api.ts';
+import { addBranch, callerOf, team } from '../../../../test/harness/team.ts';
+import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { formatLsn } from '../../../postgres/lsn.ts';
+import { holdersOf } from '../../access/lineage.ts';
+import { maskMetrics } from '../mask-status.ts';
+import { purgeDerived } from '../purge.ts';
+import { copyMetadata } from '../../metadata/metadata-copy.ts';
+import { db } from '../../metadata/query.ts';
+
+const rulesWith = (email: unknown) => ({ databases: { stratadb: { tables: { users: { email } } } } });
+const DAY_MS = 86_400_000;
+
+async function maskedTeam(api: Api, fields: Json = {}) {
+  const people = await team(api);
+  const { world } = api;
+  const at = `/projects/${people.project}`;
+  const body = { branch: { name: 'safe' }, rules: rulesWith('email'), endpoints: [{ type: 'read_only' }], ...fields };
+  const made = await api.ok(201, 'POST', `${at}/masked_branches`, body);
+  const id = (made['branch'] as { id: string }).id;
+  const row = (branchId = id) => world.metadata.byId('branches', branchId)!;
+  const safe = `${at}/branches/${id}`;
+  return {
+    ...{ ...people, at, id, safe, row },
+    write: () => world.storage.commit(row(people.main.branch).timeline_id, (world.nowMs += 1000) * 1000),
+    head: () => world.storage.headLsn(row().timeline_id),
+    refresh: async (options?: Json) => (await api.ok(200, 'POST', `${safe}/refresh`, options))['run'] as MaskRun,
+    status: async (headers?: Readonly<Record<string, string>>) =>
+      ((await api.ok(200, 'GET', `${at}/masked_branches`, undefined, headers))['masked_branches'] as Masking[])[0]!,
+    tick: async (ms: number) => {
+      world.nowMs += ms;
+      world.control.dueWork.runOnce();
+      await world.control.operations.idle();
+    },
+  };
+}
+
+function failAt(api: Api, wanted: string, message = 'column users.note has no rule'): void {
+  api.world.masker.onStep = (step) => {
+    if (step === wanted) throw new StrataError('conflict', message);
+  };
+}
+
+test('a masked branch shares no history with its source, and only refreshes can change it', async () => {
+  await using api = new Api();
+  const { at, id, safe, row, main, staging } = await maskedTeam(api);
+  assert.deepEqual([row().parent_id, row().restricted, row().inherited_secrets], [null, 0, null]);
+  assert.equal(api.world.control.branches.points.areRelated(row(), row(main.branch)), false);
+  const { snapshot } = await api.ok(200, 'POST', `${safe}/snapshot`);
+  for (const [path, body] of [
+    [`${at}/endpoints`, { endpoint: { branch_id: id, type: 'read_write' } }],
+    [`${safe}/restore`, { source_branch_id: main.branch }],
+    [`${safe}/merge`, { merge: { source_branch_id: staging.branch } }],
+    [`${safe}/row_transfers`, { source_branch_id: main.branch }],
+    [`${safe}/upgrade`, { pg_version: 18 }],
+    [`${safe}/shards`, { key: 'tenant_id' }],
+    [`${safe}/roles`, { role: { name: 'ann' } }],
+    [`${at}/snapshots/${String((snapshot as Json)['id'])}/restore`, { finalize_restore: true }],
+  ] as const) {
+    await api.refused(409, ['only refreshes'], 'POST', path, body);
+  }
+  const writable = { rules: rulesWith('email'), endpoints: [{ type: 'read_write' }] };
+  await api.refused(400, ['read_only'], 'POST', `${at}/masked_branches`, writable);
+  await api.refused(400, ['users > email', '"emial"'], 'POST', `${at}/masked_branches`, { rules: rulesWith('emial') });
+  await api.ok(200, 'POST', `${at}/branches/${staging.branch}/shards`, { key: 'tenant_id' });
+  const ofShards = { branch: { parent_id: staging.branch }, rules: rulesWith('email') };
+  await api.refused(400, ['cannot mask branch staging', 'sharded'], 'POST', `${at}/masked_branches`, ofShards);
+});
+
+test('a failed first copy of a masked branch leaves no branch and no timeline', async () => {
+  await using api = new Api();
+  const { project } = await team(api);
+  const before = api.world.storage.timelines.size;
+  failAt(api, 'fill');
+  const body = { branch: { name: 'safe' }, rules: rulesWith('email') };
+  await api.refused(409, ['users.note'], 'POST', `/projects/${project}/masked_branches`, body);
+  api.world.nowMs += 60_000;
+  api.world.control.pastBranches.removeIdle();
+  await api.world.control.operations.idle();
+  assert.equal(api.world.storage.timelines.size, before);
+  assert.deepEqual(api.world.metadata.all(db.selectFrom('masked_branches').select('id')), []);
+});
+
+test('a masked branch cannot be branched at an LSN in the middle of a refresh, then or later', async () => {
+  await using api = new Api();
+  const { project, id, row, write, head, refresh } = await maskedTeam(api);
+  const startOf = async (point: Json) =>
+    row((await addBranch(api, project, { parent_id: id, ...point })).branch).ancestor_lsn;
+  write();
+  let [before, half] = [0, 0];
+  api.world.masker.onStep = async (step) => {
+    if (step === 'before commits') before = await head();
+    if (step !== 'between commits') return;
+    half = await head();
+    assert.equal(await startOf({}), before);
+  };
+  assert.equal((await refresh()).method, 'changes');
+  assert(before < half && half < (await head()));
+  assert.equal(await startOf({ parent_lsn: formatLsn(half) }), before);
+  assert.equal(await startOf({}), await head());
+  assert.equal((await refresh()).method, 'none');
+});
+
+test('a refresh that fails or is interrupted after a commit is rolled back, and can be repeated', async () => {
+  await using api = new Api();
+  const { world } = api;
+  const { safe, row, write, head, refresh, status } = await maskedTeam(api);
+  write();
+  const [first, lsn] = [row().timeline_id, await head()];
+  failAt(api, 'before commits');
+  await api.refused(409, ['users.note'], 'POST', `${safe}/refresh`);
+  assert.equal(row().timeline_id, first);
+  failAt(api, 'between commits');
+  await api.refused(409, [], 'POST', `${safe}/refresh`);
+  assert.deepEqual([row().ancestor_timeline_id, row().ancestor_lsn, (await status()).state], [first, lsn, 'stopped']);
+  world.masker.onStep = () => {};
+  assert.equal((await refresh()).method, 'changes');
+
+  const sourceLsn = write();
+  const [second, secondLsn] = [row().timeline_id, await head()];
+  const reached = Promise.withResolvers<void>();
+  world.masker.onStep = (step) => (step === 'between commits' ? new Promise(() => reached.resolve()) : undefined);
+  void world.control.masks.refresh(row());
+  await reached.promise;
+  world.die();
+  world.masker.onStep = () => {};
+  await world.restart();
+  await world.control.operations.idle();
+  assert.deepEqual([row().ancestor_timeline_id, row().ancestor_lsn], [second, secondLsn]);
+  world.control.masks.look();
+  await world.control.operations.idle();
+  const { source_lsn: copiedLsn, error } = world.metadata.byId('masked_branches', row().id)!;
+  assert.deepEqual([copiedLsn, error], [sourceLsn, null]);
+});
+
+test('a masked branch is recopied with the same secret after a rule change or a restore of its source', async () => {
+  await using api = new Api();
+  const { at, project, id, safe, row, main, staging, write, refresh } = await maskedTeam(api);
+  const child = await addBranch(api, project, { parent_id: id });
+  const first = row().timeline_id;
+  failAt(api, 'fill');
+  await api.refused(409, [], 'POST', `${safe}/refresh`, { rules: rulesWith('null') });
+  api.world.masker.onStep = () => {};
+  write();
+  assert.equal((await refresh()).method, 'changes', 'the failed rules were not stored');
+  assert.equal((await refresh({ rules: rulesWith('hash') })).copy_reason, 'a rule changed');
+  await api.ok(200, 'POST', `${at}/branches/${main.branch}/restore`, { source_branch_id: staging.branch });
+  assert.match((await refresh()).copy_reason!, /restored/);
+  assert.equal(new Set(api.world.masker.jobs.map(({ secret }) => secret)).size, 1);
+  assert.equal(row(child.branch).ancestor_timeline_id, first);
+  const merge = { merge: { source_branch_id: id } };
+  await api.refused(409, ['reset'], 'POST', `${at}/branches/${child.branch}/merge`, merge);
+  await api.ok(200, 'POST', `${at}/branches/${child.branch}/restore`, { source_branch_id: id });
+  assert.equal(row(child.branch).ancestor_timeline_id, row().timeline_id);
+});
+
+test('after a major upgrade of its source, refreshing a masked branch needs --accept-replaced', async () => {
+  await using api = new Api();
+  const { safe, row, main, write, refresh } = await maskedTeam(api);
+  const { timeline_id: timelineId } = row(main.branch);
+  await api.ok(200, 'POST', `${safe.replace(row().id, main.branch)}/upgrade`, { pg_version: 18 });
+  await api.world.control.operations.idle();
+  assert.notEqual(row(main.branch).timeline_id, timelineId);
+  write();
+  for (const body of [{}, { full: true }]) {
+    await api.refused(409, ['--accept-replaced'], 'POST', `${safe}/refresh`, body);
+  }
+  await refresh({ accept_replaced: true });
+  assert.equal((await refresh({ full: true })).method, 'copy');
+});
+
+test('rows of a schema-only branch cannot be merged into a child of a masked branch', async () => {
+  await using api = new Api();
+  const { at, project, id, main } = await maskedTeam(api);
+  const child = await addBranch(api, project, { parent_id: id });
+  const empty = await addBranch(api, project, { parent_id: main.branch, init_source: 'schema-only' });
+  const merge = { merge: { source_branch_id: empty.branch } };
+  await api.refused(409, ['only masked rows'], 'POST', `${at}/branches/${child.branch}/merge`, merge);
+});
+
+test('a masked branch refreshes on schedule, retains the source state last copied, and reports failures', async () => {
+  await using api = new Api();
+  const { world } = api;
+  const { at, safe, row, main, write, status, tick } = await maskedTeam(api, { refresh_interval_seconds: 600 });
+  const lsn = write();
+  await tick(300_000);
+  assert.notEqual((await status()).source_lsn, formatLsn(lsn));
+  await tick(300_000);
+  assert.equal((await status()).source_lsn, formatLsn(lsn));
+
+  write();
+  failAt(api, 'before commits');
+  await tick(4 * DAY_MS);
+  const pins = () =>
+    world.metadata.all(db.selectFrom('branches').select('ancestor_lsn').where('kept_for', '=', 'merge'));
+  assert.deepEqual(
+    pins().map((pin) => pin.ancestor_lsn),
+    [lsn],
+  );
+  assert.deepEqual(
+    maskMetrics(world.control.context).map(({ samples }) => (samples[0] as { value: number }).value),
+    [4 * 86_400 + 1, 1],
+  );
+  assert.match(JSON.stringify(await api.ok(200, 'GET', '/doctor')), /safe of project shop.*4 days old/);
+
+  await api.ok(200, 'PATCH', `${safe}/masks`, { refresh_interval_seconds: null });
+  world.metadata.update('branches', main.branch, { protected: 0 });
+  await api.ok(200, 'POST', `${safe}/set_as_default`);
+  world.metadata.run(db.updateTable('branches').set({ parent_id: null }));
+  await api.ok(200, 'DELETE', `${at}/branches/${main.branch}`);
+  await api.refused(409, ['source of branch safe was deleted'], 'POST', `${safe}/refresh`);
+  await tick(60_000);
+  assert.deepEqual([pins(), row().state], [[], 'ready']);
+});
+
+test('a backup must include a masked branch and its source up to the last recorded refresh', async () => {
+  await using api = new Api();
+  const { row, main, write, head, refresh } = await maskedTeam(api);
+  const sourceLsn = write();
+  await refresh();
+  const timelines = await copyMetadata(api.world.metadata, join(api.world.dataDirectory, 'copy.db'));
+  const lsnOf = (id?: string) => timelines.find(({ timelineId }) => timelineId === row(id).timeline_id)!.mergedLsn;
+  assert.deepEqual([lsnOf(main.branch), lsnOf()], [sourceLsn, await head()]);
+});
+
+test('only maintainers of the source set rules or see why a refresh failed', async () => {
+  await using api = new Api();
+  const masked = await maskedTeam(api);
+  const { at, id, safe, project, main, developer, projectKey, readKey, maintainer, write, status } = masked;
+  const sandbox = callerOf(
+    await api.ok(200, 'POST', '/api_keys', { key_name: 'ci', project_id: project, sandbox: { branch_id: id } }),
+  );
+  const rules = rulesWith('keep');
+  for (const { headers } of [developer, projectKey, sandbox]) {
+    await api.refused(403, [], 'POST', `${at}/masked_branches`, { rules }, headers);
+    await api.refused(403, [], 'POST', `${at}/branch_anonymized`, {}, headers);
+    for (const body of [{ rules }, { full: true }, { accept_replaced: true }]) {
+      await api.refused(403, [], 'POST', `${safe}/refresh`, body, headers);
+    }
+  }
+  write();
+  failAt(api, 'before commits', 'the constant hunter2 is invalid');
+  const answers = [await api.call('POST', `${safe}/refresh`, undefined, projectKey.headers)];
+  for (const { headers } of [developer, projectKey, sandbox, readKey]) {
+    for (const path of [`${at}/masked_branches`, `${at}/operations`, `${safe}/anonymized_status`, '/doctor']) {
+      answers.push(await api.call('GET', path, undefined, headers));
+    }
+  }
+  assert.doesNotMatch(JSON.stringify(answers), /hunter2/);
+  assert(!JSON.stringify(answers).includes(api.world.masker.jobs[0]!.secret));
+  assert.match((await status(maintainer.headers)).error!, /hunter2/);
+  assert(!JSON.stringify(await status(sandbox.headers)).includes(main.branch));
+});
+
+test("masking rules of Neon's API are translated, or rejected with an error that names them", async () => {
+  await using api = new Api();
+  const { project } = await team(api);
+  const at = `/projects/${project}`;
+  const ruleOf = (how: Json) => ({
+    database_name: 'stratadb',
+    schema_name: 'public',
+    table_name: 'users',
+    column_name: 'email',
+    ...how,
+  });
+  const made = await api.ok(201, 'POST', `${at}/branch_anonymized`);
+  const path = `${at}/branches/${String((made['branch'] as Json)['id'])}`;
+  assert.equal((await api.ok(200, 'GET', `${path}/anonymized_status`))['state'], 'initialized');
+  const anonymize = async (how: Json) => {
+    await api.ok(200, 'PATCH', `${path}/masking_rules`, { masking_rules: [ruleOf(how)] });
+    assert.equal((await api.ok(200, 'POST', `${path}/anonymize`))['state'], 'anonymizing');
+    await api.world.control.operations.idle();
+    const { state, status_message: message } = await api.ok(200, 'GET', `${path}/anonymized_status`);
+    return state === 'anonymized'
+      ? api.world.masker.jobs.at(-1)!.rules.databases[0]!.tables[0]!.columns[0]!.rule
+      : message;
+  };
+  for (const [how, rule] of [
+    [{ masking_function: 'anon.dummy_free_email()' }, { kind: 'email' }],
+    [{ masking_function: 'anon.hash(email)' }, { kind: 'hash' }],
+    [{ masking_function: "pg_catalog.concat(anon.dummy_uuidv4(), '@example.com')" }, { kind: 'email' }],
+    [{ masking_function: 'anon.pseudo_first_name("email")' }, { kind: 'first_name' }],
+    [{ masking_function: 'pg_catalog.md5(email)' }, { kind: 'sql', expression: 'pg_catalog.md5(email)' }],
+    [{ masking_value: "'it''s gone'" }, { kind: 'constant', value: "it's gone" }],
+    [{ masking_value: 'NULL' }, { kind: 'null' }],
+  ] as const) {
+    assert.deepEqual(await anonymize(how), rule);
+  }
+  assert.match(String(await anonymize({ column_name: 'mail', masking_value: '1' })), /users\.mail.*no such column/);
+  for (const [how, word] of [
+    [{ masking_function: 'anon.random_int_between(25,65)' }, 'anon.random_int_between'],
+    [{ masking_function: 'upper(anon.fake_city())' }, 'anon.fake_city'],
+    [{ masking_function: 'anon.hash(name)' }, 'anon.hash'],
+    [{}, 'either'],
+  ] as const) {
+    await api.refused(400, [word, 'users.email'], 'PATCH', `${path}/masking_rules`, { masking_rules: [ruleOf(how)] });
+  }
+  const past = { branch_create: { branch: { parent_lsn: '0/1500000' } } };
+  await api.refused(400, ['parent_lsn'], 'POST', `${at}/branch_anonymized`, past);
+
+  const writable = { branch_create: { endpoints: [{ type: 'read_write' }] }, start_anonymization: true };
+  const once = `${at}/branches/${String(((await api.ok(201, 'POST', `${at}/branch_anonymized`, writable))['branch'] as Json)['id'])}`;
+  await api.world.control.operations.idle();
+  await api.ok(201, 'POST', `${once}/roles`, { role: { name: 'ann' } });
+  await api.refused(409, ['read-write endpoint'], 'POST', `${once}/anonymize`);
+});
+
+test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {
+  await using api = new Api();
+  const { at, main, maintainer } = await maskedTeam(api);
+  const source = `${at}/branches/${main.branch}`;
+  const { restriction } = await api.ok(200, 'PATCH', source, { branch: { restricted: true } });
+  assert.match(JSON.stringify(restriction), /keep getting rows of main, so check their rules: safe/);
+  await api.ok(200, 'GET', `${source}/masks/suggestions`, undefined, maintainer.headers);
+  await api.ok(200, 'POST', `${source}/masks/check`, { rules: rulesWith('email') }, maintainer.headers);
+  const { audit_log: reads } = await api.ok(200, 'GET', '/audit_log?kind=read&user=maria');
+  assert.deepEqual(
+    (reads as Json[]).map(({ path }) => path),
+    ['check', 'suggestions'].map((name) => `/api/v2${source}/masks/${name}`),
+  );
+});
+
+test('a purge only lists default, protected and restricted branches, and destroys only what was confirmed', async () => {
+  await using api = new Api();
+  const { project, at, id, safe, row, refresh, developer } = await maskedTeam(api, { rules: rulesWith('keep') });
+  const purge = async (body: Json) => (await api.ok(200, 'POST', `${safe}/masks/purge`, body)) as unknown as MaskPurge;
+  const child = await addBranch(api, project, { name: 'child', parent_id: id });
+  const below = (fields: Json) => addBranch(api, project, { parent_id: child.branch, ...fields });
+  const kept = [await below({}), await below({ protected: true }), await below({ restricted: true })];
+  await api.ok(200, 'POST', `${at}/branches/${kept[0]!.branch}/set_as_default`);
+  const again = { branch: { name: 'again', parent_id: child.branch }, rules: rulesWith('keep') };
+  await api.ok(201, 'POST', `${at}/masked_branches`, again);
+  await refresh({ rules: rulesWith('email'), full: true });
+  await addBranch(api, project, { name: 'later', parent_id: id });
+  await refresh({ full: true });
+
+  await api.refused(403, [], 'POST', `${safe}/masks/purge`, { preview: true }, developer.headers);
+  await api.refused(409, ['again', 'not confirmed'], 'POST', `${safe}/masks/purge`, { confirmed_ids: [child.branch] });
+  const planned = await purge({ preview: true });
+  assert.deepEqual(planned.destroyed.map(({ name }) => name).toSorted(), ['again', 'child']);
+  assert.deepEqual(planned.kept.map(({ reason }) => reason).toSorted(), ['default', 'protected', 'restricted']);
+  assert.deepEqual({ ...(await purge({})), operations: [] }, planned);
+  for (const { branch } of kept) assert.deepEqual([row(branch).deleted_at, row(branch).parent_id], [null, id]);
+  const changes = (await api.ok(200, 'GET', '/audit_log?kind=change'))['audit_log'] as Json[];
+  const audited = JSON.stringify(changes.filter(({ path }) => String(path).endsWith('/purge')));
+  for (const name of ['again', 'child']) assert(audited.includes(`"branch_name":"${name}"`), audited);
+  await api.world.control.operations.idle();
+
+  const before = row().timeline_id;
+  const all = await purge({ all: true });
+  assert.deepEqual([all.copies_again, all.destroyed.map(({ name }) => name)], [true, ['later']]);
+  assert.notEqual(row().timeline_id, before);
+});
+
+test('a purge includes the replaced copies whose rules an earlier release did not record', async () => {
+  await using api = new Api();
+  const { project, id, safe, refresh } = await maskedTeam(api);
+  await addBranch(api, project, { name: 'old', parent_id: id });
+  await refresh({ full: true });
+  await addBranch(api, project, { name: 'new', parent_id: id });
+  api.world.metadata.run(db.deleteFrom('rule_versions'));
+  const { destroyed } = await api.ok(200, 'POST', `${safe}/masks/purge`, {});
+  assert.deepEqual(
+    (destroyed as Json[]).map((each) => each['name']),
+    ['old'],
+  );
+});
+
+test('a purge follows the rows that a client has declared, also from the time before a reset', async () => {
+  await using api = new Api();
+  const { project, at, id, safe, refresh } = await maskedTeam(api, { rules: rulesWith('keep') });
+  const { branch: old } = await addBranch(api, project, { name: 'old', parent_id: id });
+  await refresh({ rules: rulesWith('email'), full: true });
+  const { branch: later } = await addBranch(api, project, { name: 'later', parent_id: id });
+  await api.ok(200, 'POST', `${at}/branches/${later}/row_transfers`, { source_branch_id: old });
+  const past = { source_branch_id: old, source_timestamp: new Date((api.world.nowMs += 2000) - 1000).toISOString() };
+  await api.ok(200, 'POST', `${at}/branches/${old}/restore`, { source_branch_id: id, preserve_under_name: 'backup' });
+  const doomed = async () => {
+    const { destroyed } = await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true });
+    return (destroyed as MaskPurge['destroyed']).map(({ name }) => name).toSorted();
+  };
+  assert.deepEqual(await doomed(), ['backup', 'later']);
+  await api.ok(200, 'POST', `${at}/branches/${old}/row_transfers`, past);
+  assert.deepEqual(await doomed(), ['backup', 'later', 'old']);
+});
+
+test('renaming a masked column corrects no rule, but replacing a kept or a nulled column does', async () => {
+  await using api = new Api();
+  const rulesOf = (users: Json) => ({ rules: { databases: { stratadb: { tables: { users } } } } });
+  const { safe, refresh } = await maskedTeam(api, rulesOf({ email: 'email', ssn: 'keep', pin: 'hash' }));
+  await refresh(rulesOf({ contact: 'email', plan: 'keep', pin: null, token: 'hash' }));
+  const planned = await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true });
+  assert.deepEqual((planned['changed_rules'] as string[]).toSorted(), [
+    'stratadb.public.users.pin',
+    'stratadb.public.users.ssn',
+  ]);
+});
+
+for (const isPermanent of [false, true]) {
+  test(`a purge covers a masked branch that was ${isPermanent ? 'removed' : 'deleted'} and created again`, async () => {
+    await using api = new Api();
+    const { project, at, id, staging } = await maskedTeam(api, { rules: rulesWith('keep') });
+    const mask = async (branch: Json, rule: string) => {
+      const made = await api.ok(201, 'POST', `${at}/masked_branches`, { branch, rules: rulesWith(rule) });
+      return (made['branch'] as { id: string }).id;
+    };
+    await mask({ name: 'sibling' }, 'keep');
+    const unrelated = await mask({ name: 'unrelated', parent_id: staging.branch }, 'keep');
+    const { branch: child } = await addBranch(api, project, { name: 'child', parent_id: id });
+    const { branch: receiver } = await addBranch(api, project, { name: 'receiver', init_source: 'schema-only' });
+    await api.ok(200, 'POST', `${at}/branches/${receiver}/row_transfers`, { source_branch_id: child });
+    for (const each of [child, id, unrelated]) {
+      await api.ok(200, 'DELETE', `${at}/branches/${each}?hard_delete=${isPermanent}`);
+      await api.world.control.operations.idle();
+    }
+    const again = await mask({ name: 'safer' }, 'email');
+    const { destroyed } = await api.ok(200, 'POST', `${at}/branches/${again}/masks/purge`, {});
+    const names = (destroyed as MaskPurge['destroyed']).map(({ name }) => name).toSorted();
+    assert.deepEqual(names, isPermanent ? ['receiver'] : ['child', 'receiver', 'safe']);
+  });
+}
+
+test('after a crash at any step, a purge has destroyed all or nothing, and can be repeated', async () => {
+  const outcomes = new Set<number>();
+  for (let crashAt = 1, isComplete = false; !isComplete; crashAt++) {
+    await using api = new Api();
+    const { world } = api;
+    const { project, at, id, row } = await maskedTeam(api);
+    const { branch: child } = await addBranch(api, project, { name: 'child', parent_id: id });
+    const { branch: deleted } = await addBranch(api, project, { name: 'deleted', parent_id: child });
+    await api.ok(200, 'POST', `${at}/branches/${child}/snapshot?name=saved`);
+    await api.ok(200, 'DELETE', `${at}/branches/${deleted}`);
+    await world.control.operations.idle();
+    const exposed = holdersOf(world.metadata, project, [{ timelineId: row().timeline_id, lsn: 0 }]);
+    const purge = async (preview = false) => {
+      const { control } = world;
+      const { destroyed } = await purgeDerived(control, row(), { all: true, preview }, { onDestroyed: () => {} });
+      await control.operations.idle();
+      return destroyed.length;
+    };
+
+    const crashed = Promise.withResolvers<false>();
+    let stepCount = 0;
+    const step = async (): Promise<void> => {
+      if (++stepCount < crashAt) return;
+      crashed.resolve(false);
+      await new Promise(() => {});
+    };
+    const deleteTimeline = world.storage.deleteTimeline.bind(world.storage);
+    world.masker.onStep = step;
+    world.storage.deleteTimeline = (...args) =>
+      step()
+        .then(() => deleteTimeline(...args))
+        .then(step);
+    isComplete = await Promise.race([crashed.promise, purge().then(() => true)]);
+    world.die();
+    world.masker.onStep = () => {};
+    world.storage.deleteTimeline = deleteTimeline;
+    await world.restart();
+    await world.control.operations.idle();
+
+    const leftCount = await purge(true);
+    if (!isComplete) outcomes.add(leftCount);
+    if (leftCount > 0) await purge();
+    const stored = exposed.filter((each) => world.storage.timelines.has(each.timeline_id));
+    assert.deepEqual(
+      stored.map(({ name }) => name),
+      [],
+      `crash at step ${crashAt}`,
+    );
+    assert(world.storage.timelines.has(row().timeline_id));
+  }
+  assert.deepEqual([...outcomes], [3, 0]);
+});

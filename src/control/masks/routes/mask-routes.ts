@@ -1,0 +1,162 @@
+/**
+ * The API routes of masked branches. Rules decide what leaves the source, so whoever sets them must be allowed to mask
+ * the source. Other callers can only refresh with the stored rules.
+ */
+import { AsyncLocalStorage } from 'node:async_hooks';
+import type { FastifyInstance } from 'fastify';
+import type { MaskProgress } from '../../../api/masker/masker.ts';
+import { parseRules } from '../../../api/masks/rules-document.ts';
+import { ownTurn } from '../../../base/concurrency/own-turn.ts';
+import { StrataError, toStrataError } from '../../../base/errors.ts';
+import { reportProgress } from '../../../base/request-progress.ts';
+import { SAMPLE_ROW_COUNT, suggestTable, withKeyMasks } from '../../../masks/suggest/suggest.ts';
+import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
+import { requestEntry } from '../../audit/request-audit.ts';
+import type { Control } from '../../control.ts';
+import { withPgSettings } from '../../endpoints/pg-settings.ts';
+import { checkedRules, inspect, maskedTables, NO_RULES, problemsOf } from '../inspection.ts';
+import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
+import { maskingOf } from '../mask-status.ts';
+import { purgeDerived } from '../purge.ts';
+import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
+import { serve } from '../../routes/serve.ts';
+import * as shapes from '../../routes/shapes.ts';
+import { registerAnonymizedBranches } from './neon-routes.ts';
+
+const PROGRESS_INTERVAL_MS = 10_000;
+
+interface OfBranch {
+  readonly params: { readonly project: string; readonly branch: string };
+  readonly access: Access;
+}
+
+export function registerMasks(api: FastifyInstance, control: Control): void {
+  registerAnonymizedBranches(api, control);
+  registerMaskedBranches(api, control);
+  registerPurge(api, control);
+  const headOf = ({ params }: OfBranch) => {
+    const source = control.branches.get(params.project, params.branch);
+    control.masks.requireSupported(source);
+    return headOfSource(control, source);
+  };
+
+  serve(api, 'POST /projects/:project/branches/:branch/masks/check', async (request) => {
+    const rules = parseRules(request.body.rules);
+    return { problems: await problemsOf(control, await headOf(request), rules) };
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
+    const source = await inspect(control, await headOf(request), { rules: NO_RULES, sampleRowCount: SAMPLE_ROW_COUNT });
+    const tables = [];
+    for (const table of source.tables) {
+      await ownTurn();
+      tables.push(suggestTable(table));
+    }
+    return { tables: withKeyMasks(source.tables, tables) };
+  });
+}
+
+function registerMaskedBranches(api: FastifyInstance, control: Control): void {
+  const { masks, branches, projects, context, operations } = control;
+  const { metadata } = context;
+  const masking = ({ params, access }: OfBranch) =>
+    maskingOf(metadata, access, masks.get(params.project, params.branch));
+
+  serve(api, 'POST /projects/:project/masked_branches', async ({ params, body, access }) => {
+    const project = projects.get(params.project);
+    const { branch: { parent_id: sourceId = branches.defaultBranch(project.id).id, ...asked } = {}, endpoints = [] } =
+      body;
+    access.requireOnBranch('masks.manage', project.id, sourceId);
+    rejectUnsupportedFields({ endpoints }, branchCreateFields);
+    if (endpoints.some(({ type }) => type === 'read_write')) {
+      const next = 'request a read_only endpoint, and create a child branch for writing';
+      throw new StrataError('bad-request', `a masked branch cannot have a read-write endpoint: ${next}`);
+    }
+    const rules = parseRules(body.rules);
+    const source = branches.ready(project.id, sourceId);
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
+    masks.requireSupported(source);
+    await checkedRules(control, await headOfSource(control, source), rules);
+    const created = masks.create(project, source, { ...asked, refreshSeconds: body.refresh_interval_seconds }, checked);
+    const options = { rules: () => Promise.resolve(rules), onProgress: progressReporter() };
+    const { run, operationId } = await masks.refresh(created, options).catch((error: unknown) => {
+      if (!control.endpoints.lifecycle.isClosed && metadata.byId('branches', created.id)?.deleted_at === null) {
+        branches.remove(created);
+      }
+      throw error;
+    });
+    return {
+      branch: shapes.branch(branches.get(project.id, created.id)),
+      masking: masking({ params: { ...params, branch: created.id }, access }),
+      run,
+      endpoints: control.endpoints.records.ofBranch(created.id).map((row) => shapes.endpoint(row, context.config)),
+      operations: operations.byIds([operationId]).map(shapes.operation),
+    };
+  });
+
+  serve(api, 'GET /projects/:project/masked_branches', ({ params, access }) => ({
+    masked_branches: maskedBranches(metadata, projects.get(params.project).id)
+      .filter(({ branch }) => access.sees(branch.id))
+      .map((each) => maskingOf(metadata, access, each)),
+  }));
+
+  serve(api, 'POST /projects/:project/branches/:branch/refresh', async (request) => {
+    const { params, access } = request;
+    rejectUnsupportedFields(request.body, { rules: 'served', full: 'served', accept_replaced: 'served' });
+    const masked = masks.refreshable(params.project, params.branch);
+    const { rules: document, full: isFull, accept_replaced: acceptsReplaced } = request.body ?? {};
+    if (document !== undefined || isFull === true || acceptsReplaced === true) {
+      access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
+    }
+    const rules = document && parseRules(document);
+    const options = {
+      rules: rules && ((state: SourceState) => checkedRules(control, state, rules)),
+      isFull,
+      acceptsReplaced,
+      onProgress: progressReporter(),
+    };
+    const { run, operationId } = await masks.refresh(masked.branch, options).catch((error: unknown) => {
+      if (access.seesErrorsOf(params.project, params.branch)) throw error;
+      throw new StrataError(toStrataError(error).code, `the refresh of branch ${masked.branch.name} ${HIDDEN_ERROR}`);
+    });
+    return { masking: masking(request), run, operations: operations.byIds([operationId]).map(shapes.operation) };
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/masks', async ({ params }) => ({
+    tables: await maskedTables(control, masks.get(params.project, params.branch)),
+  }));
+
+  serve(api, 'PATCH /projects/:project/branches/:branch/masks', (request) => {
+    const { branch } = masks.refreshable(request.params.project, request.params.branch);
+    updateMask(metadata, branch.id, { refresh_seconds: request.body.refresh_interval_seconds });
+    return { masking: masking(request) };
+  });
+}
+
+function registerPurge(api: FastifyInstance, control: Control): void {
+  serve(api, 'POST /projects/:project/branches/:branch/masks/purge', async (request) => {
+    const { params, body, access } = request;
+    const branch = control.branches.ready(params.project, params.branch);
+    const { mask } = control.masks.get(params.project, params.branch);
+    access.requireOnBranch('masks.manage', params.project, mask.source_branch_id);
+    const { operationIds, ...purged } = await purgeDerived(control, branch, body, {
+      onProgress: progressReporter(),
+      onDestroyed: ({ id, name, kind }) => {
+        const named = kind === 'snapshot' ? 'snapshot' : 'branch';
+        const entity = { project_id: branch.project_id, [`${named}_id`]: id, [`${named}_name`]: name };
+        control.context.audit.add({ ...requestEntry(request, access, 'change', entity), status: 200 });
+      },
+    });
+    return { ...purged, operations: control.operations.byIds(operationIds).map(shapes.operation) };
+  });
+}
+
+/** Returns a callback that passes the progress of a slow copy on to the client of the current request. */
+function progressReporter(): (progress: MaskProgress) => void {
+  let reportedMs = performance.now();
+  return AsyncLocalStorage.bind(({ database, step, rowCount }: MaskProgress) => {
+    if (performance.now() - reportedMs < PROGRESS_INTERVAL_MS) return;
+    reportedMs = performance.now();
+    reportProgress(`masking database ${database} (${step}), ${rowCount.toLocaleString('en')} rows so far`);
+  });
+}

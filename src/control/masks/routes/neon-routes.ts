@@ -1,0 +1,142 @@
+/**
+ * Neon's routes for anonymized branches. `anonymize` is a refresh with the stored `masking_rules`, and runs in the
+ * background. A branch that is created with a read-write endpoint is copied once, and is an ordinary branch afterwards.
+ */
+import type { FastifyInstance } from 'fastify';
+import type { NeonRule, NeonStatus } from '../../../api/v2/masks/masks.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { Access } from '../../access/access.ts';
+import type { Control } from '../../control.ts';
+import { formatTimestampMs } from '../../core/timestamps.ts';
+import { withPgSettings } from '../../endpoints/pg-settings.ts';
+import { inspect, NO_RULES } from '../inspection.ts';
+import { type Masked, sourceOf, type SourceState, updateRules } from '../mask-records.ts';
+import { maskingOf } from '../mask-status.ts';
+import { completeRules, translateRule } from '../neon-rules.ts';
+import type { Metadata } from '../../metadata/metadata.ts';
+import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
+import { serve } from '../../routes/serve.ts';
+import * as shapes from '../../routes/shapes.ts';
+
+const STATES = {
+  waiting: 'initialized',
+  copying: 'anonymizing',
+  refreshing: 'anonymizing',
+  ready: 'anonymized',
+  stopped: 'error',
+} as const;
+
+/** The fields of a new branch that an anonymized branch cannot have. */
+const UNSUPPORTED = [
+  'parent_lsn',
+  'parent_timestamp',
+  'archived',
+  'restricted',
+  'disjoint_sequences',
+  'ids_apart',
+  'pg_version',
+  'upgrade_method',
+] as const;
+
+export function registerAnonymizedBranches(api: FastifyInstance, control: Control): void {
+  const { masks, branches, projects, context, operations } = control;
+  const { metadata } = context;
+  /** Throws unless the caller may read and change the rules. */
+  const rulesOf = (masked: Masked, access: Access): NeonRule[] => {
+    access.requireOnBranch('masks.manage', masked.branch.project_id, sourceOf(metadata, masked).id);
+    const { neon_rules: rules } = metadata.byId('masking_rules', masked.branch.id)!;
+    if (rules !== null) return JSON.parse(rules) as NeonRule[];
+    const next = 'use "strata branches refresh --rules FILE"';
+    throw new StrataError('conflict', `the rules of branch ${masked.branch.name} come from a rules file: ${next}`);
+  };
+  /** Resolves once the refresh is recorded as running, so that a client's next poll cannot see the previous result. */
+  const start = async ({ branch }: Masked, rules: readonly NeonRule[]): Promise<void> => {
+    const started = Promise.withResolvers<void>();
+    const complete = async (state: SourceState) => {
+      started.resolve();
+      return completeRules(rules, (await inspect(control, state, { rules: NO_RULES, sampleRowCount: 0 })).tables);
+    };
+    const refreshed = masks.refresh(branch, { rules: complete }).finally(started.resolve);
+    operations.inBackground(`anonymization of branch ${branch.id}`, refreshed);
+    await started.promise;
+  };
+
+  serve(api, 'POST /projects/:project/branch_anonymized', async ({ params, body, access }) => {
+    const project = projects.get(params.project);
+    const { branch_create: create = {}, masking_rules: rules = [], annotation_value: annotation } = body ?? {};
+    const { branch: asked = {}, endpoints = [] } = create;
+    const sourceId = asked.parent_id ?? branches.defaultBranch(project.id).id;
+    access.requireOnBranch('masks.manage', project.id, sourceId);
+    rejectUnsupportedFields(create, branchCreateFields);
+    const unsupported =
+      (asked.init_source ?? 'parent-data') === 'parent-data' ? UNSUPPORTED.find((name) => asked[name]) : 'init_source';
+    if (unsupported !== undefined) {
+      const field = `branch_create.branch.${unsupported}`;
+      throw new StrataError('bad-request', `${field} is not supported for an anonymized branch: omit this field`);
+    }
+    rules.forEach(translateRule);
+    const source = branches.ready(project.id, sourceId);
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
+    const { id } = metadata.transaction(() => {
+      const branch = masks.create(
+        project,
+        source,
+        { ...asked, annotation: annotation ?? create.annotation_value ?? {} },
+        checked,
+      );
+      updateRules(metadata, branch.id, { neon_rules: JSON.stringify(rules) });
+      return branch;
+    });
+    if (body?.start_anonymization === true) await start(masks.get(project.id, id), rules);
+    const { branch, mask } = masks.get(project.id, id);
+    return {
+      branch: shapes.branch(branch),
+      endpoints: control.endpoints.records.ofBranch(id).map((row) => shapes.endpoint(row, context.config)),
+      operations: operations.byIds(mask.operation_id === null ? [] : [mask.operation_id]).map(shapes.operation),
+      roles: [],
+      databases: [],
+    };
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/masking_rules', ({ params, access }) => ({
+    masking_rules: rulesOf(masks.get(params.project, params.branch), access),
+  }));
+
+  serve(api, 'PATCH /projects/:project/branches/:branch/masking_rules', ({ params, body, access }) => {
+    rulesOf(masks.refreshable(params.project, params.branch), access);
+    body.masking_rules.forEach(translateRule);
+    updateRules(metadata, params.branch, { neon_rules: JSON.stringify(body.masking_rules) });
+    return { masking_rules: body.masking_rules };
+  });
+
+  serve(api, 'POST /projects/:project/branches/:branch/anonymize', async ({ params, access }) => {
+    const masked = masks.refreshable(params.project, params.branch);
+    const rules = rulesOf(masked, access);
+    if (masked.mask.operation_id !== null) {
+      throw new StrataError('locked', `branch ${masked.branch.name} is being anonymized: try again afterwards`);
+    }
+    await start(masked, rules);
+    return statusOf(metadata, access, masks.get(params.project, params.branch));
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/anonymized_status', ({ params, access }) =>
+    statusOf(metadata, access, masks.get(params.project, params.branch)),
+  );
+}
+
+function statusOf(metadata: Metadata, access: Access, masked: Masked): NeonStatus {
+  const { branch, mask } = masked;
+  const { state, error } = maskingOf(metadata, access, masked);
+  const endedAt = mask.operation_id === null && mask.ended_at !== null ? formatTimestampMs(mask.ended_at) : undefined;
+  return {
+    project_id: branch.project_id,
+    branch_id: branch.id,
+    state: STATES[state],
+    created_at: formatTimestampMs(branch.created_at),
+    updated_at: endedAt ?? formatTimestampMs(mask.started_at ?? branch.created_at),
+    ...(state === 'stopped' && { status_message: error!, failed_at: endedAt! }),
+    ...(mask.started_at !== null && {
+      last_run: { started_at: formatTimestampMs(mask.started_at), ...(endedAt && { completed_at: endedAt }) },
+    }),
+  };
+}

@@ -1,0 +1,42 @@
+/** The API routes that merge branches and list past merges. */
+import type { FastifyInstance } from 'fastify';
+import { errorTable, publicCode } from '../../../base/errors.ts';
+import type { Control } from '../../control.ts';
+import { conflictMessage, FastForwardPossible, mergeBranch } from '../branch-merge.ts';
+import { pastMerges } from '../past-merges.ts';
+import { withFormerNames } from '../../routes/request-fields.ts';
+import { serve } from '../../routes/serve.ts';
+import { mergeAnswer, resolverOf } from './merge-answer.ts';
+import { registerMergeRequests } from './request-routes.ts';
+
+export function registerMerges(api: FastifyInstance, control: Control): void {
+  registerMergeRequests(api, control);
+  serve(api, 'GET /projects/:project/merges', ({ params, query, access }) => {
+    const project = control.projects.get(params.project);
+    if (query.branch_id) access.requireOnBranch('branch.read', project.id, query.branch_id);
+    const branchId = query.branch_id && control.branches.get(project.id, query.branch_id).id;
+    const merges = pastMerges(control.context, project).filter(
+      (each) => access.sees(each.branch_id) && access.sees(each.source_branch_id ?? each.branch_id),
+    );
+    return { merges: merges.filter((each) => !branchId || [each.branch_id, each.source_branch_id].includes(branchId)) };
+  });
+  serve(api, 'POST /projects/:project/branches/:branch/merge', async ({ params, body, id, access }, reply) => {
+    access.requireOnBranch('rows.read', params.project, body.merge.source_branch_id);
+    const { branches } = control;
+    if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));
+    const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
+    const terms = { ...options, resolver: resolverOf(access) };
+    const merge = await mergeBranch(control, params.project, params.branch, terms).catch((error: unknown) => {
+      if (error instanceof FastForwardPossible) return error;
+      throw error;
+    });
+    if (merge instanceof FastForwardPossible) {
+      const { code, message } = merge;
+      const failure = { request_id: id, code: publicCode(code), message, can_fast_forward: true };
+      return reply.code(errorTable[code].httpStatus).send(failure);
+    }
+    const answer = mergeAnswer(control, merge, options);
+    if (answer.conflict_count === 0 || options.preview === true) return answer;
+    return reply.code(409).send({ request_id: id, code: 'CONFLICT', message: conflictMessage(merge), ...answer });
+  });
+}

@@ -1,0 +1,32 @@
+/** API routes that record the statements and locks of a branch's sessions. The compute keeps the recording. */
+import type { FastifyInstance } from 'fastify';
+import { StrataError } from '../../../base/errors.ts';
+import type { Control } from '../../control.ts';
+import { currentLayout } from '../../metadata/shard-layouts.ts';
+import { serve } from '../../routes/serve.ts';
+
+export function registerRecordings(api: FastifyInstance, { branches, endpoints, context }: Control): void {
+  const withWriter = <T>(params: { project: string; branch: string }, use: (endpointId: string) => Promise<T>) => {
+    const branch = branches.ready(params.project, params.branch);
+    if (currentLayout(context.metadata, branch) !== undefined) {
+      const next = 'rehearse the migration on a branch without shards';
+      throw new StrataError(
+        'bad-request',
+        `cannot record a rehearsal on branch ${branch.name} because it is sharded: ${next}`,
+      );
+    }
+    if (endpoints.records.writerOf(branch.id) === undefined) {
+      throw new StrataError('conflict', `branch ${branch.name} has no read-write endpoint: create one first`);
+    }
+    return endpoints.lifecycle.withCompute(branch, ({ id }) => use(id));
+  };
+
+  serve(api, 'POST /projects/:project/branches/:branch/recording', async ({ params }) => {
+    await withWriter(params, (id) => context.computeAdmin.startRecording(id));
+    return {};
+  });
+
+  serve(api, 'DELETE /projects/:project/branches/:branch/recording', ({ params }) =>
+    withWriter(params, (id) => context.computeAdmin.finishRecording(id)),
+  );
+}

@@ -1,0 +1,155 @@
+/**
+ * The API routes of merge requests. Only maintainers get anything that was read from the target: from a review or an
+ * approval, or as the error of a script.
+ */
+import type { FastifyInstance } from 'fastify';
+import type { MergeRequest } from '../../../api/v2/merges.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { Access } from '../../access/access.ts';
+import type { Control } from '../../control.ts';
+import { formatTimestampMs } from '../../core/timestamps.ts';
+import { reviewProposedRules } from '../../masks/proposed-rules.ts';
+import { isSameRequester, type Requester } from '../merge-requests.ts';
+import { rejectFollowedTarget } from '../masked-merges.ts';
+import { approveRequest, mustConfirm, pairOf, reviewRequest } from '../merge-reviews.ts';
+import type { MergeRequestRow } from '../request-records.ts';
+import { approveScript, reviewScript } from '../scripts/script-reviews.ts';
+import type { Metadata } from '../../metadata/metadata.ts';
+import { serve } from '../../routes/serve.ts';
+import { mergeAnswer, resolverOf } from './merge-answer.ts';
+import { registerPreviews } from './preview-routes.ts';
+import { attachmentsOf, scriptAnswer } from './script-answers.ts';
+
+const LISTED_BY_DEFAULT = 100;
+
+interface Asked {
+  readonly params: { readonly project: string; readonly request: string };
+  readonly access: Access;
+}
+
+export function registerMergeRequests(api: FastifyInstance, control: Control): void {
+  const { mergeRequests: requests, branches, projects, context } = control;
+  const find = ({ params: { project, request }, access }: Asked): MergeRequestRow => {
+    const { id } = projects.get(project);
+    const row = /^\d{1,9}$/.test(request) ? requests.find(id, Number(request)) : undefined;
+    if (row !== undefined && isVisible(context.metadata, access, row)) return row;
+    throw new StrataError('not-found', `merge request ${request} does not exist in project ${id}`);
+  };
+  const show = (asked: Asked) => ({ merge_request: shapeOf(context.metadata, find(asked), asked.access) });
+  const findOwn = (asked: Asked): MergeRequestRow => {
+    const row = find(asked);
+    requests.requireOpen(row);
+    if (!isSameRequester(row, requesterOf(asked.access))) {
+      asked.access.requireOnBranch('branch.manage', row.project_id, row.source_branch_id);
+    }
+    return row;
+  };
+
+  serve(api, 'POST /projects/:project/merge_requests', async ({ params, body: { merge_request: asked }, access }) => {
+    const { id } = projects.get(params.project);
+    access.requireOnBranch('branch.manage', id, asked.source_branch_id);
+    access.requireOnBranch('merge.request', id, asked.branch_id);
+    // If the requested target is a masked branch, request the merge into that branch's source instead. A sandbox key
+    // cannot see or name the source itself.
+    const named = branches.ready(id, asked.branch_id);
+    const masked = named.init_source === 'masked' ? context.metadata.byId('masked_branches', named.id) : undefined;
+    const branch = masked === undefined ? named : branches.ready(id, masked.source_branch_id);
+    const pair = { source: branches.ready(id, asked.source_branch_id), branch };
+    if (asked.script) await control.endpoints.catalogSync.refreshOrWake(pair.source);
+    else if (masked !== undefined) rejectFollowedTarget(branch, pair.source, `the branch that ${named.name} masks`);
+    const created = requests.create(pair, asked.title, requesterOf(access), asked);
+    return { merge_request: shapeOf(context.metadata, created, access) };
+  });
+  serve(api, 'PATCH /projects/:project/merge_requests/:request', async (asked) => {
+    const row = findOwn(asked);
+    const pair = pairOf(control, row);
+    if (asked.body.merge_request.script) await control.endpoints.catalogSync.refreshOrWake(pair.source);
+    requests.update(row, pair, asked.body.merge_request);
+    return show(asked);
+  });
+  serve(api, 'GET /projects/:project/merge_requests', ({ params, query, access }) => {
+    const { status, branch_id: branchId, before, limit = LISTED_BY_DEFAULT } = query;
+    const rows = requests
+      .list(projects.get(params.project).id)
+      .filter((row) => status === undefined || (status === 'open' ? row.closed_at === null : row.status === status))
+      .filter((row) => branchId === undefined || [row.source_branch_id, row.branch_id].includes(branchId))
+      .filter((row) => row.number < Number(before ?? Infinity) && isVisible(context.metadata, access, row));
+    return { merge_requests: rows.slice(0, Number(limit)).map((row) => shapeOf(context.metadata, row)) };
+  });
+  serve(api, 'GET /projects/:project/merge_requests/:request', show);
+  registerPreviews(api, control, { find, sees: (access, row) => isVisible(context.metadata, access, row) });
+  serve(api, 'POST /projects/:project/merge_requests/:request/withdraw', (asked) => {
+    requests.end(findOwn(asked), 'withdrawn', requesterOf(asked.access).requester_name);
+    return show(asked);
+  });
+  serve(api, 'POST /projects/:project/merge_requests/:request/reject', (asked) => {
+    requests.end(find(asked), 'rejected', requesterOf(asked.access).requester_name, asked.body?.reason);
+    return show(asked);
+  });
+  serve(api, 'POST /projects/:project/merge_requests/:request/review', async (asked, reply) => {
+    const [row, shown, options] = [find(asked), show(asked), asked.body?.merge ?? {}];
+    const left = new AbortController();
+    reply.raw.once('close', () => left.abort(new StrataError('unavailable', 'the client disconnected')));
+    requests.requireOpen(row);
+    const resolver = resolverOf(asked.access);
+    const onRules = await reviewProposedRules(control, row);
+    if (row.script !== null) {
+      const {
+        report: rehearsal,
+        reviewId,
+        notes,
+        ...result
+      } = await reviewScript(control, row, { ...options, resolver }, left.signal);
+      const answer = { ...scriptAnswer(control, result), rehearsal, notes: [...notes, ...onRules] };
+      const about = { kind: 'unverified', db_name: shown.merge_request.script!.db_name } as const;
+      const warnings = result.unverified.map((message) => ({ ...about, message }));
+      const confirmation = reviewId !== undefined && mustConfirm(control, row, result) && { needs_confirmation: true };
+      return { ...answer, ...shown, ...confirmation, warnings, review_id: reviewId };
+    }
+    const { merge, reviewId, needsConfirmation } = await reviewRequest(control, row, options, resolver);
+    const answer = mergeAnswer(control, merge, { ...options, settle: options.resolve });
+    const confirmation = needsConfirmation === true && { needs_confirmation: true };
+    return { ...answer, ...shown, ...confirmation, notes: [...answer.notes, ...onRules], review_id: reviewId };
+  });
+  serve(api, 'POST /projects/:project/merge_requests/:request/approve', async (asked) => {
+    const [row, by] = [find(asked), requesterOf(asked.access).requester_name];
+    if (row.script !== null) {
+      return { ...scriptAnswer(control, await approveScript(control, row, asked.body, by)), ...show(asked) };
+    }
+    const merge = await approveRequest(control, row, asked.body, by);
+    return { ...mergeAnswer(control, merge, {}), ...show(asked) };
+  });
+}
+
+/**
+ * Returns true if the caller may see the merge request. Only sandbox keys are limited. Such a key sees the requests
+ * that it created, even after their source branch is deleted. It also sees requests from a branch that it owns into a
+ * branch that it can see.
+ */
+function isVisible(metadata: Metadata, access: Access, row: MergeRequestRow): boolean {
+  const { id: keyId, sandbox_branch_id: baseId } = access.key;
+  if (baseId === null || row.requester_key_id === keyId) return true;
+  return metadata.byId('branches', row.source_branch_id)?.owner_key_id === keyId && access.sees(row.branch_id);
+}
+
+function requesterOf({ key, user }: Access): Requester {
+  return user === undefined || key.sandbox_branch_id !== null
+    ? { requester_user_id: null, requester_key_id: key.id, requester_name: key.name }
+    : { requester_user_id: user.id, requester_key_id: null, requester_name: user.name };
+}
+
+function shapeOf(metadata: Metadata, row: MergeRequestRow, reader?: Access): MergeRequest {
+  const { number, title, status, source_branch_id, branch_id, closed_at: closedAt, closed_by: by, reason } = row;
+  const { requester_user_id: userId, requester_key_id: keyId } = row;
+  return {
+    ...{ number, title, status, source_branch_id, branch_id },
+    source_branch_name: metadata.byId('branches', source_branch_id)?.name ?? row.source_branch_name,
+    branch_name: metadata.byId('branches', branch_id)?.name ?? row.branch_name,
+    requester: { name: row.requester_name, ...(userId === null ? { api_key_id: keyId! } : { user_id: userId }) },
+    created_at: formatTimestampMs(row.created_at),
+    ...(closedAt !== null && { closed_at: formatTimestampMs(closedAt) }),
+    ...(closedAt !== null && by !== null && { closed_by: by }),
+    ...(reason !== null && { reason }),
+    ...attachmentsOf(metadata, row, reader),
+  };
+}

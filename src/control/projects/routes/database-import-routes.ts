@@ -1,0 +1,98 @@
+/**
+ * API routes that import a database from a server or a dump file. A dump is uploaded in parts, so that no request takes
+ * long.
+ */
+import type { Readable } from 'node:stream';
+import type { FastifyInstance } from 'fastify';
+import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../../api/database-imports.ts';
+import type { DatabaseImport } from '../../../api/v2/imports.ts';
+import type { BodyOf } from '../../../api/v2/routes.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { HIDDEN_ERROR } from '../../access/access.ts';
+import type { Control } from '../../control.ts';
+import { formatTimestampMs } from '../../core/timestamps.ts';
+import { serve } from '../../routes/serve.ts';
+
+type Asked = BodyOf<'POST /database_imports'>['import'];
+
+/**
+ * Holds the stream of one part of an uploaded dump. The stream is in a private field to keep it out of the audit log,
+ * which lists the public fields of a request body.
+ */
+class Part {
+  readonly #stream: Readable;
+
+  constructor(stream: Readable) {
+    this.#stream = stream;
+  }
+
+  get stream(): Readable {
+    return this.#stream;
+  }
+}
+
+export function registerDatabaseImports(
+  api: FastifyInstance,
+  { branches }: Control,
+  imports: DatabaseImportAdmin,
+): void {
+  serve(api, 'GET /database_imports', ({ access }) => ({
+    imports: imports.list().map((status) => {
+      const { error, projectId, branchId = null } = status;
+      const isHidden = error !== undefined && projectId !== undefined && !access.seesErrorsOf(projectId, branchId);
+      return shown(isHidden ? { ...status, error: HIDDEN_ERROR } : status);
+    }),
+  }));
+
+  /** Returns the import's target branch, or undefined if the import creates a new project. */
+  const targetOf = ({ project_id: projectId, branch_id: branchId, database_name: database, ...asked }: Asked) => {
+    if (projectId === undefined) return undefined;
+    const { id, name } =
+      branchId === undefined ? branches.defaultBranch(projectId) : branches.ready(projectId, branchId);
+    return { name, target: { projectId, branchId: id, database, isIntoNonempty: asked.into_nonempty === true } };
+  };
+
+  serve(api, 'POST /database_imports', (request) => {
+    const { name: wantedName, connection_string: connectionString } = request.body.import;
+    const into = targetOf(request.body.import);
+    const name = wantedName ?? into?.name;
+    if (name === undefined) {
+      throw new StrataError(
+        'bad-request',
+        'the import has no target: specify name for a new project, or project_id and branch_id for an existing branch',
+      );
+    }
+    return { import: shown(imports.begin({ name, target: into?.target, connectionString })) };
+  });
+
+  serve(api, 'DELETE /database_imports/:import', async ({ params }) => ({
+    import: shown(await imports.cancel(params.import)),
+  }));
+
+  api.register(async (binary) => {
+    binary.addContentTypeParser('application/octet-stream', (_request, payload, done) => done(null, new Part(payload)));
+    serve(binary, 'PUT /database_imports/:import/dump', async ({ params, query, body }) => {
+      if (!(body instanceof Part)) {
+        throw new StrataError('bad-request', 'a dump part must be sent as application/octet-stream');
+      }
+      const place = { offset: Number(query.offset), size: Number(query.size) };
+      return { import: shown(await imports.receive(params.import, body.stream, place)) };
+    });
+  });
+}
+
+function shown(status: DatabaseImportStatus): DatabaseImport {
+  const { id, name, state, startedAtMs, finishedAtMs, progress, error, projectId, branchId, notes } = status;
+  return {
+    id,
+    name,
+    state,
+    started_at: formatTimestampMs(startedAtMs),
+    ...(finishedAtMs === undefined ? {} : { finished_at: formatTimestampMs(finishedAtMs) }),
+    ...(progress === undefined ? {} : { progress }),
+    ...(error === undefined ? {} : { error }),
+    ...(projectId === undefined ? {} : { project_id: projectId }),
+    ...(branchId === undefined ? {} : { branch_id: branchId }),
+    ...(notes === undefined ? {} : { notes }),
+  };
+}

@@ -1,0 +1,99 @@
+/** The routes for the shards of a branch. Neon's API has none. */
+import type { FastifyInstance } from 'fastify';
+import type { ShardChange, ShardList, ShardSummary } from '../../../api/v2/shards.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { within } from '../../../base/time-limit.ts';
+import type { Control } from '../../control.ts';
+import type { LayoutChange } from '../shards.ts';
+import { branchOfShard, currentLayout, type Shard } from '../../metadata/shard-layouts.ts';
+import type { BranchRow } from '../../metadata/metadata.ts';
+import { serve } from '../../routes/serve.ts';
+
+const STATUS_TIMEOUT_MS = 3000;
+
+export function registerShards(api: FastifyInstance, control: Control): void {
+  const { branches, shards, catalog, endpoints } = control;
+  type Params = { readonly project: string; readonly branch: string };
+  const list = ({ project, branch }: Params, hasSizes = true) =>
+    listShards(control, branches.get(project, branch), hasSizes);
+  const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
+    // Omit the shard sizes from the response, because reading them can take longer than the shard operation itself.
+    ...(await list(params, false)),
+    pause_ms: Math.round(pauseMs),
+    duration_ms: Math.round(durationMs),
+  });
+
+  serve(api, 'GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
+    const home = branches.ready(params.project, params.branch);
+    await endpoints.catalogSync.refreshOrFail(home);
+    const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
+    const database =
+      body.database ??
+      currentLayout(control.context.metadata, home)?.database.name ??
+      catalog.databases(home.id)[0]?.name;
+    if (database === undefined)
+      throw new StrataError('not-found', `branch ${home.name} has no database: create one first`);
+    if (control.merges.isBusy(home.project_id)) {
+      throw new StrataError('locked', `a merge is running in project ${home.project_id}: try again when it has ended`);
+    }
+    await shards.init(params.project, params.branch, database, { key, sharded, reference, unsharded, functions });
+    return list(params);
+  });
+
+  serve(api, 'DELETE /projects/:project/branches/:branch/shards', async ({ params }) => {
+    await shards.remove(params.project, params.branch);
+    return list(params);
+  });
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/split', async ({ params, body }) =>
+    changed(params, await shards.split(params.project, params.branch, params.shard, body?.timeout_ms)),
+  );
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/undo', async ({ params, body }) =>
+    changed(params, await shards.undo(params.project, params.branch, params.shard, body?.timeout_ms)),
+  );
+
+  serve(api, 'POST /projects/:project/branches/:branch/shards/cleanup', async ({ params }) => {
+    await shards.cleanUp(params.project, params.branch);
+    return list(params);
+  });
+}
+
+async function listShards(control: Control, home: BranchRow, hasSizes: boolean): Promise<ShardList> {
+  const layout = currentLayout(control.context.metadata, home);
+  if (layout === undefined) return { shards: [] };
+  const shards = await Promise.all(layout.shards.map((shard) => summaryOf(control, home, shard, hasSizes)));
+  return { database: layout.database.name, version: layout.version, shards };
+}
+
+/** Summarizes a shard without waking it. Omits the values that storage or the compute does not report in time. */
+async function summaryOf(
+  { context, endpoints }: Control,
+  home: BranchRow,
+  shard: Shard,
+  hasSize: boolean,
+): Promise<ShardSummary> {
+  const { metadata, storage, computes, computeShards } = context;
+  const branch = branchOfShard(metadata, home, shard);
+  const [writer, reader] = [
+    endpoints.shards.find(branch.id, 'read_write'),
+    endpoints.shards.find(branch.id, 'read_only'),
+  ];
+  const ifReported = <T>(work: Promise<T>) => within(STATUS_TIMEOUT_MS, work).catch(() => undefined);
+  const [sizes, usage] = await Promise.all([
+    hasSize ? ifReported(storage.sizes([branch.timeline_id])) : undefined,
+    writer && computes.running(writer.id) && ifReported(computeShards.usage(writer.id)),
+  ]);
+  return {
+    name: shard.name,
+    first_bucket: shard.first,
+    last_bucket: shard.end - 1,
+    state: writer?.state === 'active' ? 'active' : 'idle',
+    ...(writer && { endpoint_id: writer.id }),
+    ...(reader && { read_only_endpoint_id: reader.id }),
+    ...(sizes?.[0] && { logical_size: sizes[0].logicalBytes }),
+    ...(usage && { is_clean: usage.isClean, transactions: usage.transactions }),
+  };
+}
