@@ -149,8 +149,7 @@ export class Control implements WakeService {
     context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
     const mergeBasePins = new PinnedMergeBases(context, this.branches);
     this.dueWork = new ScheduledJobs(context.log, {
-      'removal of idle point-in-time branches': () => this.#pastEndpoints.removeIdle(),
-      'removal of temporary branches of diffs': () => this.pastBranches.removeIdle(),
+      'removal of temporary branches': () => this.branches.temporary.sweep(),
       'retention of merge bases': () => mergeBasePins.look(),
       'removal of deleted projects': () => this.deletedProjects.removeExpired(),
       'removal of deleted branches': () => this.deletedBranches.removeExpired(),
@@ -217,7 +216,7 @@ export class Control implements WakeService {
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
-    this.#pastEndpoints.removeAll();
+    this.branches.temporary.sweep();
     this.masks.look();
     this.shards.sweep();
     operations.inBackground('recovery of shards', this.shards.monitor.poll());

@@ -23,6 +23,7 @@ import { examineReferenceCopies, uncomparedCopies } from './shards/reference-cop
 import { labelOf } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
 import type { BranchRow, OperationRow } from './metadata/metadata.ts';
+import { hasUnknownKind } from './metadata/kinds/branch-kinds.ts';
 
 export interface DoctorParts {
   readonly context: ControlContext;
@@ -53,7 +54,7 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
   const projects = new Map(metadata.all(db.selectFrom('projects').selectAll()).map((row) => [row.id, row]));
   const branches = metadata.all(db.selectFrom('branches').selectAll());
   const nameOf = (row: BranchRow): string =>
-    `${row.kept_for === null ? 'branch ' : ''}${labelOf(metadata, row)} ` +
+    `${row.kind === 'branch' ? 'branch ' : ''}${labelOf(metadata, row)} ` +
     `of project ${projects.get(row.project_id)!.name}`;
   return [
     ...examineDisk(parts.context),
@@ -68,6 +69,12 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
         ...examineLog(nameOf(row), timeline?.logFaults ?? [], safekeeperCount),
       ];
     }),
+    ...branches.filter(hasUnknownKind).map((row) => ({
+      about: nameOf(row),
+      problem: `its kind is unknown (${row.kind}: ${row.holder}), so its data is kept`,
+      advice: 'run the release that created it, or see "Kinds of branches" in docs/internals/control-plane.md',
+      is_mended: false,
+    })),
     ...examineDeletions(parts, nameOf, repair && silent.size === 0),
     ...examineEndpoints(parts, repair),
     ...examineSizes(parts),

@@ -1,6 +1,5 @@
 /** Finds the open branches and snapshots that hold rows of restricted branches. */
 import type { Branch, Exposure } from '../../api/v2/branches.ts';
-import { kindOf } from '../metadata/branch-labels.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { Lineage } from './lineage.ts';
 import { originalsOf } from './restriction.ts';
@@ -13,7 +12,7 @@ export function exposureOf(metadata: Metadata, projectId: string): Exposure[] {
     const sources = origins.get(row.id)?.map(({ id, name }) => ({ id, name }));
     if (row.restricted === 1 || kind === undefined || sources === undefined) return [];
     const { name, owner_name: owner } = row;
-    return { kind, id: row.kept_for ?? row.id, name, sources, ...(owner !== null && { owner_name: owner }) };
+    return { kind, id: row.holder ?? row.id, name, sources, ...(owner !== null && { owner_name: owner }) };
   });
 }
 
@@ -51,7 +50,7 @@ export function originOf(metadata: Metadata, branch: BranchRow): BranchRow {
 
 /** Returns undefined for a branch that users can neither see nor recover. */
 export function listedKindOf(row: BranchRow): Exposure['kind'] | undefined {
-  const kind = kindOf(row);
+  const { kind } = row;
   if (kind !== 'branch') return kind === 'snapshot' ? kind : undefined;
   if (row.deleted_at === null) return kind;
   return row.recoverable_until === null ? undefined : 'deleted_branch';

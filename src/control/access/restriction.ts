@@ -13,6 +13,7 @@ import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { db, type Parameter, prepared } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
+import { heldBy } from '../metadata/conditions.ts';
 
 const CLUSTER_VERSION = 8;
 const STRICT_CLUSTER_VERSION = 10;
@@ -104,12 +105,12 @@ export function protectionOf(
 
 function originalOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
   if (isShard(branch)) return homeOf(metadata, branch);
-  if (branch.kept_for !== null) return metadata.byId('branches', branch.copy_of ?? branch.parent_id);
+  if (branch.kind !== 'branch') return metadata.byId('branches', branch.copy_of ?? branch.parent_id);
   const id = metadata.get(restoreOf(branch.id))?.branch_id ?? branch.copy_of;
   if (id !== null) return metadata.byId('branches', id);
   if (branch.restore_status !== 'restored') return undefined;
   // The branch was restored from a snapshot by a release before 0.5.0, which did not set `copy_of`. Use the snapshot as
   // its original or, if that is gone, the branch that the restore was to replace.
-  const snapshot = metadata.get(db.selectFrom('branches').selectAll().where('kept_for', '=', branch.restored_from));
+  const snapshot = metadata.get(heldBy('snapshot', branch.restored_from));
   return snapshot ?? metadata.byId('branches', branch.restored_as);
 }

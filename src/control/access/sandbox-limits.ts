@@ -4,7 +4,7 @@ import { formatDuration } from '../../base/format.ts';
 import { readTime } from '../../base/time-parser.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import type { ApiKeyRow, BranchRow, Metadata } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 
 /** A client computes expiration times with its own clock. A time this far past the limit is lowered, not rejected. */
 const CLOCK_SKEW_MS = 60_000;
@@ -16,7 +16,7 @@ const CLOCK_SKEW_MS = 60_000;
  * The backup branch of a reset counts only once it has an endpoint, so a key at its limit can still reset its branches.
  */
 export function assertWithinSandbox(metadata: Metadata, branch: BranchRow): void {
-  const key = branch.kept_for === null ? metadata.byId('api_keys', branch.owner_key_id) : undefined;
+  const key = branch.kind === 'branch' ? metadata.byId('api_keys', branch.owner_key_id) : undefined;
   if (key === undefined) return;
   const backups = db.selectFrom('restores').select('backup_id');
   const connectable = db.selectFrom('endpoints').select('branch_id').where('deleted_at', 'is', null);
@@ -28,7 +28,7 @@ export function assertWithinSandbox(metadata: Metadata, branch: BranchRow): void
       .where('owner_key_id', '=', key.id)
       .where('id', '<>', branch.id)
       .where('deleted_at', 'is', null)
-      .where('kept_for', 'is', null)
+      .where('kind', '=', lit('branch'))
       .where((eb) => eb('id', 'not in', backups).or('id', 'in', connectable)),
   );
   if (others.length < key.max_branches!) return;

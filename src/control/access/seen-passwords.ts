@@ -69,7 +69,7 @@ export function seenPasswords(metadata: Metadata, userName: string, projectIds?:
       .where('roles.can_log_in', '=', lit(1))
       .where('projects.deleted_at', 'is', null)
       .where('branches.deleted_at', 'is', null)
-      .where('branches.kept_for', 'is', null)
+      .where('branches.kind', '=', lit('branch'))
       .orderBy('branches.project_id')
       .orderBy('branches.name')
       .orderBy('roles.name'),

@@ -145,7 +145,7 @@ test("the audit log records the platform's automatic changes with their reason",
       ['platform: schedule', 'POST', `${path}/branches/${main.id}/snapshot`, 'no disk'],
       ['platform: schedule', 'POST', `${path}/branches/${main.id}/snapshot`, undefined],
       ['platform: end of recovery', 'DELETE', `${path}/branches/${branch.id}`, undefined],
-      ['platform: expiry', 'DELETE', `${path}/snapshots/${snapshot!.kept_for}`, undefined],
+      ['platform: expiry', 'DELETE', `${path}/snapshots/${snapshot!.holder}`, undefined],
       ['platform: end of recovery', 'DELETE', path, undefined],
     ],
   );

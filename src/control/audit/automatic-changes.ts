@@ -81,13 +81,13 @@ function snapshotTaking(branch: BranchRow, snapshot?: BranchRow): AutomaticChang
 }
 
 export function snapshotDeletion(snapshot: BranchRow): AutomaticChange {
-  return { method: 'DELETE', path: `/snapshots/${snapshot.kept_for}`, entity: snapshotEntity(snapshot) };
+  return { method: 'DELETE', path: `/snapshots/${snapshot.holder}`, entity: snapshotEntity(snapshot) };
 }
 
 function branchEntity({ project_id: projectId, id, name }: BranchRow): AutomaticChange['entity'] {
   return { project_id: projectId, branch_id: id, branch_name: name };
 }
 
-function snapshotEntity({ project_id: projectId, kept_for: id, name }: BranchRow): AutomaticChange['entity'] {
+function snapshotEntity({ project_id: projectId, holder: id, name }: BranchRow): AutomaticChange['entity'] {
   return { project_id: projectId, snapshot_id: id!, snapshot_name: name };
 }

@@ -63,7 +63,7 @@ export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRo
       .selectAll()
       .where('parent_id', '=', branch.id)
       .where((eb) => eb('expires_at', 'is', null).or('expires_at', '>', expiresAt))
-      .where('kept_for', 'is', null)
+      .where('kind', '=', lit('branch'))
       .where(IS_VISIBLE)
       .orderBy('created_at')
       .limit(lit(1)),

@@ -1,6 +1,7 @@
 /** Builds the metadata row of a new branch, with defaults for the omitted columns. */
 import { newTimelineId } from '../core/ids.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
+import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 type RequiredColumn =
   | 'id'
@@ -39,7 +40,7 @@ export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<Bran
     annotation: '{}',
     creation_source: 'console',
     init_source: 'parent-data',
-    kept_for: null,
+    ...ORDINARY,
     restored_from: null,
     restored_as: null,
     restore_status: null,

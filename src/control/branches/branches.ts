@@ -42,16 +42,11 @@ import { newBranchId } from '../core/ids.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
-import {
-  type BranchRow,
-  type EndpointRow,
-  type ImportRow,
-  PAST_BRANCH,
-  type ProjectRow,
-  type Metadata,
-} from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, ImportRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import { uncopiedError } from '../metadata/follows.ts';
+import { TemporaryBranches } from './temporary-branches.ts';
+import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 export interface BranchCreateOptions extends BranchCreateRequest {
   readonly annotation?: Readonly<Record<string, string>>;
@@ -106,6 +101,7 @@ export class Branches {
   readonly shardLocks = new ShardLocks();
   readonly shardCuts: ShardCuts;
   readonly shardCopies: ShardCopies;
+  readonly temporary: TemporaryBranches;
   /** Serializes timeline removals per project, so that a child's timeline is removed before its parent's. */
   readonly #removals = new KeyedMutex();
   /**
@@ -121,6 +117,7 @@ export class Branches {
     this.restrictedRows = new RestrictedRows(context, catalog, endpoints);
     this.shardCuts = new ShardCuts(context, endpoints, this.points, this.shardLocks);
     this.shardCopies = new ShardCopies(context, catalog, endpoints);
+    this.temporary = new TemporaryBranches(context, (branch) => this.remove(branch));
   }
 
   get(projectId: string, branchId: string): BranchRow {
@@ -223,7 +220,7 @@ export class Branches {
     project: ProjectRow,
     options: BranchCreateOptions,
     endpointOptions: readonly EndpointOptions[],
-    keptFor: string | null = null,
+    temporary?: Pick<BranchRow, 'id' | 'kind' | 'holder'>,
     findPoint = (parent: BranchRow, at: PointOptions): Promise<CopyPoint> => this.shardCuts.find(parent, at),
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
@@ -241,8 +238,8 @@ export class Branches {
     }
     const parent = this.#parentFor(asked, point.branch);
 
-    const isCopy = keptFor !== null || options.isCopy === true;
-    const id = newBranchId();
+    const isCopy = temporary !== undefined || options.isCopy === true;
+    const id = temporary?.id ?? newBranchId();
     const createdAt = now();
     const expiry = expiryAt(options.expires_at, createdAt);
     const begun = metadata.transaction(() => {
@@ -265,7 +262,7 @@ export class Branches {
         ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
         ids_apart: options.ids_apart === true ? allocateSequenceOffset(metadata, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
-        kept_for: keptFor,
+        ...temporary,
         ...ownerOf(options.owner ?? asked),
         // A child branch without an expiration time of its own inherits its parent's.
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
@@ -276,7 +273,7 @@ export class Branches {
       assertWithinSandbox(metadata, branch);
       // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
       // point lies in an ancestor's history.
-      this.#catalog.inherit(id, asked, point, keptFor === PAST_BRANCH ? asked : parent);
+      this.#catalog.inherit(id, asked, point, temporary === undefined ? parent : asked);
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
       this.shardCopies.insert(id, point.cut);
       const operationId = operations.begin('create_branch', { projectId: project.id, branchId: id });
@@ -292,11 +289,11 @@ export class Branches {
    */
   async createAt(
     { timelineId, lsn }: BranchPoint,
-    retained: Pick<BranchRow, 'kept_for'> & Partial<Pick<BranchRow, 'name' | 'deleted_at'>>,
+    retained: Pick<BranchRow, 'kind' | 'holder'> & Partial<Pick<BranchRow, 'id' | 'name' | 'deleted_at'>>,
     endpoint?: EndpointOptions,
   ): Promise<BranchRow> {
     const { metadata, operations, now } = this.#context;
-    const id = newBranchId();
+    const { id = newBranchId() } = retained;
     const operationId = metadata.transaction(() => {
       const owner = metadata.get(
         db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
@@ -440,7 +437,7 @@ export class Branches {
         .updateTable('branches')
         .set({ parent_id: row.parent_id, parent_lsn: null, parent_timestamp_us: null })
         .where('parent_id', '=', row.id)
-        .where('kept_for', 'is', null),
+        .where('kind', '=', lit('branch')),
     );
     return row;
   }
@@ -460,11 +457,10 @@ export class Branches {
    */
   hide(branch: BranchRow): string {
     const { metadata, operations, now } = this.#context;
-    // Store an internal branch's user-visible label as its name. The label is derived from `kept_for`, so it could not
-    // be computed after that column is cleared below.
+    // An internal branch loses its kind here, so its label becomes its name.
     const name = labelOf(metadata, branch);
-    const hidden = { deleted_at: now(), recoverable_until: null, kept_for: null, is_default: 0 } as const;
-    metadata.update('branches', branch.id, branch.kept_for === null ? hidden : { ...hidden, name });
+    const hidden = { deleted_at: now(), recoverable_until: null, ...ORDINARY, is_default: 0 } as const;
+    metadata.update('branches', branch.id, branch.kind === 'branch' ? hidden : { ...hidden, name });
     updateShardsOf(metadata, branch.id);
     metadata.run(
       db
@@ -635,7 +631,7 @@ export class Branches {
         .where('parent_id', '=', branch.id)
         .where('is_default', '=', lit(0))
         .where('deleted_at', 'is', null)
-        .where('kept_for', 'is', null)
+        .where('kind', '=', lit('branch'))
         .orderBy('created_at'),
     );
     const blocking = children.filter((child) => access?.may('branch.manage', child) ?? true).slice(0, 5);
@@ -709,7 +705,7 @@ function searched(projectId: string, search: string | undefined, viewer: Princip
   return db
     .selectFrom('branches')
     .where('project_id', '=', projectId)
-    .where('kept_for', 'is distinct from', lit(PAST_BRANCH))
+    .where('kind', '<>', lit('temporary'))
     .where(IS_NOT_SHARD)
     .where(matchesSearch('branches', search))
     .$if(baseId !== undefined, (all) => all.where((eb) => eb('id', '=', baseId!).or('owner_key_id', '=', keyId!)));

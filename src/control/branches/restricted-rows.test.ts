@@ -5,7 +5,6 @@ import { addBranch, team } from '../../../test/harness/team.ts';
 import type { AuditLogEntry } from '../../api/v2/accounts.ts';
 import type { Branch, Exposure } from '../../api/v2/branches.ts';
 import { Access } from '../access/access.ts';
-import { PAST_BRANCH } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
 import { newBranchRow } from './branch-row.ts';
@@ -120,7 +119,8 @@ test('a developer loses the passwords and the running requests of a branch that 
   const access = new Access(metadata, metadata.byId('api_keys', developer.keyId)!, 'GET');
   access.requireOnBranch('rows.read', project, branch);
   const point = { timelineId: row(branch).timeline_id, lsn: row(branch).ancestor_lsn };
-  const preview = await control.branches.createAt(point, { kept_for: PAST_BRANCH });
+  using scope = control.branches.temporary.scope('read');
+  const preview = await control.branches.createAt(point, scope.reserve());
   assert.throws(() => access.requireOnBranch('branch.copy', project, preview.id), /is restricted/);
   await api.ok(200, 'PATCH', `${at}/branches/${branch}`, { branch: { restricted: true } });
   assert.throws(() => access.requireAgain(), /is restricted/);

@@ -23,7 +23,7 @@ import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { ownerOfTimeline } from '../endpoints/isolation.ts';
-import { kindOf, labelOf } from '../metadata/branch-labels.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
 import type { BranchRow, FormerBranches } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import { isShard, servingShards } from '../metadata/shard-layouts.ts';
@@ -121,10 +121,10 @@ export class RestrictedRows {
     for (const row of changed()) {
       if (row.restricted_by !== null && former.get(row.id)?.restricted_by === null) this.#restrictMasked(row);
     }
-    for (const row of changed().filter((each) => each.restricted === 1 && each.kept_for === null)) {
+    for (const row of changed().filter((each) => each.restricted === 1 && each.kind === 'branch')) {
       const giver = giverOf(row, former);
-      const hasReceived = former.get(row.id)?.kept_for === null && arrivals.some(({ branch }) => branch.id === row.id);
-      const wasOpen = giver?.restricted === 0 && giver.kept_for === null;
+      const hasReceived = former.get(row.id)?.kind === 'branch' && arrivals.some(({ branch }) => branch.id === row.id);
+      const wasOpen = giver?.restricted === 0 && giver.kind === 'branch';
       if (hasReceived || (wasOpen && this.#losesPasswords(row))) this.#lockOut(row);
     }
   }
@@ -140,15 +140,14 @@ export class RestrictedRows {
     if (giver?.id === row.id) {
       const isRecovered = giver.deleted_at !== null && row.deleted_at === null;
       if (giver.restricted === 0) return isRecovered ? held(row) : undefined;
-      if (giver.kept_for !== row.kept_for) return giver;
+      if (giver.kind !== row.kind) return giver;
       return held(row) ?? (this.#isOpened(row) ? giver : undefined);
     }
     if (giver !== undefined && (giver.restricted === 1 || giver.state === 'ready')) return giver;
     const ancestor = metadata.get(ownerOfTimeline(row.ancestor_timeline_id));
     if (ancestor?.restricted !== 0 || row.restore_status !== 'restored') return ancestor;
     // Restoring the snapshot of a deleted branch is like recovering that branch.
-    const isOrphan =
-      kindOf(ancestor) === 'snapshot' && metadata.byId('branches', ancestor.parent_id)?.deleted_at !== null;
+    const isOrphan = ancestor.kind === 'snapshot' && metadata.byId('branches', ancestor.parent_id)?.deleted_at !== null;
     return isOrphan ? held(row) : ancestor;
   }
 
@@ -156,19 +155,19 @@ export class RestrictedRows {
     const { metadata, audit } = this.#context;
     const { branch, source } = arrival;
     const origin = originOf(metadata, source);
-    const { name: from } = source.kept_for === null ? source : origin;
+    const { name: from } = source.kind === 'branch' ? source : origin;
     if (!this.#mustRestrict(arrival)) {
       if (listedKindOf(branch) === undefined) return;
       const entity = { project_id: branch.project_id, branch_id: branch.id, branch_name: branch.name };
       const opening = { ...entity, opened_rows_of: from };
       audit.add(this.requests.getStore()?.auditEntry(opening) ?? resumedEntry(opening));
       const rows =
-        source.id === branch.id && source.kept_for === null ? 'its rows' : `rows of the restricted branch ${from}`;
+        source.id === branch.id && source.kind === 'branch' ? 'its rows' : `rows of the restricted branch ${from}`;
       return this.#warn(branch, `is open: every developer can read ${rows}`);
     }
     metadata.update('branches', branch.id, { restricted: 1, restricted_by: origin.id });
     const advice = `a maintainer can open it with "strata branches unrestrict ${quoteForShell(branch.name)}"`;
-    this.#warn(branch, `is restricted, because it has rows of ${from}${branch.kept_for === null ? `: ${advice}` : ''}`);
+    this.#warn(branch, `is restricted, because it has rows of ${from}${branch.kind === 'branch' ? `: ${advice}` : ''}`);
     restrictCopies(metadata, branch.project_id);
   }
 
@@ -233,7 +232,7 @@ export class RestrictedRows {
   #warn(row: BranchRow, text: string): void {
     const { metadata } = this.#context;
     if (listedKindOf(row) === undefined) return;
-    const subject = row.kept_for === null ? `branch ${row.name}` : labelOf(metadata, row);
+    const subject = row.kind === 'branch' ? `branch ${row.name}` : labelOf(metadata, row);
     metadata.afterCommit(() => this.requests.getStore()?.warnings.add(`${subject} ${text}`));
   }
 

@@ -9,7 +9,7 @@ import { originalsOf } from '../access/restriction.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { type BranchRow, type Metadata, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { Branches } from './branches.ts';
 
@@ -47,7 +47,7 @@ export async function restrictBranch(
   const keepsPasswords = passwords() === before;
   // Stop the computes of the branches that get new passwords, because a running compute still accepts the old ones. A
   // crash here is safe, because recovery keeps none of these computes running.
-  for (const { id, kept_for: keptFor } of renewed) {
+  for (const { id, kind } of renewed) {
     await endpoints.lifecycle.changeStopped(
       [id],
       () => Promise.resolve(),
@@ -55,7 +55,7 @@ export async function restrictBranch(
     );
     // Remove a point-in-time endpoint's internal branch entirely. It might show a state from before its branch's branch
     // point, which can be part of the restricted history.
-    const isPointInTime = keptFor === PAST_BRANCH && endpoints.records.ofBranch(id)[0]?.type === 'read_only';
+    const isPointInTime = kind === 'temporary' && endpoints.records.ofBranch(id)[0]?.type === 'read_only';
     if (isPointInTime) branches.remove(metadata.byId('branches', id)!);
   }
   const [holders, changed] = [withRows.filter(isListed), renewed.filter(isListed)];
@@ -180,7 +180,7 @@ function relativesOf(metadata: Metadata, catalog: Catalog, branch: BranchRow) {
 }
 
 function isListed(row: BranchRow): boolean {
-  return row.kept_for === null && (row.deleted_at === null || row.recoverable_until !== null);
+  return row.kind === 'branch' && (row.deleted_at === null || row.recoverable_until !== null);
 }
 
 function about(branches: readonly BranchRow[], text: string): string[] {

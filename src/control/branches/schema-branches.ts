@@ -16,7 +16,6 @@ import type { ClusterCatalog, ComputeSpec } from '../../api/control.ts';
 import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
-import { db } from '../metadata/query.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { newBranchRow } from './branch-row.ts';
 import { type BranchChange, type BranchCreateOptions, type Branches, refuseUnsupported } from './branches.ts';
@@ -28,6 +27,7 @@ import { areSeparate, type CopiedPoint } from '../endpoints/isolation.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { heldBy } from '../metadata/conditions.ts';
 
 interface SchemaCopy {
   readonly catalog: ClusterCatalog;
@@ -121,20 +121,19 @@ export class SchemaBranches {
    */
   async finish(operationId: string, branchId: string, isAgain: boolean): Promise<void> {
     const { metadata, operations, now } = this.#context;
-    const row = (column: 'id' | 'kept_for') =>
-      metadata.get(db.selectFrom('branches').selectAll().where(column, '=', branchId))!;
-    const original = row('kept_for');
+    const row = () => metadata.byId('branches', branchId)!;
+    const original = metadata.get(heldBy('schema_source', branchId))!;
     const project = metadata.byId('projects', original.project_id)!;
-    await operations.run(operationId, () => this.copy(project, row('id'), original, isAgain), {
+    await operations.run(operationId, () => this.copy(project, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
         const at = now();
         const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
         metadata.update('branches', branchId, change);
-        this.#catalog.store(row('id'), catalog);
+        this.#catalog.store(row(), catalog);
         this.#branches.remove(original);
       },
       onFailed: () => {
-        this.#branches.remove(row('id'));
+        this.#branches.remove(row());
         this.#branches.remove(original);
       },
     });
@@ -156,7 +155,8 @@ export class SchemaBranches {
         restricted: source.restricted,
         name: `${source.name}, for the schema of ${branch.name}`,
         catalog_is_seen: isHead && this.#catalog.isInSync(source) ? 1 : 0,
-        kept_for: branch.id,
+        kind: 'schema_source',
+        holder: branch.id,
         deleted_at: branch.created_at,
         created_at: branch.created_at,
       }),

@@ -11,7 +11,7 @@ import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { decideForSession } from '../access/session-access.ts';
 import { countSessionDenial, recordSessionRead } from '../audit/session-audit.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
-import { db } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { beginningOf } from './branch-rows.ts';
 import { compareSchemas, type SchemaParts } from './branch-schemas.ts';
@@ -37,7 +37,7 @@ export async function answerQuestion(
     .selectAll('branches')
     .where('endpoints.id', '=', endpointId);
   const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
-  if (own.kept_for !== null) {
+  if (own.kind !== 'branch') {
     // Reject a diff that SQL code requests from within an internal branch, to prevent recursion. A diff reads internal
     // branches and may run user code in them, which could request another diff.
     throw new StrataError(
@@ -139,7 +139,7 @@ function findBranch(parts: QuestionParts, own: BranchRow, wanted: string, questi
     .selectAll()
     .where('project_id', '=', own.project_id)
     .where('deleted_at', 'is', null)
-    .where('kept_for', 'is', null);
+    .where('kind', '=', lit('branch'));
   const outcomeFor = (branch: BranchRow) => decideForSession(metadata, own, action, branch).outcome;
   const found = metadata.get(listed.where((eb) => eb(eb.val(wanted), 'in', [eb.ref('id'), eb.ref('name')])));
   const outcome = found === undefined ? 'hide' : outcomeFor(found);

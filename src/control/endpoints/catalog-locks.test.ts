@@ -23,7 +23,7 @@ async function shop(api: Api) {
   const finalize = { target_branch_id: branch.id, finalize_restore: true };
   const restores: Readonly<Record<string, Call>> = {
     'its parent': ['POST', `${dev}/restore`, { source_branch_id: main.id }],
-    'a snapshot': ['POST', `${path}/snapshots/${snapshot.kept_for}/restore`, finalize],
+    'a snapshot': ['POST', `${path}/snapshots/${snapshot.holder}/restore`, finalize],
   };
   return { project, path, dev, restores };
 }

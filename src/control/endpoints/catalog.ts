@@ -24,7 +24,7 @@ import { PasswordTrace } from '../core/password-trace.ts';
 import { lastFollowOf } from '../metadata/follows.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
-import { type BranchRow, type DatabaseRow, PAST_BRANCH, type RoleRow } from '../metadata/metadata.ts';
+import type { BranchRow, DatabaseRow, RoleRow } from '../metadata/metadata.ts';
 import { retainedShards } from '../metadata/shard-layouts.ts';
 import type { Tables } from '../metadata/tables.ts';
 import { areSeparate, type CopiedPoint, secretsAt, widerOf } from './isolation.ts';
@@ -311,7 +311,7 @@ export class Catalog {
   inherit(childId: string, source: BranchRow, point: CopiedPoint, ancestor = source): void {
     const { metadata } = this.#context;
     const [child, current] = [childId, source.id].map((id) => metadata.byId('branches', id)!);
-    const isSeparate = child!.kept_for === null && areSeparate(metadata, child!, current!);
+    const isSeparate = child!.kind === 'branch' && areSeparate(metadata, child!, current!);
     const { inherited_secrets: secrets, isolated_lsn: lsn } = secretsAt(metadata, source, point);
     this.copy((isSeparate || secrets !== null ? source : ancestor).id, childId, point.isHead);
     if (isSeparate) this.isolate(childId, 'all', () => false);
@@ -422,7 +422,7 @@ export class Catalog {
       ...(database === undefined || first === undefined ? {} : { first: { role: first, databaseName: database.name } }),
       ...(secrets && { inheritedSecrets: secrets }),
       passwords: this.#asked(branchId).map(toSpec),
-      ...(branch?.kept_for === PAST_BRANCH && { logins: mayLogIn.map(({ name }) => name) }),
+      ...(branch?.kind === 'temporary' && { logins: mayLogIn.map(({ name }) => name) }),
     };
   }
 
@@ -450,7 +450,7 @@ export class Catalog {
     const isIsolated = isolation !== undefined && applied?.inheritedSecrets === branch.inherited_secrets;
     if (isIsolated) {
       metadata.update('branches', branch.id, { inherited_secrets: null, isolated_lsn: isolation.lsn });
-      const passwords = branch.kept_for === null ? isolation.passwords : [];
+      const passwords = branch.kind === 'branch' ? isolation.passwords : [];
       for (const { password, scramVerifier: verifier } of passwords) {
         this.keepPassword(branch, { name: '', password, verifier });
       }

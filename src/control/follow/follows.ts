@@ -220,7 +220,7 @@ export class Follows {
       endpoints.lifecycle.withAwakeCompute(copy, ({ id }) =>
         use((...request) => context.computeAdmin.summarizeTables(id, ...request)),
       );
-    return pastBranches.use(branch.project_id, point, read, () => false);
+    return pastBranches.use(branch.project_id, { ...point, purpose: 'follow' }, read, () => false);
   }
 
   /**

@@ -7,7 +7,7 @@ import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
 import { balancedReplicas, stickyReplicas, replicaOf } from '../endpoints/replicas.ts';
 import { IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
-import { type EndpointRow, PAST_BRANCH, type Metadata } from '../metadata/metadata.ts';
+import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 
 /**
  * An endpoint for which the control plane publishes routing data. It is enabled, and at least one endpoint of its
@@ -35,7 +35,7 @@ export function readRoutes(
       .innerJoin('branches as branch', 'branch.id', 'endpoints.branch_id')
       .innerJoin('projects as project', 'project.id', 'endpoints.project_id')
       .selectAll('endpoints')
-      .select(['branch.protected as is_protected', 'branch.kept_for', 'project.settings as project_settings'])
+      .select(['branch.protected as is_protected', 'branch.kind', 'project.settings as project_settings'])
       .where(IS_VISIBLE_ENDPOINT)
       .where('endpoints.branch_id', 'in', branchIds === undefined ? awake : awake.where('branch_id', 'in', branchIds))
       .orderBy('endpoints.created_at')
@@ -51,7 +51,7 @@ export function readRoutes(
     const access = { allowedIps: settings.allowed_ips ?? null, isProtected: row.is_protected === 1 };
     const admissionRule = { endpointId, projectId: row.project_id, ...access };
     const route =
-      row.kept_for === PAST_BRANCH
+      row.kind === 'temporary'
         ? undefined
         : { endpointId, agent, ...replicasOf(metadata, row, branches.get(branchId)!) };
     found.set(endpointId, { branchId, agent, route, gate: admissionRule });

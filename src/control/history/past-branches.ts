@@ -1,7 +1,6 @@
 /**
  * Provides internal branches that show a branch's state at a given LSN or time. Each is hidden from users and used by
- * one caller at a time. Afterwards its compute stays active for a while, in case the same state is requested again. The
- * platform's next start removes any such branches that remain.
+ * one caller at a time. Afterwards its compute stays active for a while, in case the same state is requested again.
  */
 import { formatLsn, parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
@@ -12,9 +11,11 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasSeparateBranches } from '../endpoints/isolation.ts';
 import type { Projects } from '../projects/projects.ts';
-import { type BranchRow, type Metadata, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
+import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
+import type { TemporaryScope } from '../branches/temporary-branches.ts';
 
 const CACHE_TTL_MS = 60_000;
 /** Maximum number of internal branches that are cached for later diffs and merges. Each has running computes. */
@@ -22,6 +23,8 @@ const CACHE_SIZE_MAX = 4;
 
 export interface PointOfBranch extends PointOptions {
   readonly branchId: string;
+  /** Labels the internal branch. The default is `read`. */
+  readonly purpose?: Purpose;
   /**
    * The timeline that contains `lsn`. By setting this, the caller guarantees that storage still has the LSN, even if
    * the branch is deleted or the LSN is older than the retention period.
@@ -68,11 +71,8 @@ export interface PastBranchesParts {
 
 interface CachedBranch {
   readonly branch: BranchRow;
-  readonly isBeforeMerge: boolean;
-  readonly isWritten: boolean;
-  readonly isIsolated: boolean;
-  readonly hasNoSecrets: boolean;
-  readonly untilMs: number;
+  /** Encodes the options that a caller must share to reuse the branch. */
+  readonly variant: string;
 }
 
 export class PastBranches {
@@ -97,41 +97,26 @@ export class PastBranches {
     const { context, catalog, branches, endpoints } = this.#parts;
     const point =
       asked.crossesRestriction && asked.timelineId === undefined ? await this.#locate(projectId, asked) : asked;
-    const [isBeforeMerge, isWritten] = [point.isBeforeMerge === true, point.isWritten === true];
-    const { isIsolated = false } = point;
+    const { isBeforeMerge = false, isWritten = false, isIsolated = false } = point;
     // If some of the project's branches must not share credentials, remove the stored passwords from every state that
     // is only read for a comparison. A merge then cannot copy a password. It also cannot mistake a password that was
     // removed from a child branch for a change to merge.
     const hasNoSecrets =
       (!isWritten || point.hidesSecrets === true) && hasSeparateBranches(context.metadata, projectId);
-    const cached = await this.#take(projectId, point, hasNoSecrets);
-    const branch = cached ?? (await this.#create(projectId, point));
+    // A branch that was written is never reused for reads, because a rollback does not undo sequence increments.
+    const variant = [isBeforeMerge, isWritten, isIsolated, hasNoSecrets].join();
+    using scope = branches.temporary.scope(point.purpose ?? 'read');
+    const cached = await this.#take(scope, projectId, point, variant);
+    const branch = cached ?? (await this.#create(scope, projectId, point));
     if (cached === undefined && hasNoSecrets) context.metadata.transaction(() => catalog.isolate(branch.id, 'all'));
-    let isRetained = false;
-    try {
-      const run = () => (isIsolated ? endpoints.specs.isolated(branch, () => use(branch)) : use(branch));
-      const used = await (isBeforeMerge ? endpoints.specs.withoutJointCommits(branch, run) : run());
-      isRetained = isAsBefore(used);
-      return used;
-    } finally {
-      const untilMs = context.now() + CACHE_TTL_MS;
-      const entry = { branch, isBeforeMerge, isWritten, isIsolated, hasNoSecrets, untilMs };
-      if (isRetained) this.#retained = [...this.#retained, entry];
-      else if (this.#isThere(branch)) branches.remove(branch);
-      this.removeIdle();
-    }
-  }
-
-  /** Removes the cached branches that have expired or exceed the cache limit. */
-  removeIdle(): void {
-    const { context, branches } = this.#parts;
-    const most = context.disk?.shortage() === undefined ? CACHE_SIZE_MAX : 0;
-    const retained = this.#retained.filter(
-      ({ untilMs }, at) => untilMs > context.now() && at >= this.#retained.length - most,
-    );
-    const gone = this.#retained.filter((each) => !retained.includes(each));
-    this.#retained = retained;
-    for (const { branch } of gone) if (this.#isThere(branch)) branches.remove(branch);
+    const run = () => (isIsolated ? endpoints.specs.isolated(branch, () => use(branch)) : use(branch));
+    const used = await (isBeforeMerge ? endpoints.specs.withoutJointCommits(branch, run) : run());
+    if (!isAsBefore(used)) return used;
+    const [entry, untilMs] = [{ branch, variant }, context.now() + CACHE_TTL_MS];
+    this.#retained = [...this.#retained, entry].slice(-CACHE_SIZE_MAX);
+    const isCached = () => this.#retained.includes(entry) && context.now() < untilMs;
+    scope.keepWhile(branch, () => isCached() && context.disk?.shortage() === undefined);
+    return used;
   }
 
   async #locate(projectId: string, point: PointOfBranch): Promise<PointOfBranch> {
@@ -149,9 +134,9 @@ export class PastBranches {
     return isBeginning === true ? shardCuts.atBeginning(branch) : shardCuts.findForDiff(branch, { lsn, timestamp });
   }
 
-  async #take(projectId: string, asked: PointOfBranch, hasNoSecrets: boolean): Promise<BranchRow | undefined> {
-    if (this.#retained.length === 0) return undefined;
-    const { branchId, lsn, timelineId, isBeforeMerge, isWritten, isIsolated = false } = asked;
+  async #take(scope: TemporaryScope, projectId: string, asked: PointOfBranch, variant: string) {
+    if (!this.#retained.some(({ branch }) => this.#isThere(branch))) return undefined;
+    const { branchId, lsn, timelineId } = asked;
     const { context, branches } = this.#parts;
     const point =
       timelineId === undefined
@@ -161,20 +146,15 @@ export class PastBranches {
       (each) =>
         each.branch.ancestor_timeline_id === point.branch.timeline_id &&
         each.branch.ancestor_lsn === point.lsn &&
-        hasShardsOf(context.metadata, each.branch, point.cut) &&
-        each.isBeforeMerge === (isBeforeMerge === true) &&
-        // A cached internal branch that was used for writes is never reused for reads, because a rollback does not undo
-        // sequence increments.
-        each.isWritten === (isWritten === true) &&
-        each.isIsolated === isIsolated &&
-        each.hasNoSecrets === hasNoSecrets &&
-        this.#isThere(each.branch),
+        each.variant === variant &&
+        this.#isThere(each.branch) &&
+        hasShardsOf(context.metadata, each.branch, point.cut),
     );
     this.#retained = this.#retained.filter((each) => each !== found);
-    return found?.branch;
+    return found && scope.adopt(found.branch);
   }
 
-  async #create(projectId: string, point: PointOfBranch): Promise<BranchRow> {
+  async #create(scope: TemporaryScope, projectId: string, point: PointOfBranch): Promise<BranchRow> {
     const { branchId, lsn, timestamp, timelineId } = point;
     const { projects, branches } = this.#parts;
     const options = {
@@ -184,15 +164,12 @@ export class PastBranches {
     };
     const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
     if (timelineId !== undefined)
-      return branches.createAt({ timelineId, lsn: parseLsn(lsn!) }, { kept_for: PAST_BRANCH }, endpoint);
+      return branches.createAt({ timelineId, lsn: parseLsn(lsn!) }, scope.reserve(), endpoint);
     const findPoint = (parent: BranchRow) => this.#find(parent, point);
-    return (await branches.create(projects.get(projectId), options, [endpoint], PAST_BRANCH, findPoint)).branch;
+    return (await branches.create(projects.get(projectId), options, [endpoint], scope.reserve(), findPoint)).branch;
   }
 
-  /**
-   * Returns true if the internal branch still exists. It may have been deleted since its row was read, for example with
-   * its project.
-   */
+  /** Returns false if the branch was removed, by the sweeper or with its project. */
   #isThere({ id }: BranchRow): boolean {
     return this.#parts.context.metadata.byId('branches', id)?.deleted_at === null;
   }

@@ -17,8 +17,7 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { Projects } from '../projects/projects.ts';
-import { db, lit } from '../metadata/query.ts';
-import { type BranchRow, type EndpointRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { isShard, servingShards } from '../metadata/shard-layouts.ts';
 
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
@@ -111,6 +110,7 @@ export class PastEndpoints {
     const { context, catalog, projects, branches } = this.#parts;
     const point = { ...(lsn && { parent_lsn: lsn }), ...(timestamp && { parent_timestamp: timestamp }) };
     const { suspendTimeoutSeconds } = context.config;
+    using scope = branches.temporary.scope('read');
     const { branch, endpoints } = await branches.create(
       projects.get(projectId),
       { parent_id: branchId, ...point },
@@ -121,40 +121,18 @@ export class PastEndpoints {
           suspend_timeout_seconds: suspendTimeoutSeconds > 0 ? suspendTimeoutSeconds : UNUSED_MS / 1000,
         },
       ],
-      PAST_BRANCH,
+      scope.reserve(),
     );
     // Clients of a point-in-time endpoint authenticate with the branch's current passwords.
     for (const { id } of [branch, ...servingShards(context.metadata, branch)]) catalog.markPasswordsPending(id);
+    scope.keepWhile(branch, () => context.now() <= branch.created_at + UNUSED_MS || !this.#isAsleep(branch));
     return endpoints[0]!.id;
   }
 
-  /**
-   * Removes the internal branches that were created for point-in-time connections, once their endpoints are suspended.
-   * This does not affect the internal branches that diffs use, because their computes stay active (past-branches.ts).
-   */
-  removeIdle(): void {
-    const { context, branches, endpoints } = this.#parts;
-    for (const branch of this.#branches(context.now() - UNUSED_MS)) {
-      const its = [branch, ...servingShards(context.metadata, branch)].flatMap(({ id }) =>
-        endpoints.records.ofBranch(id),
-      );
-      if (its.length > 0 && its.every((endpoint) => endpoints.lifecycle.isAsleep(endpoint))) branches.remove(branch);
-    }
-  }
-
-  /** Removes all point-in-time branches. Called at the platform's start, when none is in use. */
-  removeAll(): void {
-    for (const branch of this.#branches(Number.MAX_SAFE_INTEGER)) this.#parts.branches.remove(branch);
-  }
-
-  #branches(createdBefore: number): BranchRow[] {
-    return this.#parts.context.metadata.all(
-      db
-        .selectFrom('branches')
-        .selectAll()
-        .where('kept_for', '=', lit(PAST_BRANCH))
-        .where('deleted_at', 'is', null)
-        .where('created_at', '<', createdBefore),
-    );
+  #isAsleep(branch: BranchRow): boolean {
+    const { context, endpoints } = this.#parts;
+    return [branch, ...servingShards(context.metadata, branch)]
+      .flatMap(({ id }) => endpoints.records.ofBranch(id))
+      .every((endpoint) => endpoints.lifecycle.isAsleep(endpoint));
   }
 }

@@ -4,7 +4,7 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { recordMerge } from '../branches/merge-records.ts';
-import { type BranchRow, MERGE_BASE } from '../metadata/metadata.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 
 const MINUTE_MS = 60_000;
 
@@ -28,7 +28,7 @@ test('a merge base is pinned after half the retention period, and unpinned when 
     control.dueWork.runOnce();
     await control.operations.idle();
     return metadata
-      .all(rawSql<BranchRow>('SELECT * FROM branches WHERE kept_for = ? ORDER BY created_at', MERGE_BASE))
+      .all(rawSql<BranchRow>('SELECT * FROM branches WHERE kind = ? ORDER BY created_at', 'merge_base'))
       .map((row) => row.ancestor_lsn);
   };
   const first = merge(dev, main);
@@ -60,7 +60,7 @@ test('the first state of a schema-only branch is pinned until the branch is dele
     world.nowMs += ms;
     control.dueWork.runOnce();
     await control.operations.idle();
-    const rows = metadata.all(rawSql<BranchRow>('SELECT * FROM branches WHERE kept_for = ?', MERGE_BASE));
+    const rows = metadata.all(rawSql<BranchRow>('SELECT * FROM branches WHERE kind = ?', 'merge_base'));
     return rows.map((row) => [row.ancestor_timeline_id, row.ancestor_lsn]);
   };
   assert.deepEqual(await pinnedAfter(RETENTION_MS.default / 2 - MINUTE_MS), []);

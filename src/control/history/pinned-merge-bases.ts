@@ -8,7 +8,6 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit, type Query } from '../metadata/query.ts';
-import { MERGE_BASE } from '../metadata/metadata.ts';
 
 interface Base {
   readonly name: string;
@@ -119,7 +118,7 @@ function withUsed() {
       .selectFrom('branches')
       .select((eb) => ['timeline_id', eb.cast<number>(lit(Number.MAX_SAFE_INTEGER), 'bigint').as('lsn')])
       .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
-      .where('kept_for', 'is', null)
+      .where('kind', '=', lit('branch'))
       .union(
         query
           .selectFrom('branches')
@@ -152,7 +151,7 @@ export class PinnedMergeBases {
     const { metadata, operations, now } = this.#context;
     if (now() < this.#nextMs) return;
     this.#nextMs = now() + INTERVAL_MS;
-    const retained = metadata.all(db.selectFrom('branches').selectAll().where('kept_for', '=', MERGE_BASE));
+    const retained = metadata.all(db.selectFrom('branches').selectAll().where('kind', '=', lit('merge_base')));
     const bases = [wantedBases, wantedCopies, wantedSources].flatMap((query) => metadata.all(query(now())));
     const wanted = new Map(bases.map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
     for (const branch of retained) {
@@ -170,7 +169,7 @@ export class PinnedMergeBases {
   async #keep({ name, timeline_id: timelineId, lsn }: Base): Promise<void> {
     const { storage, now } = this.#context;
     if ((await storage.status(timelineId)).oldestLsn > lsn) return;
-    const retained = { name: `base of the next merge of ${name}`, kept_for: MERGE_BASE, deleted_at: now() };
-    await this.#branches.createAt({ timelineId, lsn }, retained);
+    const retained = { name: `base of the next merge of ${name}`, deleted_at: now() };
+    await this.#branches.createAt({ timelineId, lsn }, { ...retained, kind: 'merge_base', holder: null });
   }
 }

@@ -4,11 +4,9 @@
  * leaves only internal branches, which are removed.
  */
 import { StrataError } from '../../base/errors.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
 import type { SchemaBranches } from '../branches/schema-branches.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
-import { type BranchRow, type Metadata, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import type { PastBranchesParts } from './past-branches.ts';
 import type { RestoredBranch, Restores } from './restores.ts';
 
@@ -38,47 +36,38 @@ export async function resetSchema(
   backupName: string | undefined,
 ): Promise<RestoredBranch> {
   const { context, branches, catalog, endpoints, projects, restores, schemaBranches } = parts;
-  const { metadata, operations, storage, now } = context;
+  const { metadata, operations, storage } = context;
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
   branches.shardLocks.rejectBusy(branch);
   await Promise.all([source, branch].map(({ id }) => endpoints.catalogSync.look(id)));
   const { lsn } = await branches.points.find(source, {});
-  const original = await branches.createAt({ timelineId: source.timeline_id, lsn }, { kept_for: PAST_BRANCH });
-  const [id, timelineId] = [newBranchId(), newTimelineId()];
+  using scope = branches.temporary.scope('schema_reset');
+  const original = await branches.createAt({ timelineId: source.timeline_id, lsn }, scope.reserve());
   const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
-  try {
-    metadata.transaction(() => {
-      const current = branches.refuseReplaced(branch);
-      const staged = newBranchRow({
-        ...{ id, name: id, project_id: projectId, parent_id: branch.id, kept_for: PAST_BRANCH, created_at: now() },
-        ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 },
-        ...{ pg_version: original.pg_version, restricted: current.restricted },
-        ...{ copies_subscriptions: 0, catalog_is_seen: 1 },
-      });
-      metadata.insert('branches', staged);
-      if (!areSeparate(metadata, current, branches.refuseReplaced(source))) return;
-      for (const each of [original.id, id]) catalog.isolate(each, 'all', () => false);
-    });
-    await schemaBranches.copy(projects.get(projectId), row(id), row(original.id), false);
-    await storage.endWrites(timelineId);
-    metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
-    const operationIds: string[] = [];
-    const exchange = (): void => {
-      branches.shardLocks.rejectBusy(branch);
-      restores.exchangeHidden(branch, id, backupName, 0);
-      metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
-      operationIds.push(operations.begin('create_branch', { projectId, branchId: id }, 'finished'));
-    };
-    await endpoints.catalogSync.restoreStopped(
-      [branches.refuseReplaced(branch)],
-      () => branches.shardCopies.endWrites(branch),
-      () => metadata.transaction(exchange),
-    );
-    return { branch: row(branch.id), backup: row(id), operationIds };
-  } finally {
-    for (const hidden of [id, original.id].map((each) => metadata.byId('branches', each))) {
-      if (hidden?.kept_for === PAST_BRANCH) branches.remove(hidden);
+  const { id, timeline_id: timelineId } = metadata.transaction(() => {
+    const current = branches.refuseReplaced(branch);
+    const columns = { pg_version: original.pg_version, copies_subscriptions: 0, catalog_is_seen: 1 };
+    const staged = scope.insert(current, columns);
+    if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
+      for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);
     }
-  }
+    return staged;
+  });
+  await schemaBranches.copy(projects.get(projectId), row(id), row(original.id), false);
+  await storage.endWrites(timelineId);
+  metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
+  const operationIds: string[] = [];
+  const exchange = (): void => {
+    branches.shardLocks.rejectBusy(branch);
+    restores.exchangeHidden(branch, id, backupName, 0);
+    metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
+    operationIds.push(operations.begin('create_branch', { projectId, branchId: id }, 'finished'));
+  };
+  await endpoints.catalogSync.restoreStopped(
+    [branches.refuseReplaced(branch)],
+    () => branches.shardCopies.endWrites(branch),
+    () => metadata.transaction(exchange),
+  );
+  return { branch: row(branch.id), backup: row(id), operationIds };
 }

@@ -17,7 +17,7 @@ async function worldWithSnapshot() {
       .all(project.id)
       .map(({ name }) => name)
       .toSorted();
-  return { world, project, main, endpoint, lsn, snapshot, id: snapshot.kept_for!, branches };
+  return { world, project, main, endpoint, lsn, snapshot, id: snapshot.holder!, branches };
 }
 
 test("a snapshot preserves a branch's state until deleted, and is not listed as a branch", async () => {
@@ -130,7 +130,7 @@ test('finalizing a snapshot restore preserves the default flag, sequence ranges 
   await endpoints.lifecycle.wake(created.endpoints[0]!.id);
   const { snapshot } = await snapshots.create(project.id, created.branch.id, {});
   const dev = branches.update(project.id, created.branch.id, { expires_at: '2030-01-01T00:00:00Z' });
-  const { branch: look } = await snapshots.restore(project, snapshot.kept_for!, { name: 'look' });
+  const { branch: look } = await snapshots.restore(project, snapshot.holder!, { name: 'look' });
   const { branch: child } = await branches.create(project, { name: 'child', parent_id: look.id }, []);
   await assert.rejects(snapshots.finalize(project, look.id, 'old'), fails('conflict', 'child', 'outlive'));
   assert.equal(branches.get(project.id, child.id).parent_id, look.id);

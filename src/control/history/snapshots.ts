@@ -2,7 +2,7 @@
  * A snapshot retains a branch's state at one point until the snapshot is deleted, regardless of the retention period
  * and of what happens to the branch.
  *
- * It is an internal branch whose `kept_for` is the snapshot's ID. It is never written, and it works because a timeline
+ * It is an internal branch whose `holder` is the snapshot's ID. It is never written, and it works because a timeline
  * pins its branch point. It is created, resumed and removed like any branch. Its `parent_id` is the source branch, and
  * `ancestor_lsn` and `parent_timestamp_us` give the point.
  *
@@ -14,7 +14,7 @@ import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from
 import { StrataError } from '../../base/errors.ts';
 import { originOf } from '../access/exposure.ts';
 import { restrictCopies } from '../access/restriction.ts';
-import { IS_IN_LIVE_PROJECT, IS_VISIBLE } from '../metadata/conditions.ts';
+import { IS_IN_LIVE_PROJECT, IS_VISIBLE, heldBy } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
@@ -36,7 +36,7 @@ import { rejectManaged } from '../metadata/managed-branches.ts';
 const READY_SNAPSHOTS = db
   .selectFrom('branches')
   .selectAll()
-  .where('kept_for', 'like', lit('snap-%'))
+  .where('kind', '=', lit('snapshot'))
   .where('state', '=', lit('ready'));
 const SCHEDULED = 'schedule';
 /** The delay before a failed scheduled snapshot is retried. */
@@ -78,7 +78,7 @@ export class Snapshots {
   }
 
   get(projectId: string, snapshotId: string): BranchRow {
-    const found = this.list(projectId).find((row) => row.kept_for === snapshotId);
+    const found = this.list(projectId).find((row) => row.holder === snapshotId);
     if (found !== undefined) return found;
     throw new StrataError('not-found', `snapshot ${snapshotId} does not exist in project ${projectId}`);
   }
@@ -115,7 +115,8 @@ export class Snapshots {
         ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
         creation_source: source,
         restricted,
-        kept_for: snapshotId,
+        kind: 'snapshot',
+        holder: snapshotId,
         ...expiryAt(options.expires_at, at),
         deleted_at: at,
         created_at: at,
@@ -315,7 +316,7 @@ export class Snapshots {
     const { metadata, now, log } = this.#context;
     const expired = READY_SNAPSHOTS.where('expires_at', '<=', now()).where(IS_IN_LIVE_PROJECT);
     for (const snapshot of metadata.all(expired)) {
-      const { project_id: projectId, kept_for: id, name } = snapshot;
+      const { project_id: projectId, holder: id, name } = snapshot;
       log.info({ projectId, snapshotId: id, name }, 'deleting an expired snapshot');
       auditAutomaticChange(this.#context, 'expiry', snapshotDeletion(snapshot), () => this.delete(projectId, id!));
     }
@@ -354,9 +355,9 @@ export class Snapshots {
   }
 
   #refuseNameInUse(projectId: string, name: string): void {
-    const holder = this.list(projectId).find((row) => row.name === name);
-    if (holder === undefined) return;
-    throw new StrataError('conflict', `snapshot name ${JSON.stringify(name)} is already in use by ${holder.kept_for}`);
+    const other = this.list(projectId).find((row) => row.name === name);
+    if (other === undefined) return;
+    throw new StrataError('conflict', `snapshot name ${JSON.stringify(name)} is already in use by ${other.holder}`);
   }
 
   /**
@@ -367,7 +368,7 @@ export class Snapshots {
     const { metadata, now } = this.#context;
     const at = now();
     const changed = { state_changed_at: at, updated_at: at };
-    const snapshot = metadata.get(db.selectFrom('branches').selectAll().where('kept_for', '=', restored.restored_from));
+    const snapshot = metadata.get(heldBy('snapshot', restored.restored_from));
     const restricted = Math.max(replaced.restricted, restored.restricted);
     const isSeparate = areSeparate(metadata, restored, replaced);
     const ownSnapshot = snapshot?.parent_id === replaced.id ? snapshot : undefined;
@@ -468,7 +469,7 @@ export class Snapshots {
       branches
         .set({ parent_id: restored.id })
         .where('parent_id', '=', replaced.id)
-        .where((eb) => eb('kept_for', 'is', null).or('kept_for', 'like', lit('snap-%'))),
+        .where('kind', 'in', ['branch', 'snapshot']),
     );
     metadata.run(
       branches

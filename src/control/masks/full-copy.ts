@@ -1,14 +1,11 @@
 /**
  * Fills a masked branch with a new copy of its source. The copy is built in a temporary branch that users cannot see,
  * on a timeline that starts from the template and so shares no page or WAL with the source. The two branches swap
- * timelines only when the copy is complete. The platform's next start removes such temporary branches, so an
- * interrupted copy leaves nothing behind.
+ * timelines only when the copy is complete.
  */
 import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
-import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import type { MaskParts, SourceState } from './mask-records.ts';
 
 export interface FullCopy {
@@ -24,34 +21,29 @@ export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<Mask
   const { context, catalog, branches, endpoints } = parts;
   const { metadata } = context;
   const { branch, state } = copy;
-  const original = await branches.createAt(state, { kept_for: PAST_BRANCH });
-  const hiddenIds = [original.id];
-  try {
-    const staged = metadata.transaction(() => {
-      const row = insertStaged(parts, branch, original.pg_version);
-      // Replace the source's credentials before they are copied, so that they never reach the masked history.
-      for (const { id } of [original, row]) catalog.isolate(id, 'all', () => false);
-      return row;
-    });
-    hiddenIds.push(staged.id);
-    const outcome = await fill(parts, original, staged, copy);
-    const adopt = () => {
-      const isFirst = branches.get(branch.project_id, branch.id).state === 'init';
-      metadata.update('branches', branch.id, { state: 'ready' });
-      swapTimelines(parts, branch, staged.id, 0);
-      metadata.update('branches', branch.id, { copies_subscriptions: 0, ...(isFirst && { last_reset_at: null }) });
-      catalog.store(metadata.byId('branches', branch.id)!, outcome.catalog);
-      copy.onCopied(outcome);
-    };
-    await endpoints.catalogSync.restoreStopped(
-      [branch],
-      () => Promise.resolve(),
-      () => metadata.transaction(adopt),
-    );
-    return outcome;
-  } finally {
-    for (const id of hiddenIds) removeHidden(parts, id);
-  }
+  using scope = branches.temporary.scope('mask');
+  const original = await branches.createAt(state, scope.reserve());
+  const staged = metadata.transaction(() => {
+    const row = scope.insert(branch, { pg_version: original.pg_version, restricted: 0, copies_subscriptions: 0 });
+    // Replace the source's credentials before they are copied, so that they never reach the masked history.
+    for (const { id } of [original, row]) catalog.isolate(id, 'all', () => false);
+    return row;
+  });
+  const outcome = await fill(parts, original, staged, copy);
+  const adopt = () => {
+    const isFirst = branches.get(branch.project_id, branch.id).state === 'init';
+    metadata.update('branches', branch.id, { state: 'ready' });
+    swapTimelines(parts, branch, staged.id, 0);
+    metadata.update('branches', branch.id, { copies_subscriptions: 0, ...(isFirst && { last_reset_at: null }) });
+    catalog.store(metadata.byId('branches', branch.id)!, outcome.catalog);
+    copy.onCopied(outcome);
+  };
+  await endpoints.catalogSync.restoreStopped(
+    [branch],
+    () => Promise.resolve(),
+    () => metadata.transaction(adopt),
+  );
+  return outcome;
 }
 
 /**
@@ -61,23 +53,6 @@ export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<Mask
 export function swapTimelines(parts: MaskParts, branch: BranchRow, hiddenId: string, sharedUntilUs: number): void {
   parts.restores.exchangeHidden(branch, hiddenId, undefined, sharedUntilUs);
   parts.branches.remove(parts.context.metadata.byId('branches', hiddenId)!);
-}
-
-export function removeHidden({ context, branches }: MaskParts, id: string): void {
-  const row = context.metadata.byId('branches', id);
-  if (row?.kept_for === PAST_BRANCH) branches.remove(row);
-}
-
-function insertStaged({ context: { metadata, now } }: MaskParts, branch: BranchRow, pgVersion: number): BranchRow {
-  const [id, timelineId] = [newBranchId(), newTimelineId()];
-  const row = newBranchRow({
-    ...{ id, name: id, project_id: branch.project_id, parent_id: branch.id, kept_for: PAST_BRANCH },
-    ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0, pg_version: pgVersion },
-    copies_subscriptions: 0,
-    created_at: now(),
-  });
-  metadata.insert('branches', row);
-  return row;
 }
 
 async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, copy: FullCopy): Promise<MaskOutcome> {

@@ -11,9 +11,9 @@ import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { type ComparedBranches, withComparedBranches } from '../diff/branch-rows.ts';
 import { unfinishedRefresh } from '../metadata/managed-branches.ts';
-import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { removeHidden, swapTimelines } from './full-copy.ts';
+import { swapTimelines } from './full-copy.ts';
 import type { MaskParts, SourceState } from './mask-records.ts';
 
 export interface IncrementalRefresh {
@@ -34,6 +34,7 @@ export function applyChanges(parts: MaskParts, refresh: IncrementalRefresh): Pro
   const at = ({ timelineId, lsn }: BranchPoint) => ({
     ...{ branchId: state.source.id, timelineId, lsn: formatLsn(lsn) },
     isIsolated: true,
+    purpose: 'mask' as const,
   });
   type Result = MaskOutcome | CopyNeeded;
   const target: Holder<string, Result> = (hold) => lifecycle.withAwakeCompute(branch, ({ id }) => hold(id));
@@ -51,16 +52,13 @@ export async function rollBack(parts: MaskParts, branch: BranchRow): Promise<voi
   const lsn = unfinishedRefresh(metadata, timelineId);
   if (lsn === undefined) return;
   const sharedUntilUs = (await storage.timestampOfLsn(timelineId, lsn)) ?? 0;
-  const hidden = await parts.branches.createAt({ timelineId, lsn }, { kept_for: PAST_BRANCH });
-  try {
-    await parts.endpoints.catalogSync.restoreStopped(
-      [branch],
-      () => storage.endWrites(timelineId),
-      () => metadata.transaction(() => swapTimelines(parts, branch, hidden.id, sharedUntilUs)),
-    );
-  } finally {
-    removeHidden(parts, hidden.id);
-  }
+  using scope = parts.branches.temporary.scope('mask');
+  const hidden = await parts.branches.createAt({ timelineId, lsn }, scope.reserve());
+  await parts.endpoints.catalogSync.restoreStopped(
+    [branch],
+    () => storage.endWrites(timelineId),
+    () => metadata.transaction(() => swapTimelines(parts, branch, hidden.id, sharedUntilUs)),
+  );
 }
 
 async function apply(

@@ -25,7 +25,7 @@ export function inspect(
   { source, timelineId, lsn }: SourceState,
   request: Pick<MaskInspection, 'rules' | 'sampleRowCount'>,
 ): Promise<InspectedSource> {
-  const point = { branchId: source.id, timelineId, lsn: formatLsn(lsn), isIsolated: true };
+  const point = { branchId: source.id, timelineId, lsn: formatLsn(lsn), isIsolated: true, purpose: 'mask' } as const;
   return pastBranches.use(source.project_id, point, (past) =>
     endpoints.lifecycle.withAwakeCompute(past, ({ id }) =>
       context.masker.inspect(id, { ...request, secret: randomUUID(), withOriginals: true }),

@@ -9,13 +9,14 @@ import type { MaskPurge, PurgedBranch, PurgeOptions } from '../../api/v2/masks/m
 import { StrataError } from '../../base/errors.ts';
 import { Lineage } from '../access/lineage.ts';
 import { originalsOf } from '../access/restriction.ts';
-import { kindOf, labelOf } from '../metadata/branch-labels.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 import { maskedBranches, type MaskParts, storedRules } from './mask-records.ts';
 import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
+import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
 
 interface PurgeSteps extends Pick<RefreshOptions, 'onProgress'> {
   /** Called for each branch and snapshot, in the transaction that destroys it. */
@@ -79,7 +80,7 @@ function predecessorsOf(metadata: Metadata, branch: BranchRow, rows: readonly Br
   const sourceIdOf = ({ id }: BranchRow) => metadata.byId('masked_branches', id)?.source_branch_id;
   const sourceId = sourceIdOf(branch);
   const deleted = rows
-    .filter((each) => each.deleted_at !== null && each.kept_for === null && sourceIdOf(each) !== undefined)
+    .filter((each) => each.deleted_at !== null && each.kind === 'branch' && sourceIdOf(each) !== undefined)
     .filter((each) => each.name === branch.name || (sourceId !== null && sourceIdOf(each) === sourceId));
   // Of a branch that was removed, only the rule versions remain. A merge may have preserved its rows.
   const states = rows.filter((each) => originalsOf(metadata, each).some(({ id }) => id === sourceId));
@@ -92,8 +93,8 @@ function predecessorsOf(metadata: Metadata, branch: BranchRow, rows: readonly Br
 function planPurge(metadata: Metadata, masked: BranchRow, origins: readonly BranchPoint[]) {
   // Skip the branches that are already being removed, and shards, which are removed with their branch.
   const holders = holdersThroughMasks(metadata, masked.project_id, origins)
-    .filter((each) => each.deleted_at === null || each.recoverable_until !== null || each.kept_for !== null)
-    .filter((each) => kindOf(each) !== 'shard');
+    .filter((each) => each.deleted_at === null || each.recoverable_until !== null || each.kind !== 'branch')
+    .filter((each) => each.kind !== 'shard');
   const others = holders.filter(({ id }) => id !== masked.id || masked.init_source !== 'masked');
   const kept = others.filter((each) => isListed(each) && reasonToKeep(each) !== undefined);
   const keptIds = new Set<string | null>(kept.map(({ id }) => id));
@@ -129,12 +130,15 @@ function holdersThroughMasks(metadata: Metadata, projectId: string, first: reado
 /** Hides a branch permanently, and returns the ID of the deletion. Its remaining children move to its parent. */
 function hide({ context: { metadata }, branches }: MaskParts, { id }: BranchRow): string {
   const branch = metadata.byId('branches', id)!;
+  if (hasUnknownKind(branch)) {
+    throw new StrataError('conflict', `${branch.name} is of unknown kind, so nothing was destroyed: run strata doctor`);
+  }
   if (branch.state !== 'ready') {
     const problem = `${labelOf(metadata, branch)} is still being created, so nothing was destroyed`;
     throw new StrataError('locked', `${problem}: try again in a moment`);
   }
   if (branch.deleted_at === null) branches.shardLocks.rejectBusy(branches.ready(branch.project_id, id));
-  const children = db.updateTable('branches').where('parent_id', '=', id).where('kept_for', 'is', null);
+  const children = db.updateTable('branches').where('parent_id', '=', id).where('kind', '=', lit('branch'));
   metadata.run(children.set({ parent_id: branch.parent_id, parent_lsn: null, parent_timestamp_us: null }));
   return branches.hide(branch);
 }
@@ -146,7 +150,7 @@ function reasonToKeep(branch: BranchRow): MaskPurge['kept'][number]['reason'] | 
 }
 
 function isListed(branch: BranchRow): boolean {
-  return ['branch', 'snapshot'].includes(kindOf(branch));
+  return ['branch', 'snapshot'].includes(branch.kind);
 }
 
 function pointOf({ timeline_id: timelineId, lsn = 0 }: { timeline_id: string; lsn?: number }): BranchPoint {
@@ -154,7 +158,7 @@ function pointOf({ timeline_id: timelineId, lsn = 0 }: { timeline_id: string; ls
 }
 
 function shapeOf(metadata: Metadata, branch: BranchRow): PurgedBranch {
-  const { id, name, kept_for: snapshotId, owner_name: owner } = branch;
+  const { id, name, holder: snapshotId, owner_name: owner } = branch;
   if (snapshotId !== null) return { id: snapshotId, name, kind: 'snapshot' };
   const isBackup = metadata.has(db.selectFrom('restores').select('branch_id').where('backup_id', '=', id));
   const kind = branch.deleted_at !== null ? 'deleted_branch' : isBackup ? 'backup' : 'branch';

@@ -130,5 +130,5 @@ export async function hasTransactionEnded(storage: Storage, point: BranchPoint, 
  * own: it can be any timeline of the same project.
  */
 export function pointOf({ id }: BranchRow, { timelineId, lsn }: BranchPoint): PointOfBranch {
-  return { branchId: id, timelineId, lsn: formatLsn(lsn) };
+  return { branchId: id, timelineId, lsn: formatLsn(lsn), purpose: 'fast_forward' };
 }

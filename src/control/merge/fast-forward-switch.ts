@@ -15,7 +15,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
-import { type BranchRow, PAST_BRANCH, type RoleRow } from '../metadata/metadata.ts';
+import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import {
   comesFromSeparateBranch,
   hasTransactionEnded,
@@ -62,33 +62,28 @@ export async function switchContents(
   const { metadata, storage } = context;
   const { branch, contents } = replacement;
   const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
-  const staged = await branches.createAt(contents, { kept_for: PAST_BRANCH }, endpoint);
-  try {
-    if (comesFromSeparateBranch(parts, replacement)) {
-      metadata.transaction(() => parts.catalog.isolate(staged.id, 'all', () => false));
-    }
-    const { counterparts, idsAhead } = await prepare(parts, replacement, inspection, staged, options);
-    const writer = endpoints.records.writerOf(staged.id)!;
-    await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
-    await storage.endWrites(staged.timeline_id);
-    endpoints.lifecycle.remove(writer);
-    const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
-    // Check for new writes to the target branch before stopping its computes. The check is repeated after the stop, but
-    // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
-    await refuseWritten(parts, branch, inspection.head);
-    return await restores.replace(branch, staged, {
-      backupName: options.backupName,
-      check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
-      onReplaced: () => {
-        metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
-        options.record({ end, counterparts });
-      },
-    });
-  } catch (error) {
-    const row = metadata.byId('branches', staged.id);
-    if (row?.kept_for === PAST_BRANCH) branches.remove(row);
-    throw error;
+  using scope = branches.temporary.scope('fast_forward');
+  const staged = await branches.createAt(contents, scope.reserve(), endpoint);
+  if (comesFromSeparateBranch(parts, replacement)) {
+    metadata.transaction(() => parts.catalog.isolate(staged.id, 'all', () => false));
   }
+  const { counterparts, idsAhead } = await prepare(parts, replacement, inspection, staged, options);
+  const writer = endpoints.records.writerOf(staged.id)!;
+  await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
+  await storage.endWrites(staged.timeline_id);
+  endpoints.lifecycle.remove(writer);
+  const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
+  // Check for new writes to the target branch before stopping its computes. The check is repeated after the stop, but
+  // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
+  await refuseWritten(parts, branch, inspection.head);
+  return await restores.replace(branch, staged, {
+    backupName: options.backupName,
+    check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
+    onReplaced: () => {
+      metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
+      options.record({ end, counterparts });
+    },
+  });
 }
 
 async function prepare(
@@ -197,11 +192,8 @@ async function refuseWritten({ context }: MergeParts, branch: BranchRow, inspect
  * prepared.
  */
 async function refusePrepared({ branches, context }: MergeParts, branch: BranchRow, lsn: Lsn): Promise<void> {
-  const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, { kept_for: PAST_BRANCH });
-  try {
-    const openLsn = await context.storage.openSince({ timelineId: copy.timeline_id, lsn });
-    if (openLsn < lsn) throw new WrittenMeanwhile(branch);
-  } finally {
-    branches.remove(copy);
-  }
+  using scope = branches.temporary.scope('fast_forward');
+  const copy = await branches.createAt({ timelineId: branch.timeline_id, lsn }, scope.reserve());
+  const openLsn = await context.storage.openSince({ timelineId: copy.timeline_id, lsn });
+  if (openLsn < lsn) throw new WrittenMeanwhile(branch);
 }

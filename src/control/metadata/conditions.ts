@@ -1,8 +1,9 @@
 /** WHERE conditions that several queries share. Each comment names the table that the query must select from. */
 import { type Expression, expressionBuilder, sql, type SqlBool } from 'kysely';
-import { db, lit } from './query.ts';
-import { PAST_BRANCH, SHARD_OF, TEMPORARY_ENDPOINT } from './metadata.ts';
+import { db, lit, type Parameter } from './query.ts';
+import { TEMPORARY_ENDPOINT } from './metadata.ts';
 import type { Tables } from './tables.ts';
+import type { BranchKind } from './kinds/branch-kinds.ts';
 
 export type Condition = Expression<SqlBool>;
 
@@ -17,8 +18,8 @@ export const IS_IN_LIVE_PROJECT: Condition = projectIsLive(branches.ref('branche
 export const IS_VISIBLE: Condition = branches.and([branches('branches.deleted_at', 'is', null), IS_IN_LIVE_PROJECT]);
 
 /** Condition on `branches`: the branch is a shard other than a home shard. */
-export const IS_SHARD: Condition = branches('branches.kept_for', 'like', lit(`${SHARD_OF}%`));
-export const IS_NOT_SHARD: Condition = branches.or([branches('branches.kept_for', 'is', null), branches.not(IS_SHARD)]);
+export const IS_SHARD: Condition = branches('branches.kind', '=', lit('shard'));
+export const IS_NOT_SHARD: Condition = branches.not(IS_SHARD);
 
 /**
  * Condition on `branches`, for rows that are marked as deleted: the branch is recoverable or internal, so its data must
@@ -26,7 +27,7 @@ export const IS_NOT_SHARD: Condition = branches.or([branches('branches.kept_for'
  */
 export const IS_HELD: Condition = branches.or([
   branches('branches.recoverable_until', 'is not', null),
-  branches('branches.kept_for', 'is not', null),
+  branches('branches.kind', '<>', lit('branch')),
 ]);
 
 /**
@@ -68,26 +69,25 @@ export const IS_VISIBLE_ENDPOINT: Condition = endpoints.and([
 
 /**
  * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: a connection can name the endpoint by its ID,
- * because it does not belong to an internal branch for a past state. The shards of such a branch qualify, because the
+ * because it does not belong to a temporary branch. The shards of such a branch qualify, because the
  * router connects to them by ID.
  */
 export const IS_ADDRESSABLE_ENDPOINT: Condition = endpoints.not(
-  endpoints.exists(branchOfEndpoint.where('branches.kept_for', '=', lit(PAST_BRANCH))),
+  endpoints.exists(branchOfEndpoint.where('branches.kind', '=', lit('temporary'))),
 );
 
-const pastHomes = db
+const temporaryHomes = db
   .selectFrom('branches as home')
-  .select(sql<string>`${lit(SHARD_OF)} || home.timeline_id`.as('holder'))
-  .where('home.timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
-  .where('home.kept_for', '=', lit(PAST_BRANCH));
+  .select('home.timeline_id')
+  .where('home.kind', '=', lit('temporary'));
 
 /**
  * Condition on `endpoints` that already satisfy IS_VISIBLE_ENDPOINT: the endpoint appears in users' lists, because it
- * belongs neither to an internal branch for a past state nor to a shard of one.
+ * belongs neither to a temporary branch nor to a shard of one.
  */
 export const IS_LISTED_ENDPOINT: Condition = endpoints.and([
   IS_ADDRESSABLE_ENDPOINT,
-  endpoints.not(endpoints.exists(branchOfEndpoint.where('branches.kept_for', 'in', pastHomes))),
+  endpoints.not(endpoints.exists(branchOfEndpoint.where('branches.holder', 'in', temporaryHomes))),
 ]);
 
 /**
@@ -105,6 +105,11 @@ export function matchesSearch(table: 'projects' | 'branches', search: string | u
   const eb = expressionBuilder<Tables, 'projects' | 'branches'>();
   const matches = (value: Expression<unknown>) => sql<SqlBool>`${value} like ${pattern} escape '\\'`;
   return eb.or([matches(eb.fn('lower', [`${table}.name`])), matches(eb.ref(`${table}.id`))]);
+}
+
+/** Selects the internal branches of one kind that have this holder. */
+export function heldBy(kind: BranchKind, holder: string | Parameter<string> | null) {
+  return db.selectFrom('branches').selectAll().where('kind', '=', lit(kind)).where('holder', '=', holder);
 }
 
 function projectIsLive(projectId: Expression<string>): Condition {

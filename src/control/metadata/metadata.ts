@@ -20,6 +20,7 @@ import type { SQLInputValue } from 'node:sqlite';
 import type { Generated, Selectable } from 'kysely';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
+import { outdatedKinds, withKeptFor } from './kinds/kept-for.ts';
 import { MIGRATIONS } from './migrations.ts';
 import { compile, type Query } from './query.ts';
 import { isOutOfSpace, SqliteDatabase } from './sqlite-database.ts';
@@ -28,20 +29,6 @@ import type { Tables } from './tables.ts';
 
 /** The `creation_source` of a temporary endpoint that Strata creates for its own use (temporary-endpoints.ts). */
 export const TEMPORARY_ENDPOINT = 'temporary';
-
-/**
- * The value of the column `branches.kept_for` for an internal branch that shows a past state, for time travel
- * connections or comparisons (past-endpoints.ts).
- */
-export const PAST_BRANCH = 'past';
-
-/**
- * The value of the column `branches.kept_for` for an internal branch that pins a merge base (pinned-merge-bases.ts).
- */
-export const MERGE_BASE = 'merge';
-
-/** The prefix of a shard's `kept_for`. The timeline ID of its home shard follows (shard-layouts.ts). */
-export const SHARD_OF = 'shard:';
 
 /** The name of the SQLite metadata file in the data directory. */
 export const STATE_FILE_NAME = 'state.db';
@@ -110,7 +97,7 @@ const UNWATCHED_TABLE = /^(?:audit|consumption)_/;
 export type FormerBranches = ReadonlyMap<string, BranchRow | undefined>;
 
 /** The columns of `branches` that decide which rows a branch has, and who can read them. */
-const GUARDED_COLUMN = /\b(?:timeline_id|restricted|kept_for|recoverable_until)\b/;
+const GUARDED_COLUMN = /\b(?:timeline_id|restricted|kind|holder|recoverable_until)\b/;
 
 export class Metadata {
   readonly #companion = new AsyncLocalStorage<CompanionWrite>();
@@ -135,6 +122,8 @@ export class Metadata {
     else if (version > 0) checkVersion(this);
     if (version > 0 && version < MIGRATIONS.length) this.copyTo(`${path}.version-${version}`);
     database.migrate(MIGRATIONS);
+    const outdated = outdatedKinds(database);
+    if (outdated.size > 0) this.transaction(() => outdated.forEach((kind, id) => this.update('branches', id, kind)));
   }
 
   /** Opens or creates a SQLite metadata file. */
@@ -334,6 +323,7 @@ export class Metadata {
   }
 
   insert<Table extends keyof Tables>(table: Table, row: NewRow<Table>): void {
+    if (table === 'branches') row = withKeptFor(row);
     const columns = Object.keys(row);
     const places = columns.map(() => '?').join(', ');
     const id = 'id' in row ? (row.id as string) : undefined;
@@ -347,6 +337,7 @@ export class Metadata {
     id: string | number,
     change: Partial<NewRow<Table>>,
   ): void {
+    if (table === 'branches') change = withKeptFor(change);
     const columns = Object.keys(change);
     if (columns.length === 0) return;
     const assignments = columns.map((column) => `${column} = ?`).join(', ');

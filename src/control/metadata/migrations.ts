@@ -703,4 +703,12 @@ export const MIGRATIONS: readonly string[] = [
         WHERE users.id = api_keys.user_id AND seen.scram_verifier = roles.scram_verifier))
     GROUP BY api_keys.id, roles.scram_verifier;
   `,
+  // This migration adds the kind and the holder of a branch, which kept-for.ts fills. SQLite uses a partial index for
+  // each term of an OR, but not for a value of an IN list.
+  `
+  ALTER TABLE branches ADD COLUMN kind TEXT NOT NULL DEFAULT 'branch';
+  ALTER TABLE branches ADD COLUMN holder TEXT;
+  CREATE INDEX branches_kind ON branches (kind, holder)
+    WHERE kind = 'snapshot' OR kind = 'shard' OR kind = 'merge_base' OR kind = 'schema_source' OR kind = 'temporary';
+  `,
 ];

@@ -2,13 +2,14 @@
  * The layouts of sharded branches (docs/internals/sharding.md). A layout belongs to the timeline of the home shard, so
  * it follows the data when a restore swaps timelines. The layout with the highest version is the current one.
  *
- * Every other shard is a hidden branch whose `kept_for` names that timeline. It is marked as deleted while it serves no
+ * Every other shard is a hidden branch whose `holder` is that timeline. It is marked as deleted while it serves no
  * clients: after an undo, in a snapshot, and while its home branch is deleted.
  */
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
-import { type BranchRow, PAST_BRANCH, type Row, SHARD_OF, type Metadata } from './metadata.ts';
+import type { BranchRow, Row, Metadata } from './metadata.ts';
+import { heldBy } from './conditions.ts';
 
 export const HOME_SHARD = 's1';
 
@@ -44,9 +45,7 @@ const lastOfTimeline = prepared((timelineId: Parameter<string>) => newestFirst(t
 const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
 );
-const keptFor = prepared((holder: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('kept_for', '=', holder),
-);
+const shardsOfTimeline = prepared((timelineId: Parameter<string>) => heldBy('shard', timelineId));
 
 /** Returns the timeline's newest layout, which has no shards if the branch is no longer sharded. */
 export function lastLayout(metadata: Metadata, timelineId: string): Layout | undefined {
@@ -108,42 +107,36 @@ export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout
   return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
 }
 
-/**
- * Returns the branches that are or were sharded, including snapshots and deleted branches. Omits the internal branches
- * of time travel connections, diffs and merges.
- */
+/** Returns the branches that are or were sharded, including snapshots and deleted branches, but no temporary ones. */
 export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
   return metadata.all(
     db
       .selectFrom('branches')
       .selectAll()
       .where('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
-      .where('kept_for', 'is distinct from', lit(PAST_BRANCH))
+      .where('kind', '<>', lit('temporary'))
       .$if(projectId !== undefined, (query) => query.where('project_id', '=', projectId!)),
   );
 }
 
 /** Whether the branch is a shard other than a home shard. */
-export function isShard({ kept_for: holder }: Pick<BranchRow, 'kept_for'>): boolean {
-  return holder?.startsWith(SHARD_OF) === true;
+export function isShard({ kind }: Pick<BranchRow, 'kind'>): boolean {
+  return kind === 'shard';
 }
 
 /** Returns a shard's home branch. A branch that is not a shard is its own home. */
 export function homeOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
-  return isShard(branch) ? metadata.get(branchOfTimeline(branch.kept_for!.slice(SHARD_OF.length))) : branch;
+  return isShard(branch) ? metadata.get(branchOfTimeline(branch.holder!)) : branch;
 }
 
-/**
- * Returns true for the internal branch of a time travel connection, a diff or a merge, and for each shard of such a
- * branch.
- */
+/** Returns true for a temporary branch, and for each shard of one. */
 export function isPastCopy(metadata: Metadata, branch: BranchRow): boolean {
-  return homeOf(metadata, branch)?.kept_for === PAST_BRANCH;
+  return homeOf(metadata, branch)?.kind === 'temporary';
 }
 
 /** Returns true if any retained layout includes the shard. */
 export function isInLayout(metadata: Metadata, shard: BranchRow): boolean {
-  const layouts = layoutsOf(metadata, shard.kept_for!.slice(SHARD_OF.length));
+  const layouts = layoutsOf(metadata, shard.holder!);
   return layouts.some(({ shards }) => shards.some(({ branchId }) => branchId === shard.id));
 }
 
@@ -163,7 +156,7 @@ export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] 
  * earlier layouts, and a shard that a split is creating.
  */
 export function retainedShards(metadata: Metadata, home: Pick<BranchRow, 'timeline_id'>): BranchRow[] {
-  return metadata.all(keptFor(`${SHARD_OF}${home.timeline_id}`));
+  return metadata.all(shardsOfTimeline(home.timeline_id));
 }
 
 /**
@@ -172,7 +165,7 @@ export function retainedShards(metadata: Metadata, home: Pick<BranchRow, 'timeli
  */
 export function shardColumns(home: BranchRow, id: string, shardName: string) {
   return {
-    ...{ id, name: `${shardName} ${id}`, project_id: home.project_id, kept_for: `${SHARD_OF}${home.timeline_id}` },
+    ...{ id, name: `${shardName} ${id}`, project_id: home.project_id, kind: 'shard', holder: home.timeline_id },
     ...{ protected: home.protected, restricted: home.restricted, deleted_at: home.deleted_at },
   } satisfies Partial<BranchRow>;
 }

@@ -59,7 +59,8 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     ttl_seconds: 'number | null',
     recoverable_until: 'number | null',
     init_source: 'string',
-    kept_for: 'string | null',
+    kind: 'string',
+    holder: 'string | null',
     restored_from: 'string | null',
     restored_as: 'string | null',
     restore_status: 'string | null',
@@ -402,5 +403,6 @@ test('the TypeScript types of the metadata tables match the migrated schema', ()
     const isWholeKey = pk > 0 && !columns.some((other) => other.table_name === table && other.pk > 1);
     (found[table] ??= {})[name] = isWholeKey && type === 'INTEGER' ? 'generated' : kind;
   }
-  assert.deepEqual(found, COLUMNS);
+  // The types omit `kept_for`, so that only kept-for.ts can use it.
+  assert.deepEqual(found, { ...COLUMNS, branches: { ...COLUMNS.branches, kept_for: 'string | null' } });
 });

@@ -10,6 +10,7 @@ import type { NodeRole } from '../../api/cluster-options.ts';
 import type { FollowMethod } from '../../api/follow/follower.ts';
 import type { HistoryTables } from './history-tables.ts';
 import type { MergeRequestStatus } from '../../api/v2/merges.ts';
+import type { BranchKind } from './kinds/branch-kinds.ts';
 
 export interface Tables extends HistoryTables {
   readonly projects: ProjectsTable;
@@ -171,11 +172,9 @@ interface BranchesTable {
    * copy that clients can write, and that is never refreshed.
    */
   readonly init_source: 'parent-data' | 'schema-only' | 'masked' | 'anonymized';
-  /**
-   * Why an internal branch is retained, for example as a shard or a pinned merge base. Most internal branches are
-   * created with `deleted_at` already set. Such a branch is removed once `kept_for` becomes null.
-   */
-  readonly kept_for: string | null;
+  /** What the branch is, and what it is kept for (branch-kinds.ts). Always set both together. */
+  readonly kind: BranchKind;
+  readonly holder: string | null;
   /**
    * For a branch restored from a snapshot: the snapshot's ID, and the ID of the branch that it can replace or has
    * replaced.

@@ -32,7 +32,7 @@ export async function updateProject(
   const rejectShards = (action: string): void => {
     const sharded = branches.kept(projectId).find((branch) => currentLayout(context.metadata, branch) !== undefined);
     if (sharded === undefined) return;
-    const name = sharded.kept_for === null ? `branch ${sharded.name}` : labelOf(context.metadata, sharded);
+    const name = sharded.kind === 'branch' ? `branch ${sharded.name}` : labelOf(context.metadata, sharded);
     throw new StrataError(
       'conflict',
       `cannot ${action} because ${name} is sharded: use another project, or remove its shards first`,

@@ -8,7 +8,7 @@ import type { Action } from '../../api/access/policy.ts';
 import { StrataError } from '../../base/errors.ts';
 import { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
-import { db } from '../metadata/query.ts';
+import { heldBy } from '../metadata/conditions.ts';
 
 declare module 'fastify' {
   interface FastifyRequest {
@@ -67,7 +67,7 @@ function authorize(request: FastifyRequest, { apiKeys, context: { metadata } }: 
   if (branch !== undefined) return access.requireOnBranch(action, project, branch);
   if (endpoint !== undefined) return access.requireOnEndpoint(action, project, endpoint);
   if (snapshot !== undefined) {
-    const row = metadata.get(db.selectFrom('branches').select('id').where('kept_for', '=', snapshot));
+    const row = metadata.get(heldBy('snapshot', snapshot));
     return access.requireOnBranch(action, project, row?.id ?? null, { kind: 'snapshot', id: snapshot });
   }
   access.require(action, project);

@@ -20,22 +20,14 @@ import { POOLER_SUFFIX } from '../../api/wake.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
 import type { BranchChanges } from '../diff/branch-changes.ts';
 import type { ListedDatabase } from '../endpoints/catalog.ts';
-import {
-  type BranchRow,
-  type EndpointRow,
-  type ImportRow,
-  MERGE_BASE,
-  type OperationRow,
-  type ProjectRow,
-  type RoleRow,
-} from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow, RoleRow } from '../metadata/metadata.ts';
 import { ownPlace } from '../endpoints/connection-uri.ts';
 import { shownLimits } from '../endpoints/compute-size.ts';
 import type { ControlConfig } from '../core/context.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
-import { kindOf } from '../metadata/branch-labels.ts';
+import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
 
 export const REGION_ID = 'local';
 export const USER_ID = INSTALLATION_USER_ID;
@@ -155,7 +147,7 @@ export function branch(row: BranchRow, logicalSizeBytes?: number): Branch {
 /** Converts the internal branch that holds a snapshot to the API's snapshot entity. */
 export function snapshot(row: BranchRow): Snapshot {
   return {
-    id: row.kept_for!,
+    id: row.holder!,
     name: row.name,
     lsn: formatLsn(row.ancestor_lsn),
     ...(row.parent_timestamp_us === null ? {} : { timestamp: formatTimestampUs(row.parent_timestamp_us) }),
@@ -281,9 +273,9 @@ export function branchStorage(row: BranchRow, label: string, sizes: TimelineSize
   return {
     branch_id: row.id,
     name: row.name,
-    kind: kindOf(row),
+    kind: row.kind === 'schema_source' || hasUnknownKind(row) ? 'temporary' : (row.kind as BranchStorage['kind']),
     label,
-    ...(row.deleted_at === null || row.kept_for === MERGE_BASE || kindOf(row) === 'shard' ? {} : { deleted: true }),
+    ...(row.deleted_at === null || row.kind === 'merge_base' || row.kind === 'shard' ? {} : { deleted: true }),
     ...optionalTime('recoverable_until', row.recoverable_until),
     ...(row.parent_id === null ? {} : { parent_id: row.parent_id }),
     logical_size: sizes.logicalBytes,

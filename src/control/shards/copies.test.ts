@@ -130,8 +130,8 @@ test('a snapshot includes all shards, and can replace a branch with a different 
   shards.sweep();
   await operations.idle();
 
-  const { branch } = await snapshots.restore(shop.project, snapshot.kept_for!, { finalize_restore: true });
-  snapshots.delete(shop.project.id, snapshot.kept_for!);
+  const { branch } = await snapshots.restore(shop.project, snapshot.holder!, { finalize_restore: true });
+  snapshots.delete(shop.project.id, snapshot.holder!);
   await operations.idle();
   assert.deepEqual([branch.name, shop.ranges(branch.id), shop.ranges()], ['main', HALVES, WHOLE]);
   assert.equal(shop.shards(branch.id)[0]!.ancestor_lsn, lsn);

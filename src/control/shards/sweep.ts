@@ -34,6 +34,6 @@ function removeOldLayouts({ context: { metadata, now } }: ShardParts, home: Bran
   );
 }
 
-function isRemoved({ deleted_at: deletedAt, recoverable_until: until, kept_for: keptFor }: BranchRow): boolean {
-  return deletedAt !== null && until === null && keptFor === null;
+function isRemoved({ deleted_at: deletedAt, recoverable_until: until, kind }: BranchRow): boolean {
+  return deletedAt !== null && until === null && kind === 'branch';
 }

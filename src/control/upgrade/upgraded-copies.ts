@@ -1,7 +1,6 @@
 /**
  * Builds an internal branch that has the data of a point in a branch's history, upgraded to a later Postgres major
- * version. Like all temporary branches, it is removed at the platform's next start, so an interrupted upgrade leaves
- * nothing behind.
+ * version. It is a temporary branch, so an interrupted upgrade leaves nothing behind.
  *
  * With pg_upgrade, its timeline branches from that point. With dump and restore, it starts from the new version's
  * template, and has no ancestor in the project. Either way, a compute has run on it before it is used.
@@ -9,13 +8,13 @@
 import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { recordTransfer } from '../access/lineage.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { type BranchRow, PAST_BRANCH } from '../metadata/metadata.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
+import type { TemporaryScope } from '../branches/temporary-branches.ts';
+import { branchPointOf } from '../metadata/branch-versions.ts';
 
 export interface CopyParts {
   readonly context: ControlContext;
@@ -35,13 +34,14 @@ export interface UpgradedCopy {
 export class UpgradedCopies implements Disposable {
   readonly #parts: CopyParts;
   readonly #upgrade: Upgrade;
-  readonly #hiddenIds: string[] = [];
+  readonly #scope: TemporaryScope;
   #extensions: UpgradeInventory['extensions'] = [];
   #roleWarnings: readonly string[] = [];
 
   constructor(parts: CopyParts, upgrade: Upgrade) {
     this.#parts = parts;
     this.#upgrade = upgrade;
+    this.#scope = parts.branches.temporary.scope('upgrade');
   }
 
   /** The warnings about role privileges from the latest inspection of the cluster to upgrade. */
@@ -101,34 +101,15 @@ export class UpgradedCopies implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    for (const id of this.#hiddenIds) {
-      const row = this.#parts.context.metadata.byId('branches', id);
-      if (row?.kept_for === PAST_BRANCH) this.#parts.branches.remove(row);
-    }
+    this.#scope[Symbol.dispose]();
   }
 
   #insert(point: BranchPoint): BranchRow {
-    const { metadata, now } = this.#parts.context;
+    const { context, branches } = this.#parts;
     const { branch, to, method } = this.#upgrade;
-    const [id, timelineId] = [newBranchId(), newTimelineId()];
-    const ancestor = method === 'dump' ? { timelineId, lsn: 0 } : point;
-    const parent = this.#parts.branches.get(branch.project_id, branch.id);
-    const row = newBranchRow({
-      id,
-      name: id,
-      project_id: branch.project_id,
-      timeline_id: timelineId,
-      ancestor_timeline_id: ancestor.timelineId,
-      ancestor_lsn: ancestor.lsn,
-      pg_version: to,
-      parent_id: parent.id,
-      restricted: parent.restricted,
-      kept_for: PAST_BRANCH,
-      created_at: now(),
-    });
-    metadata.insert('branches', row);
-    this.#hiddenIds.push(id);
-    if (method === 'dump') recordTransfer(metadata, branch.project_id, point, ancestor);
+    const ancestor = method !== 'dump' && { ancestor_timeline_id: point.timelineId, ancestor_lsn: point.lsn };
+    const row = this.#scope.insert(branches.get(branch.project_id, branch.id), { pg_version: to, ...ancestor });
+    if (method === 'dump') recordTransfer(context.metadata, branch.project_id, point, branchPointOf(row));
     return row;
   }
 
@@ -150,8 +131,7 @@ export class UpgradedCopies implements Disposable {
   /** Runs a compute of the old Postgres version at the point in history that is being upgraded. */
   async #withSource(point: BranchPoint, use: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
     const { context, branches } = this.#parts;
-    const source = await branches.createAt(point, { kept_for: PAST_BRANCH });
-    this.#hiddenIds.push(source.id);
+    const source = await branches.createAt(point, this.#scope.reserve());
     const spec = this.#specOf(source);
     await this.#withCompute(spec, async () => {
       await this.accept(await context.computeAdmin.upgradeInventory(spec.endpointId));

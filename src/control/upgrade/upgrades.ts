@@ -26,6 +26,7 @@ import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 import { rejectManaged } from '../metadata/managed-branches.ts';
+import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 export interface UpgradeParts extends CopyParts {
   readonly catalog: Catalog;
@@ -118,7 +119,7 @@ export class Upgrades {
       metadata.update('branches', id, {
         name: options.name ?? id,
         state: 'ready',
-        kept_for: null,
+        ...ORDINARY,
         parent_lsn: point.lsn,
         parent_timestamp_us: point.timestampUs ?? null,
         ...protectionOf(metadata, options),

@@ -46,7 +46,7 @@ const KILLS: readonly Kill[] = [
     when: 'its sides start',
     isMerged: false,
     reached: async ({ state }) => {
-      const sides = state.prepare("SELECT max(created_at) AS newest FROM branches WHERE kept_for = 'past'");
+      const sides = state.prepare("SELECT max(created_at) AS newest FROM branches WHERE kind = 'temporary'");
       const { newest } = sides.get()!;
       await until(() => sides.get()!['newest'] !== newest);
     },

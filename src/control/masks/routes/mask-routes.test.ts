@@ -79,7 +79,7 @@ test('a failed first copy of a masked branch leaves no branch and no timeline', 
   const body = { branch: { name: 'safe' }, rules: rulesWith('email') };
   await api.refused(409, ['users.note'], 'POST', `/projects/${project}/masked_branches`, body);
   api.world.nowMs += 60_000;
-  api.world.control.pastBranches.removeIdle();
+  api.world.control.branches.temporary.sweep();
   await api.world.control.operations.idle();
   assert.equal(api.world.storage.timelines.size, before);
   assert.deepEqual(api.world.metadata.all(db.selectFrom('masked_branches').select('id')), []);
@@ -196,7 +196,7 @@ test('a masked branch refreshes on schedule, retains the source state last copie
   failAt(api, 'before commits');
   await tick(4 * DAY_MS);
   const pins = () =>
-    world.metadata.all(db.selectFrom('branches').select('ancestor_lsn').where('kept_for', '=', 'merge'));
+    world.metadata.all(db.selectFrom('branches').select('ancestor_lsn').where('kind', '=', 'merge_base'));
   assert.deepEqual(
     pins().map((pin) => pin.ancestor_lsn),
     [lsn],

@@ -41,7 +41,7 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
     );
     return {
       timelines: rows.map((row) => {
-        const isDeleted = row.deleted_at !== null && row.kept_for === null;
+        const isDeleted = row.deleted_at !== null && row.kind === 'branch';
         const label = `${labelOf(metadata, row)}${isDeleted ? ' (deleted)' : ''}`;
         return { timeline_id: row.timeline_id, project_name: row.project_name, label };
       }),
