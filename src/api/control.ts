@@ -347,6 +347,8 @@ export interface ComputeSpec {
    * nothing.
    */
   readonly leavesFollow?: FollowMethod;
+  /** The lowest epoch of transaction IDs in which the primary of a logical copy may run. */
+  readonly xidEpochMin?: number;
   /**
    * Present if this Postgres cluster is a copy whose sequences must not generate the same values as the original's.
    * Each sequence then skips ahead by this many steps. A step is a fixed number of sequence values

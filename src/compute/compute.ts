@@ -58,6 +58,7 @@ import {
   writePgSettings,
   writeStartupFiles,
 } from './pgdata/data-directory.ts';
+import { hasXidEpoch, withXidEpoch } from './pgdata/xid-epoch.ts';
 import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
@@ -822,7 +823,7 @@ async function prepareDirectory(
     postgres: hold(kept.instanceDir),
     condition: await checkManifest(kept.instanceDir, kept.manifestCrc),
   };
-  if (checked?.condition.kind === 'intact') {
+  if (checked?.condition.kind === 'intact' && hasXidEpoch(checked.instanceDir, spec.xidEpochMin)) {
     const { endLsn, instanceDir, postgres } = checked;
     const map = refreshDataDirectory({ ...common, certificate: await options.certificate, instanceDir }, endLsn);
     if (map !== undefined) {
@@ -849,7 +850,7 @@ async function prepareDirectory(
   signal.throwIfAborted();
   const target = { ...common, certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
-  writeStartupFiles(target, basebackup);
+  writeStartupFiles(target, withXidEpoch(basebackup, spec.xidEpochMin));
   // Let the postmaster initialize early only if the control file is final. A single-user session changes that file, and
   // so does moving unlogged relations from the old data directory.
   const needsSingleUser = spec.adoption !== undefined || (spec.disableSubscriptions === true && mayHave);

@@ -19,6 +19,8 @@ export interface SourceState {
 }
 
 export interface RecordedSource extends SourceState {
+  /** For the logical method, an epoch of transaction IDs that the source has not reached. */
+  readonly xidEpochMin?: number;
   /** The access before each recent lockout, and last the present one, which has no `untilMs`. */
   readonly accessHistory?: readonly (Access & { readonly untilMs?: number })[];
 }

@@ -7,7 +7,7 @@ import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../metadata/query.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
 import { type BranchRow, type EndpointRow, type ProjectRow } from '../metadata/metadata.ts';
-import { adoptingOwnerOf, hasOutsidePages, sourceStateOf } from './adoption-notes.ts';
+import { adoptingOwnerOf, hasOutsidePages, sourceRecordOf, sourceStateOf } from './adoption-notes.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
 import type { EndpointRecords } from './endpoint-records.ts';
@@ -16,7 +16,7 @@ import { pgSettingsOf, withStandbyMinimums } from './pg-settings.ts';
 import { replicaOf } from './replicas.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
-import { assertMayStart, methodLeftBy } from '../metadata/follows.ts';
+import { assertMayStart, lastFollowOf, methodLeftBy } from '../metadata/follows.ts';
 
 export class ComputeSpecs {
   readonly #context: ControlContext;
@@ -110,11 +110,17 @@ export class ComputeSpecs {
   specOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
     const { metadata } = this.#context;
     const leavesFollow = branch.copies_subscriptions === 1 ? methodLeftBy(metadata, branch) : undefined;
+    const isLogicalCopy = (branch.follow_method ?? leavesFollow) === 'logical';
+    const { xidEpochMin } = sourceRecordOf(
+      this.#context,
+      isLogicalCopy ? lastFollowOf(metadata, project.id) : undefined,
+    );
     const isIsolated = this.#isolated.has((homeOf(metadata, branch) ?? branch).id);
     return {
       ...commonSpecOf(project, branch, endpointId),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(leavesFollow && { leavesFollow }),
+      ...(xidEpochMin && { xidEpochMin }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),

@@ -16,6 +16,7 @@ import {
   type FollowSpec,
   type SourceConnection,
 } from '../../api/follow/follower.ts';
+import type { RecordedSource } from '../../api/follow/source-state.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -28,6 +29,9 @@ import { exclusionsOf, type FollowRecords } from './follow-records.ts';
 import { platformFacts } from './platform-facts.ts';
 import { Retries } from './retries.ts';
 import type { SlotWatch } from './slot-watch.ts';
+import { loadSourceCode } from './source-code.ts';
+
+const EPOCH_CHECK_INTERVAL_MS = 600_000;
 
 export interface RunParts {
   readonly context: ControlContext;
@@ -54,6 +58,9 @@ export class FollowRun {
   readonly #watch: SlotWatch;
   /** The specification of the attempt in progress. */
   #spec: FollowSpec | undefined;
+  #epochCheckedAtMs = 0;
+  /** True if the primary may be running in an earlier epoch of transaction IDs than the recorded one. */
+  #needsRestart = false;
 
   constructor(parts: RunParts, records: FollowRecords, row: FollowRow, watch: SlotWatch, retries = new Retries()) {
     this.#retries = retries;
@@ -158,6 +165,15 @@ export class FollowRun {
       if (this.contentNotes === undefined) this.inspectContents().catch(() => {});
       return this.#run(spec);
     }
+    if (this.#recorded().xidEpochMin === undefined) {
+      // If this fails, the engine reports the cause, and its first progress repeats the check.
+      await this.#checkXidEpoch(source).catch(() => (this.#epochCheckedAtMs = 0));
+    }
+    if (this.#needsRestart) {
+      const { lifecycle } = endpoints;
+      await lifecycle.temporary.withWriter(branch, ({ id }) => lifecycle.suspendIf(id, async () => true));
+      this.#needsRestart = false;
+    }
     const target = { database: targetDatabase(source), ownerName: DEFAULT_ROLE_NAME };
     return endpoints.lifecycle.withAwakeCompute(
       branch,
@@ -166,15 +182,33 @@ export class FollowRun {
     );
   }
 
+  /** Keeps the branch's transaction IDs above those of the source (follow/source/transaction-ids.ts). */
+  async #checkXidEpoch(source: SourceConnection): Promise<void> {
+    this.#epochCheckedAtMs = this.#parts.context.now();
+    const { epochForCopy } = await loadSourceCode();
+    const before = this.#recorded().xidEpochMin ?? 0;
+    const xidEpochMin = await epochForCopy(source, before);
+    if (xidEpochMin === before || this.#stopping.signal.aborted) return;
+    this.#record({ xidEpochMin });
+    this.#needsRestart = true;
+    this.#interrupting.abort(new StrataError('unavailable', 'the branch restarts to advance its transaction IDs'));
+  }
+
+  #recorded(): RecordedSource {
+    return sourceRecordOf(this.#parts.context, this.#records.find(this.#row.id));
+  }
+
+  #record(parts: RecordedSource): void {
+    const sealed = sealSourceRecord(this.#parts.context, this.#row.id, { ...this.#recorded(), ...parts });
+    this.#records.update(this.#row.id, { sealed_settings: sealed });
+  }
+
   async #run(spec: FollowSpec): Promise<FollowHalt> {
-    const [{ context }, { id }] = [this.#parts, this.#row];
-    const recorded = () => sourceRecordOf(context, this.#records.find(id));
     const observer: FollowObserver = {
       progress: async (progress) => this.#noteProgress(progress),
       copied: (lsn) => this.#noteCopied(lsn),
-      recordSource: async (parts) =>
-        this.#records.update(id, { sealed_settings: sealSourceRecord(context, id, { ...recorded(), ...parts }) }),
-      recordedSource: async () => recorded(),
+      recordSource: async (parts) => this.#record(parts),
+      recordedSource: async () => this.#recorded(),
       failedOver: () => this.#watch.noteFailover(),
     };
     this.#stopping.signal.throwIfAborted();
@@ -198,6 +232,9 @@ export class FollowRun {
     const isCurrent = progress.lagMs === 0 || (progress.appliedLsn ?? 0) > (before?.appliedLsn ?? Infinity);
     if (isCurrent) this.#retries.recovered();
     if (isCurrent || (progress.copy?.doneBytes ?? 0) > (before?.copy?.doneBytes ?? 0)) this.failure = undefined;
+    const isDue = this.#parts.context.now() - this.#epochCheckedAtMs > EPOCH_CHECK_INTERVAL_MS;
+    // After a failure, the next check is still early enough.
+    if (isDue && this.#spec?.method === 'logical') this.#checkXidEpoch(this.#spec.source).catch(() => {});
   }
 
   async #noteCopied(given: Lsn | undefined): Promise<void> {

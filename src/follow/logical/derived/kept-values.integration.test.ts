@@ -31,7 +31,7 @@ test("timestamps, references to objects, and a reader's materialized view surviv
 test('the notes name the tables that behave differently in any logical copy', async () => {
   await using followed = await pair.database(
     'noted',
-    `CREATE TABLE outbox (tx xid8); CREATE TABLE events (tx int8 DEFAULT txid_current());
+    `CREATE TABLE outbox (tx xid8); CREATE TABLE events (tx int4 DEFAULT txid_current());
      CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE plain (note text) INHERITS (parent);
      CREATE TABLE early (twice int GENERATED ALWAYS AS (2 * id) STORED) INHERITS (parent);
      ALTER TABLE parent ADD email text; CREATE TABLE late (note text) INHERITS (parent);
@@ -42,7 +42,7 @@ test('the notes name the tables that behave differently in any logical copy', as
   await followed.settle();
   assert.deepEqual(
     followed.progress!.notes!.map((note) => note.split(': ').at(-1)),
-    ['public.events, public.outbox', 'public.early', 'public.unchecked'],
+    ['public.events', 'public.early', 'public.unchecked'],
   );
 });
 

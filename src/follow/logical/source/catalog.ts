@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import { catalogQueries, list, type SchemaCatalog, STORAGE, type Table } from '../../../pg-tools/schema/catalog.ts';
 import { arrayLiteral } from '../../../postgres/sql-text.ts';
+import { NEEDS_FIRST_EPOCH } from '../../source/transaction-ids.ts';
 import type { Scope } from './probe.ts';
 import { dependentsQuery, IS_READABLE_OBJECT, USER_SCHEMA, withScope } from './scope.ts';
 import { ask } from './sessions.ts';
@@ -17,8 +18,7 @@ export interface Catalog extends SchemaCatalog {
   readonly notes: readonly string[];
 }
 
-const XIDS_RESTART =
-  'only the physical method continues the transaction IDs, so do not compare new ones with those in these tables';
+const XIDS_RESTART = 'these objects need transaction IDs of 32 bits, which only the physical method continues';
 const COLUMNS_MOVE =
   'these tables get their inherited columns first, which changes SELECT * and INSERT without a column list';
 
@@ -33,11 +33,7 @@ export const NOT_COPIED = {
   'these publications are not copied': 'SELECT pubname::text FROM pg_publication',
   'these subscriptions are not copied': `SELECT subname::text FROM pg_subscription
     WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())`,
-  [XIDS_RESTART]: `SELECT name FROM followed WHERE relkind <> 'S' AND oid IN (
-    SELECT attrelid FROM pg_attribute WHERE atttypid = ANY ('{xid8,pg_snapshot,txid_snapshot}'::regtype[])
-    UNION SELECT adrelid FROM pg_attrdef
-      WHERE adbin::text ~ format(':funcid (%s|%s) ',
-        'txid_current'::regproc::oid, 'pg_current_xact_id'::regproc::oid))`,
+  [XIDS_RESTART]: NEEDS_FIRST_EPOCH,
   [COLUMNS_MOVE]: `SELECT name FROM followed c WHERE relkind = 'r' AND NOT relispartition
     AND CASE WHEN oid IN (SELECT inhrelid FROM pg_inherits) THEN (
       SELECT array_agg(attnum ORDER BY attnum) <> array_agg(attnum ORDER BY place, attnum)
