@@ -21,7 +21,7 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
   const cleanup = new Cleanup();
   const { signal } = stopping;
   let isReady = (): boolean => false;
-  const standsBy = (): void => void (isReady = () => true);
+  const standsBy = (isStandby: boolean): void => void (isReady = () => isStandby);
   try {
     const { listenHost: host, healthPort: port } = options;
     if (port !== undefined) cleanup.add(await serveHealth({ host, port }, () => !signal.aborted && isReady()));

@@ -28,9 +28,11 @@ describe('planned operations on Kubernetes lose no commit under load', () => {
   test('no commit is lost when each node is drained', async () => {
     for (const node of NODES) {
       try {
-        await release.kubectl('drain', node, '--delete-emptydir-data', '--timeout', '3m');
-        assert(!(await release.pods()).some((pod) => pod.spec.nodeName === node));
-        await load.check(`while ${node} is drained`);
+        await release.whileServing(['api', 'sql'], async () => {
+          await release.kubectl('drain', node, '--delete-emptydir-data', '--timeout', '3m');
+          assert(!(await release.pods()).some((pod) => pod.spec.nodeName === node));
+          await load.check(`while ${node} is drained`);
+        });
       } finally {
         await release.kubectl('uncordon', node);
       }
@@ -59,12 +61,14 @@ describe('planned operations on Kubernetes lose no commit under load', () => {
   });
 
   test('no commit is lost during helm upgrade to another image and helm rollback', async () => {
-    await release.upgrade('image.tag=next');
-    await assertAllPodsRun('localhost/strata:next');
-    await load.check('after the upgrade');
-    await release.helm('rollback', 'strata', '--wait', '--timeout', '4m');
-    await assertAllPodsRun('localhost/strata:test');
-    await load.check('after the rollback');
+    await release.whileServing(['api', 'sql'], async () => {
+      await release.upgrade('image.tag=next');
+      await assertAllPodsRun('localhost/strata:next');
+      await load.check('after the upgrade');
+      await release.helm('rollback', 'strata', '--wait', '--timeout', '4m');
+      await assertAllPodsRun('localhost/strata:test');
+      await load.check('after the rollback');
+    });
   });
 
   test('spare pods serve wakes and no commit is lost while the Kubernetes API is down', async () => {

@@ -5,10 +5,12 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import type { IncomingMessage } from 'node:http';
 import { request } from 'node:https';
+import { createConnection } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { after, afterEach, before } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { setDefaultCACertificates } from 'node:tls';
 import { CreateBucketCommand, S3Client } from '@aws-sdk/client-s3';
 import { Client, type ClientConfig } from 'pg';
@@ -24,6 +26,9 @@ import { eventually, HUB_HOST, ROOT, run } from './commands.ts';
 export const CHART = join(ROOT, 'deploy/chart');
 export const VALUES = join(import.meta.dirname, 'values.yaml');
 const LOG_LINES = 25;
+const PROBE_INTERVAL_MS = 200;
+/** Longer than a change of leader may delay a request. */
+const TIMEOUT_MS = 60_000;
 
 export type Component = 'control' | 'proxy' | 'compute' | 'pageserver' | 'safekeeper';
 
@@ -44,6 +49,7 @@ export interface Pod {
   };
   readonly status: {
     readonly phase: string;
+    readonly podIP?: string;
     readonly conditions?: readonly { readonly type: string; readonly status: string }[];
     readonly containerStatuses?: readonly { readonly restartCount: number; readonly resources?: Resources }[];
   };
@@ -52,7 +58,7 @@ export interface Pod {
 interface Workload {
   readonly metadata: { readonly name: string; readonly generation: number };
   readonly spec: { readonly replicas: number };
-  readonly status: Partial<Record<'observedGeneration' | 'replicas' | 'readyReplicas' | 'updatedReplicas', number>>;
+  readonly status: Partial<Record<'observedGeneration' | 'replicas' | 'availableReplicas' | 'updatedReplicas', number>>;
 }
 
 /** A branch with its read-write endpoint. */
@@ -184,7 +190,8 @@ export class Release {
   /** Calls the API and returns the response body. Rejects unless the status is below 300. */
   async api<T>(method: string, path: string, body?: unknown): Promise<T> {
     const headers = { authorization: `Bearer ${this.#apiKey}`, 'content-type': 'application/json' };
-    const signal = AbortSignal.timeout(method === 'GET' ? 10_000 : 60_000);
+    // Tests poll `/nodes` while the Service still points at a lost host, where a request hangs.
+    const signal = AbortSignal.timeout(path === '/nodes' ? 10_000 : TIMEOUT_MS);
     const sent = request(`${this.#apiUrl}/api/v2${path}`, { method, headers, signal, agent: false });
     sent.end(body === undefined ? undefined : JSON.stringify(body));
     const [response] = (await once(sent, 'response')) as [IncomingMessage];
@@ -245,11 +252,13 @@ export class Release {
     const assertSettled = async (): Promise<true> => {
       const { items } = await this.get<{ items: Workload[] }>('deployments,statefulsets');
       for (const { metadata, spec, status } of items) {
-        const counts = [status.replicas, status.readyReplicas, status.updatedReplicas];
+        const counts = [status.replicas, status.availableReplicas, status.updatedReplicas];
         const isCurrent = status.observedGeneration === metadata.generation;
         assert(isCurrent && counts.every((count) => (count ?? 0) === spec.replicas), `${metadata.name} is not ready`);
       }
       const pods = (await this.pods()).filter((pod) => componentOf(pod) !== 'control');
+      // The chart of an earlier release has no `minReadySeconds`, so its rollout can be complete before kube-proxy is.
+      if (this.chart !== CHART) await assertRouted(pods.filter((pod) => componentOf(pod) === 'proxy'));
       const nodes = await this.nodes();
       assert.deepEqual(
         nodes.map((node) => `${node.pod} ${node.state}`).sort(),
@@ -271,6 +280,27 @@ export class Release {
       return true;
     };
     await eventually('the release has settled', assertSettled, 180_000);
+  }
+
+  /** Runs `work`, and fails if meanwhile the SQL port refuses a connection or, if included, an API request fails. */
+  async whileServing(ports: readonly ('api' | 'sql')[], work: () => Promise<unknown>): Promise<void> {
+    const probes = {
+      api: () => this.projectIds(),
+      sql: async () => {
+        const socket = createConnection(55_432, `strata-proxy.${this.namespace}.svc`);
+        await once(socket, 'connect', { signal: AbortSignal.timeout(TIMEOUT_MS) }).finally(() => socket.destroy());
+      },
+    };
+    const failures: string[] = [];
+    const done = new AbortController();
+    const probing = ports.map(async (port) => {
+      for (; !done.signal.aborted; await sleep(PROBE_INTERVAL_MS))
+        await probes[port]().catch((error: unknown) =>
+          failures.push(`${new Date().toISOString()} ${port}: ${String(error)}`),
+        );
+    });
+    await work().finally(() => (done.abort(), Promise.all(probing)));
+    assert.deepEqual(failures, []);
   }
 
   async createProject(name: string): Promise<Database> {
@@ -332,6 +362,12 @@ export class Release {
   get #apiUrl(): string {
     return `https://strata-api.${this.namespace}.svc:55480`;
   }
+}
+
+async function assertRouted(pods: readonly Pod[]): Promise<void> {
+  const rules = await run('nft', ['list', 'ruleset']);
+  const targets = Array.from(rules.matchAll(/dnat to \[?([\da-f.:]+?)\]?:\d+\s/g), ([, address]) => address);
+  for (const { metadata, status } of pods) assert(targets.includes(status.podIP), `${metadata.name} is in no Service`);
 }
 
 export function componentOf(pod: Pod): Component {

@@ -7,7 +7,7 @@ import { after, before, test } from 'node:test';
 import type { ConnectionUri } from '../../src/api/v2/endpoints.ts';
 import { CONDA_BIN_DIR } from '../clients/programs.ts';
 import { testClients } from './client-tests.ts';
-import { cluster, durationMs, eventually, report, run } from './commands.ts';
+import { cluster, durationMs, report, run } from './commands.ts';
 import { printLogsOfFailures, Release, sql } from './release.ts';
 
 const release = new Release('trial');
@@ -20,13 +20,11 @@ after(emptyNamespace);
 
 test('one helm install gives a working database', async () => {
   const elapsedMs = await durationMs(async () => {
-    assert.match(await release.install('--set', 'trial.enabled=true'), /not for production/i);
+    assert.match(await release.install('--set', 'trial.enabled=true', '--wait'), /not for production/i);
     await release.signIn();
-    await eventually('the first project returns a row', async () => {
-      const [projectId] = await release.projectIds();
-      const path = `/projects/${projectId}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;
-      return (await sql((await release.api<ConnectionUri>('GET', path)).uri, 'SELECT 1')) === '1';
-    });
+    const [projectId] = await release.projectIds();
+    const path = `/projects/${projectId}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;
+    assert.equal(await sql((await release.api<ConnectionUri>('GET', path)).uri, 'SELECT 1'), '1');
   });
   report('helm install to first row', elapsedMs / 1000, 's', 90);
   await release.settle();

@@ -42,13 +42,16 @@ async function assertUpgradeKeepsKeys(
   const { 'state-commits': _, ...keys } = (await release.secret('strata-keys'))!;
 
   release.chart = CHART;
-  await upgrade(...args);
-  await eventually(
-    'all pods run the new image',
-    async () => (await release.pods()).every(({ spec }) => spec.containers[0]!.image === 'localhost/strata:test'),
-    240_000,
-  );
-  await release.settle();
+  // The API is not probed, because a leader of release 0.4.0 does not hand it over.
+  await release.whileServing(['sql'], async () => {
+    await upgrade(...args);
+    await eventually(
+      'all pods run the new image',
+      async () => (await release.pods()).every(({ spec }) => spec.containers[0]!.image === 'localhost/strata:test'),
+      240_000,
+    );
+    await release.settle();
+  });
   assert.equal(await sql(uri, 'INSERT INTO items VALUES (2); SELECT sum(id) FROM items'), '3');
   assert.deepEqual(await release.secret('strata-cluster-keys'), keys);
   assert.deepEqual(await release.secret('strata-keys'), keys);

@@ -7,6 +7,10 @@ kind: Deployment
 {{ include "strata.metadata" . }}
 spec:
   replicas: {{ int .replicas }}
+  {{- if has .component (list "control" "proxy") }}
+  {{- /* Services and DNS learn of a ready pod with a delay. Until then, a rollout must keep the pod that it replaces. */}}
+  minReadySeconds: 5
+  {{- end }}
   strategy:
     rollingUpdate: { maxSurge: 25%, maxUnavailable: 0 }
   selector:

@@ -8,27 +8,34 @@ import type { KubernetesApi } from './kubernetes-api.ts';
 import { componentOf, conditionOf, isClaimed, LABELS, type Pod } from './objects.ts';
 import type { Reconciler } from './pod-monitor.ts';
 
+/** Labels this pod before it removes the label of the previous leader, because an empty Service refuses connections. */
 export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
-  return ({ pods }) =>
-    [...pods.values()]
-      .filter((pod) => componentOf(pod) === 'control')
-      .flatMap((pod) => setLabel(api, pod, LABELS.leader, pod.metadata.name === podName ? 'true' : undefined));
+  return ({ pods }) => {
+    const own = pods.get(podName);
+    if (own === undefined) return [];
+    if (own.metadata.labels?.[LABELS.leader] !== 'true') return setLabel(api, own, LABELS.leader, 'true');
+    const others = [...pods.values()].filter((pod) => componentOf(pod) === 'control' && pod !== own);
+    return others.flatMap((pod) => setLabel(api, pod, LABELS.leader, undefined));
+  };
 }
 
 /**
  * Removes unresponsive proxies from their Kubernetes Service, which would otherwise keep sending clients to a lost host
- * for about a minute. If no proxy is up, all of them stay in the Service.
+ * for about a minute. They stay unless the Service has another working proxy: one that is only slow to find a new
+ * leader still serves clients.
  */
 export function labelProxies(api: KubernetesApi, link: LinkServer): Reconciler {
+  const isInService = (pod: Pod | undefined): boolean =>
+    pod?.metadata.labels?.[LABELS.serving] === 'true' &&
+    pod.metadata.deletionTimestamp === undefined &&
+    conditionOf(pod, 'Ready')?.status === 'True';
   return ({ pods }) => {
     const proxies = link.nodes('proxy');
-    const isAnyUp = proxies.some(
-      ({ name, state }) => state === 'up' && pods.has(name) && !pods.get(name)!.metadata.deletionTimestamp,
-    );
+    const hasSubstitute = proxies.some(({ name, state }) => state === 'up' && isInService(pods.get(name)));
     return proxies.flatMap(({ name, state }) => {
       const pod = pods.get(name);
       if (pod === undefined || state === 'unreachable') return [];
-      return setLabel(api, pod, LABELS.serving, String(state !== 'down' || !isAnyUp));
+      return setLabel(api, pod, LABELS.serving, String(state !== 'down' || !hasSubstitute));
     });
   };
 }

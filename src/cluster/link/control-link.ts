@@ -94,6 +94,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   readonly #safekeeperGroups: ChangingSafekeepers[] = [];
   #answeredAtMs = 0;
   #lastFailure: string | undefined;
+  #isAnnounced = false;
   #isCaughtUp = false;
   #isEvacuated = false;
   #clusterVersion = 0;
@@ -155,6 +156,11 @@ export class ControlLink extends EventEmitter<LinkEvents> {
    */
   get isEvacuated(): boolean {
     return this.#isEvacuated && this.isAnswered;
+  }
+
+  /** True once a control plane has learned that this node offers its services, and so can give it work. */
+  get isAnnounced(): boolean {
+    return this.#isAnnounced;
   }
 
   /** For a pageserver, the cluster version, or 0 until the control plane has sent it. */
@@ -335,6 +341,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled, failures, nowMs: Date.now() };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
     this.#answeredAtMs = performance.now();
+    this.#isAnnounced ||= heartbeat.isReady;
     if (reply.credentials !== undefined) this.#accept(reply as Enrollment);
     if (reply.isCaughtUp === true && !this.#isCaughtUp) this.emit('caughtUp');
     this.#isCaughtUp ||= reply.isCaughtUp === true;

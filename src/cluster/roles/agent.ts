@@ -92,7 +92,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   });
   // At shutdown, this stops the control plane from starting new computes here while the running ones are suspended.
   cleanup.add(() => link.withdraw());
-  return {};
+  return { isReady: () => link.isAnnounced };
 }
 
 function commitProbe({ computes }: LocalAgent): Probe {

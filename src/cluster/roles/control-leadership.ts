@@ -41,13 +41,15 @@ export async function standBy<T>(
 ): Promise<T> {
   const onWaiting = (leaderHost: string): void => {
     progress(`standing by: the control plane on ${leaderHost} is the leader`);
-    standsBy();
+    standsBy(true);
     void notifyReady();
   };
   for (;;) {
     const isOurs = await awaitVacancy({ ...location, silenceMs: SILENCE_MS, onWaiting, signal });
     try {
-      return open();
+      const opened = open();
+      standsBy(false);
+      return opened;
     } catch (error) {
       if (!isOurs || !toStrataError(error).message.includes(IN_USE)) throw error;
     }

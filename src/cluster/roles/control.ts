@@ -1,15 +1,15 @@
 /**
- * `strata run control`: runs the control plane of a cluster. It starts in this order: it becomes the leader, accepts
- * connections from nodes, opens the API, takes over the computes that the agents already run, recovers interrupted
- * operations, and then allows wakes. Stopping it leaves every other role running.
+ * `strata run control`: runs the control plane of a cluster. It starts in this order: it becomes the leader, opens the
+ * API port, accepts connections from nodes, takes over the computes that the agents already run, recovers interrupted
+ * operations, and then serves wakes and requests. Stopping it leaves every other role running.
  */
 import { type ControlRunOptions, DEFAULT_PORTS, type NodeRole } from '../../api/cluster-options.ts';
+import type { ServiceAddress } from '../../api/process-config.ts';
 import { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
-import { isAnyAddress, LOOPBACK } from '../../base/net/addresses.ts';
-import { TlsServer } from '../../base/net/tls-server.ts';
+import { isAnyAddress, isLoopback, LOOPBACK } from '../../base/net/addresses.ts';
 import { notifyReady } from '../../base/process/systemd.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
@@ -18,9 +18,10 @@ import { availablePgVersions, defaultPgVersion } from '../../compute/process/ins
 import type { ControlConfig } from '../../control/core/context.ts';
 import type { Gateways } from '../../control/gateways/gateways.ts';
 import { ControlRole } from '../../control/main.ts';
+import { sendHeartbeat } from '../../control/metadata/leadership.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db, lit } from '../../control/metadata/query.ts';
 import { generationMethods, Settings } from '../../control/metadata/settings.ts';
-import { listenForApi } from '../../orchestration/host/api-listener.ts';
 import {
   type Certificates,
   LOCAL_DOMAIN,
@@ -37,6 +38,8 @@ import { watchHealth } from '../link/node-health.ts';
 import { type Orders, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import { AttachmentTable } from '../pageservers/attachment-table.ts';
 import { clusterTools } from '../tools/cluster-tools.ts';
+import { ApiForwarding } from './api-forwarding.ts';
+import { ApiPort } from './api-port.ts';
 import { clusterAdmin } from './control-admin.ts';
 import { type ClusterKeys, locateMetadata, openClusterKeys, openClusterMetadata } from './control-directory.ts';
 import { hostMethod } from './control-hosts.ts';
@@ -77,12 +80,28 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   // Do not advertise this control plane's address on Kubernetes. Nodes find the control planes through a Service there,
   // and pod addresses change.
   const address = kubernetes || isAnyAddress(options.host) ? undefined : { host: options.host, port };
-  const location = { ...locateMetadata(directory.path, options.state, secrets), address };
+  const location = {
+    ...locateMetadata(directory.path, options.state, secrets),
+    address,
+    apiAddress: apiAddressOf(options),
+  };
+  // At shutdown, the API port closes after the metadata database, whose closing lets a standby take over.
+  const apiPort = new ApiPort(new ApiForwarding(identity, secrets.platformSecret));
+  let successors: readonly ServiceAddress[] = [];
+  cleanup.add(() => apiPort.close(successors));
   const open = () => openClusterMetadata(directory.path, options.state, secrets, context);
   const { metadata, lost } = await standBy({ ...location, isDiskFull: () => disk.level !== 'ok' }, open, context);
+  cleanup.add(() => {
+    if (context.signal.aborted) successors = sendHeartbeat(metadata, location).apiAddresses;
+  });
+  // Open the API port before anything points clients at this control plane.
+  await apiPort.listen({ host, port: options.httpPort }, (names) =>
+    (provided ?? certificates).for(withLocalNames(names)),
+  );
   const settings = new Settings(metadata);
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
   const link: LinkServer = new LinkServer({ host, port, metadata, issuer, identity, ordersFor, log });
+  apiPort.obstacle = () => describeMissingStorage(link);
   const attachments = new AttachmentTable(metadata);
   const isLatest = async (generation: number, tenantId?: string) => attachments.isLatest(generation, tenantId);
   link.serve(generationMethods({ next: (above) => settings.next(above), isLatest }));
@@ -107,7 +126,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const parts = { link, metadata, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore: keys.objectStore };
-    await serve(options, { ...parts, ...places, config, provided, pods }, context);
+    await serve(options, { ...parts, ...places, config, provided, pods, apiPort }, context);
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
   return { failed };
@@ -122,10 +141,11 @@ interface ServingParts extends ControlParts {
   readonly provided: Certificates | undefined;
   readonly logsDir: string;
   readonly pods: ControlPods | undefined;
+  readonly apiPort: ApiPort;
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, metadata, provided, pods, config, dataDirectory, disk, log } = parts;
+  const { link, metadata, provided, pods, apiPort, config, dataDirectory, disk, log } = parts;
   const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
   const connected = connectStorage(options, parts, context);
@@ -143,8 +163,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const backups = connected.serveBackups(control.holdShards);
   const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, backups, version }), ...tools });
-  const tls = new TlsServer((names) => certificates.for(withLocalNames(names)));
-  await listenForApi(api, { host: options.listenHost, port: options.httpPort }, tls);
+  await apiPort.attach(api);
 
   // Wait for the agents' reports. Otherwise a running endpoint would look idle, and would be started a second time.
   const absent = (): string[] => [
@@ -172,12 +191,22 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   // At shutdown, close the connections to the nodes before the gateways and the API. The gateways and the API would
   // otherwise wait for pending calls to nodes, and delay the takeover by a standby control plane.
   cleanup.add(() => link.close());
-  // At shutdown, cancel the imports before closing the connections to the nodes, which a cancelled import needs to
-  // remove its project.
+  cleanup.add(() => (context.signal.aborted ? apiPort.finishRequests(() => isStartingComputes(metadata)) : undefined));
+  // At shutdown, cancel the imports first, because they need the API and the nodes to remove their projects.
   cleanup.add(() => tools.databaseImports.close());
   control.start();
+  apiPort.serve();
   connected.startRepairing();
   log.info({ version }, 'ready');
+}
+
+function apiAddressOf({ host, httpPort: port }: ControlRunOptions): ServiceAddress | undefined {
+  return isAnyAddress(host) ? undefined : { host: isLoopback(host) ? LOOPBACK : host, port };
+}
+
+/** A request can leave the start of a compute running, whose operation the next leader would report as failed. */
+function isStartingComputes(metadata: Metadata): boolean {
+  return metadata.has(db.selectFrom('endpoints').select('id').where('pending_state', '=', 'active').limit(lit(1)));
 }
 
 function serveGateways(link: LinkServer, gateways: Gateways): void {
@@ -211,12 +240,17 @@ function missingStorage(link: LinkServer): string[] {
   ];
 }
 
+function describeMissingStorage(link: LinkServer): string | undefined {
+  const missing = missingStorage(link);
+  return missing.length === 0 ? undefined : `the cluster is waiting for ${missing.join(', ')}`;
+}
+
 function ordersOf(role: NodeRole, link: LinkServer, keys: ClusterKeys): Orders {
   const { objectStore, secrets, domain = LOCAL_DOMAIN } = keys;
   if (role === 'safekeeper') return { objectStore };
   if (role === 'proxy') return {};
-  const missing = missingStorage(link);
-  if (missing.length > 0) throw new StrataError('unavailable', `the cluster is waiting for ${missing.join(', ')}`);
+  const missing = describeMissingStorage(link);
+  if (missing !== undefined) throw new StrataError('unavailable', missing);
   const { safekeeperGroups } = link;
   if (safekeeperGroups.length === 0)
     throw new StrataError('unavailable', 'the cluster is waiting for control to start');

@@ -69,7 +69,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
       .catch((error: unknown) => log.warn({ err: error }, 'could not move all projects to other pageservers'));
     link.withdraw();
   });
-  return { resting: pageserver.resting };
+  return { resting: pageserver.resting, isReady: () => link.isAnnounced };
 }
 
 function templateService({ directory: { runDir }, user }: Node, { progress, signal }: RoleContext): TemplateService {

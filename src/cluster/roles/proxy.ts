@@ -2,18 +2,14 @@
  * `strata run proxy`. It caches its routes, so it keeps serving active endpoints while the control plane is
  * unreachable.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { allow } from '../../base/net/rpc.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
-import { type ClusterProxy, startClusterProxy } from '../../proxy/remote/start.ts';
+import { startClusterProxy } from '../../proxy/remote/start.ts';
 import { secondAddress } from '../link/protocol.ts';
+import { drainTraffic } from './drain.ts';
 import { openNode } from './node.ts';
 import { type RoleContext, type RunningRole, unlessAborted } from './role.ts';
-
-/** Minimum drain time at shutdown, because a load balancer keeps sending new clients for a moment. */
-const DRAIN_MS_MIN = 5_000;
-const DRAIN_POLL_MS = 250;
 
 export async function startProxyRole(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
   const { listenHost: host, port, drainSeconds = 0 } = options;
@@ -36,11 +32,9 @@ export async function startProxyRole(options: NodeRunOptions, context: RoleConte
   });
   node.offer({ methods: { ...proxy.methods, updateRoutes }, metrics: () => proxy.metrics() });
   await unlessAborted(proxy.ready, context.signal);
-  return { isReady: () => !proxy.isCutOff() && !link.isEvacuated, drain: () => drain(proxy, drainSeconds * 1000) };
-}
-
-async function drain(proxy: ClusterProxy, timeoutMs: number): Promise<void> {
-  const deadlineMs = performance.now() + timeoutMs;
-  await sleep(Math.min(timeoutMs, DRAIN_MS_MIN));
-  while (proxy.hasClients() && performance.now() < deadlineMs) await sleep(DRAIN_POLL_MS);
+  // A rollout can replace every compute pod that a proxy knows while no leader announces the new ones. All proxies
+  // would then seem cut off, and their Service would refuse connections. So for pods, only the leader decides.
+  const isCutOff = (): boolean => options.podIdentityDir === undefined && proxy.isCutOff();
+  const traffic = { isBusy: () => proxy.hasClients(), lastArrivalAtMs: () => proxy.lastAdmissionAtMs() };
+  return { isReady: () => !isCutOff() && !link.isEvacuated, drain: () => drainTraffic(traffic, drainSeconds * 1000) };
 }

@@ -19,10 +19,10 @@ export interface RoleContext {
   readonly signal: AbortSignal;
   readonly progress: (text: string) => void;
   /**
-   * Reports that this control plane is a standby. A standby counts as ready, although its startup continues only when
-   * it becomes the leader.
+   * Reports whether this control plane is a standby. A standby counts as ready. Once it leads, its startup continues,
+   * and it is not ready until that is complete.
    */
-  readonly standsBy: () => void;
+  readonly standsBy: (isStandby: boolean) => void;
 }
 
 export interface RunningRole {

@@ -35,6 +35,8 @@ export interface PostgresLocation {
   readonly commitCountPath: string;
   /** The address at which nodes reach this control plane. Undefined if they must not learn it. */
   readonly address?: ServiceAddress | undefined;
+  /** The address at which other control planes reach this one's API while it leads. */
+  readonly apiAddress?: ServiceAddress | undefined;
 }
 
 export interface StandbyOptions extends PostgresLocation {
@@ -68,6 +70,7 @@ export interface HeartbeatResult {
   readonly standbys: readonly { readonly offsetMs: number; readonly isDiskFull: boolean }[];
   /** The addresses that the standby control planes have advertised. */
   readonly addresses: readonly ServiceAddress[];
+  readonly apiAddresses: readonly ServiceAddress[];
   /** True if the server would reject the leader's writes. */
   readonly isReadOnly: boolean;
 }
@@ -79,6 +82,7 @@ const QUERY_TIMEOUT_MS = 5_000;
  * database, so it tells the leader its address in a SQL comment at the start of that query.
  */
 const ADDRESS_COMMENT = /^\/\* (\S+) (\d+) \*\//;
+const API_COMMENT = /\/\* api (\S+) (\d+) \*\//;
 /**
  * The smallest difference between its own clock and the Postgres server's that a standby control plane reports. It
  * reports a smaller one as 0.
@@ -107,8 +111,10 @@ const SAMPLE = `SELECT host, commits, pid, ${NOW_MS} AS now_ms,
  * belongs to another installation, so that opening it reports the cause.
  */
 export async function awaitVacancy(options: StandbyOptions): Promise<boolean> {
-  const { parameters, platform, address, silenceMs, onWaiting, signal } = options;
-  const poll = address === undefined ? SAMPLE : `/* ${encodeURIComponent(address.host)} ${address.port} */ ${SAMPLE}`;
+  const { parameters, platform, address, apiAddress, silenceMs, onWaiting, signal } = options;
+  const comment = (prefix: string, at: ServiceAddress | undefined): string =>
+    at === undefined ? '' : `/* ${prefix}${encodeURIComponent(at.host)} ${at.port} */ `;
+  const poll = comment('', address) + comment('api ', apiAddress) + SAMPLE;
   const name = standbyName(platform);
   let skewSeconds = 0;
   let ownName = name;
@@ -197,11 +203,13 @@ export function sendHeartbeat(metadata: Metadata, { platform }: PostgresLocation
     const offsetMs = databaseOffsetMs + 1000 * Number(skewSeconds);
     return each.startsWith(name) ? { offsetMs, isDiskFull: disk === 'full' } : [];
   });
-  const addresses = sessions.flatMap(({ query }) => {
-    const [, host, port] = ADDRESS_COMMENT.exec(query ?? '') ?? [];
-    return host === undefined ? [] : { host: decodeURIComponent(host), port: Number(port) };
-  });
-  return { databaseOffsetMs, standbys, addresses, isReadOnly: sessions[0]!.read_only === 'on' };
+  const advertised = (comment: RegExp): ServiceAddress[] =>
+    sessions.flatMap(({ query }) => {
+      const [, host, port] = comment.exec(query ?? '') ?? [];
+      return host === undefined ? [] : { host: decodeURIComponent(host), port: Number(port) };
+    });
+  const [addresses, apiAddresses] = [advertised(ADDRESS_COMMENT), advertised(API_COMMENT)];
+  return { databaseOffsetMs, standbys, addresses, apiAddresses, isReadOnly: sessions[0]!.read_only === 'on' };
 }
 
 /**

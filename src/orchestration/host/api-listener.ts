@@ -40,17 +40,30 @@ export async function assertOwnHost(host: string): Promise<void> {
 
 /** Makes `api`, which must not be listening yet, accept HTTP and HTTPS until it closes. */
 export async function listenForApi(api: FastifyInstance, address: ApiAddress, tls: TlsServer): Promise<void> {
-  const { server } = api;
+  let close: (() => void) | undefined;
+  api.addHook('preClose', async () => close?.());
+  await api.ready();
+  close = await listenForHttp(api.server, address, tls);
+}
+
+/** Makes `server` accept HTTP and HTTPS. Resolves to a function that closes the port and all connections. */
+export async function listenForHttp(server: Server, address: ApiAddress, tls: TlsServer): Promise<() => void> {
   const endConnections = acceptTls(server, tls);
   const outer = createServer((socket) => server.emit('connection', socket));
-  api.addHook('preClose', async () => {
+  const close = (): void => {
     outer.close();
+    server.close();
     endConnections();
-  });
-  await api.ready();
-  const { address: host } = await lookup(address.host);
-  await listen(server, isAnyAddress(host) ? host : LOOPBACK, address.port);
-  if (!isAnyAddress(host) && !isLoopback(host)) await listen(outer, host, address.port);
+  };
+  try {
+    const { address: host } = await lookup(address.host);
+    await listen(server, isAnyAddress(host) ? host : LOOPBACK, address.port);
+    if (!isAnyAddress(host) && !isLoopback(host)) await listen(outer, host, address.port);
+  } catch (error) {
+    close();
+    throw error;
+  }
+  return close;
 }
 
 /**

@@ -24,6 +24,7 @@ export class RemoteAccess implements ComputeAccess {
   readonly sessions = new GatewaySessions();
   /** The current or last link to the control plane. */
   control: Peer | undefined;
+  lastAdmissionAtMs = 0;
   readonly #identity: Identity;
   readonly #joiner: Joiner;
   readonly #routes = new RouteTable();
@@ -59,6 +60,7 @@ export class RemoteAccess implements ComputeAccess {
   }
 
   async admit(request: EndpointRequest, signal: AbortSignal): Promise<Passage> {
+    this.lastAdmissionAtMs = performance.now();
     let deadlineMs: number | undefined;
     for (let attempt = 0; ; attempt++) {
       const control = this.control?.signal.aborted === false ? this.control : undefined;

@@ -50,6 +50,8 @@ export interface ClusterProxy {
    * Returns whether any client is connected. The pool's idle connections to computes count too, until they time out.
    */
   hasClients(): boolean;
+  /** When a client last asked for a compute, by the clock of `performance.now()`. */
+  lastAdmissionAtMs(): number;
   close(): Promise<void>;
 }
 
@@ -93,6 +95,7 @@ export async function startClusterProxy(options: ClusterProxyOptions): Promise<C
     isCutOff: () => access.reach.isCutOff,
     metrics: () => proxy.metrics(),
     hasClients: () => proxy.hasClients() || access.sessions.all().next().done !== true,
+    lastAdmissionAtMs: () => access.lastAdmissionAtMs,
     close: async () => {
       await Promise.all([proxy.close(), access.close(), rpc.close()]);
       joiner.close();
