@@ -35,9 +35,17 @@ const ENDPOINT_FILE = /^(ep-[a-z0-9-]+)(\.log(\.old)?)?$/;
 
 export class LocalComputeFiles implements ComputeFiles {
   readonly #options: LocalComputeFilesOptions;
+  /** The endpoints whose files have changed since their last cleanup, or whose cleanup could not finish. */
+  readonly #unchecked = new Set<string>();
 
   constructor(options: LocalComputeFilesOptions) {
     this.#options = options;
+  }
+
+  /** Call when the endpoint's compute has started, stopped or failed. */
+  noteChange(endpointId: string): void {
+    this.#options.budget.sizes.noteChange(endpointId);
+    this.#unchecked.add(endpointId);
   }
 
   async cacheBytes(endpointId: string): Promise<number> {
@@ -53,7 +61,7 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   moveCache(fromEndpointId: string, toEndpointId: string): void {
-    const { directory, ownWal, budget, isInUse, log } = this.#options;
+    const { directory, ownWal, isInUse, log } = this.#options;
     const [from, to] = [join(directory.computesDir, fromEndpointId), join(directory.computesDir, toEndpointId)];
     const mark = readCacheMark(from);
     if (mark === undefined || isInUse(fromEndpointId) || isInUse(toEndpointId) || ownWal.isAheadIn(from)) return;
@@ -64,7 +72,7 @@ export class LocalComputeFiles implements ComputeFiles {
     } catch (error) {
       log.warn({ endpoint: toEndpointId, err: error }, 'could not take over the cache of another endpoint');
     }
-    budget.sizes.noteChange(toEndpointId);
+    this.noteChange(toEndpointId);
   }
 
   async discardBases(timelineId: string): Promise<void> {
@@ -76,20 +84,34 @@ export class LocalComputeFiles implements ComputeFiles {
     this.#options.bases.retireWhere(({ projectId }) => !retained.has(projectId));
   }
 
-  async removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean> {
-    const { directory, isInUse, log } = this.#options;
-    const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap(listIfExists);
-    const endpointIds = new Set(names.flatMap((name) => ENDPOINT_FILE.exec(name)?.[1] ?? []));
+  removeUnused(ownerOf: (endpointId: string) => FileOwner, changedIds?: readonly string[]): Promise<boolean> {
+    return this.cleanUp(this.endpointsToCheck(changedIds), ownerOf);
+  }
+
+  /** The first step of `removeUnused`. */
+  endpointsToCheck(changedIds?: readonly string[]): string[] {
+    const { computesDir, runDir, logsDir } = this.#options.directory;
+    const names = changedIds ?? [computesDir, runDir, logsDir].flatMap(listIfExists);
+    return [...new Set([...names, ...this.#unchecked].flatMap((name) => ENDPOINT_FILE.exec(name)?.[1] ?? []))];
+  }
+
+  /** The second step of `removeUnused`. */
+  async cleanUp(endpointIds: readonly string[], ownerOf: (endpointId: string) => FileOwner): Promise<boolean> {
+    const { isInUse, log } = this.#options;
     let isComplete = true;
     for (const endpointId of endpointIds) {
       await yieldToOthers();
+      this.#unchecked.delete(endpointId);
       if (isInUse(endpointId)) {
-        isComplete &&= ownerOf(endpointId).kind === 'live';
+        if (ownerOf(endpointId).kind === 'live') continue;
+        this.#unchecked.add(endpointId);
+        isComplete = false;
         continue;
       }
-      await this.#removeUnusedOf(endpointId, ownerOf).catch((error: unknown) =>
-        log.warn({ endpoint: endpointId, err: error }, 'could not remove unused compute files'),
-      );
+      await this.#removeUnusedOf(endpointId, ownerOf).catch((error: unknown) => {
+        this.#unchecked.add(endpointId);
+        log.warn({ endpoint: endpointId, err: error }, 'could not remove unused compute files');
+      });
     }
     return isComplete;
   }
@@ -107,6 +129,7 @@ export class LocalComputeFiles implements ComputeFiles {
     if (ownWal.isAheadIn(cacheDir)) {
       // This data directory holds commits that no safekeeper has. A later cleanup removes it once they have been sent
       // to the safekeepers.
+      this.#unchecked.add(endpointId);
       if (disk.level !== 'ok') await ownWal.removePagesIn(cacheDir).finally(() => budget.sizes.noteChange(endpointId));
       if (disk.level === 'exhausted' || isInUse(endpointId)) return;
       ownWal.flushFinalWalIn(cacheDir).catch((error: unknown) => {

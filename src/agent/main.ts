@@ -26,6 +26,7 @@ export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'grou
 
 export interface LocalAgent extends Agent {
   readonly computes: LocalComputes;
+  readonly computeFiles: LocalComputeFiles;
   readonly sizes: ComputeSizes;
 }
 
@@ -54,7 +55,9 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   cleanup.add(() => computes.suspendAll());
   const { computesDir } = directory;
   const budget = new DiskBudget({ computesDir, limitBytes: config.diskLimitBytes, computes, ownWal, disk, log });
-  computes.watchFiles((endpointId) => budget.sizes.noteChange(endpointId));
+  const isInUse = (endpointId: string): boolean => computes.isInUse(endpointId);
+  const computeFiles = new LocalComputeFiles({ directory, ownWal, bases: computes.bases, budget, disk, log, isInUse });
+  computes.watchFiles((endpointId) => computeFiles.noteChange(endpointId));
   cleanup.add(() => budget.close());
   const workers = mergeWorkers(environment.processors, log);
   cleanup.add(() => workers.close());
@@ -65,15 +68,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   return {
     computes,
     computeAdmin: new LocalComputeAdmin(computes, installations, environment, directory.runDir),
-    computeFiles: new LocalComputeFiles({
-      directory,
-      ownWal,
-      bases: computes.bases,
-      budget,
-      disk,
-      log,
-      isInUse: (id) => computes.isInUse(id),
-    }),
+    computeFiles,
     computeShards: new LocalComputeShards(computes),
     merger: new LocalComputeMerger(computes, workers),
     masker,

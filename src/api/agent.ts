@@ -114,9 +114,10 @@ export interface ComputeFiles {
   discardWal(timelineId: string): Promise<void>;
   /**
    * Removes the compute files that no future compute start can use. Resolves to false if it had to skip a deleted
-   * endpoint whose compute is still stopping.
+   * endpoint whose compute is still stopping. With `changedIds`, it checks only those endpoints, the endpoints whose
+   * computes have started or stopped since, and those that an earlier call could not finish.
    */
-  removeUnused(ownerOf: (endpointId: string) => FileOwner): Promise<boolean>;
+  removeUnused(ownerOf: (endpointId: string) => FileOwner, changedIds?: readonly string[]): Promise<boolean>;
   /**
    * Gives the kept cache of one stopped endpoint to another of the same timeline, whose next start is then warm. Absent
    * in a cluster, where that start can be on another host.

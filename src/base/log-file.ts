@@ -24,7 +24,8 @@ export const OLD_LINES = '.old';
 const LARGEST_BYTES = 16 * 1024 ** 2;
 const INTERVAL_MS = 10_000;
 
-const retained = new Set<string>();
+/** The number of writers of each log file whose size is checked. */
+const retained = new Map<string, number>();
 const checks = new SingleRun(lookAtAll, () => false);
 let timer: NodeJS.Timeout | undefined;
 
@@ -36,17 +37,24 @@ export function openLogFile(path: string): number {
 
 /**
  * Registers a log file for a periodic check that rotates it when it is too large. The checks continue until this
- * process exits or the file is deleted.
+ * process exits, the file is deleted, or all its writers have released it.
  */
 export function limitLogSize(path: string): void {
   timer ??= setInterval(() => checks.start(), INTERVAL_MS).unref();
-  retained.add(path);
+  retained.set(path, (retained.get(path) ?? 0) + 1);
+}
+
+/** Call when a writer of the log file has exited. A file without writers is checked once more. */
+export function releaseLogFile(path: string): void {
+  const count = retained.get(path) ?? 0;
+  if (count > 0) retained.set(path, count - 1);
 }
 
 async function lookAtAll(): Promise<void> {
-  for (const path of retained) {
+  for (const [path, writerCount] of retained) {
+    if (writerCount === 0) retained.delete(path);
     await rotateIfLarge(path).catch((error: NodeJS.ErrnoException) => {
-      // Stop watching a deleted log file. After any other error, the next check retries.
+      // Stop watching a deleted log file. After any other error, the next check of the file retries.
       if (error.code === 'ENOENT') retained.delete(path);
     });
   }

@@ -60,14 +60,16 @@ const IN_USE_SHARE = 0.9;
 const FREE_SHARE = 0.05;
 const IDLE_MS = 60_000;
 
+/** `otherBytes` is the size of further caches, which are neither removed nor limited. */
 export function decideCaches<Cache extends CacheState>(
   caches: readonly Cache[],
   disk: DiskState,
   nowMs: number,
+  otherBytes = 0,
 ): CacheDecision<Cache> {
   const oldestFirst = caches.toSorted((a, b) => a.usedAtMs - b.usedAtMs);
   const { unused = [], 'in use': inUse = [] } = Object.groupBy(oldestFirst, ({ state }) => state);
-  const totalBytes = sum(caches, 'bytes');
+  const totalBytes = sum(caches, 'bytes') + otherBytes;
   const reachableBytes = totalBytes + disk.freeBytes - 2 * disk.requiredBytes;
   const fixedBytes = sum(inUse, 'bytes') - sum(inUse, 'pageBytes');
   const roomBytes = Math.min(disk.budgetBytes * IN_USE_SHARE, reachableBytes) - fixedBytes;
@@ -75,12 +77,21 @@ export function decideCaches<Cache extends CacheState>(
   return { removed, limits: chooseLimits(inUse, roomBytes, nowMs) };
 }
 
+/** Whether all caches can stay. The decision then needs only the total size of the unused ones, as `otherBytes`. */
+export function hasRoomFor(caches: readonly CacheState[], otherBytes: number, disk: DiskState): boolean {
+  return !disk.isFull && shortageOf(disk) <= 0 && sum(caches, 'bytes') + otherBytes <= disk.budgetBytes;
+}
+
+function shortageOf(disk: DiskState): number {
+  return Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
+}
+
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
   // If the disk counts as full although it has enough free bytes, it lacks something else, such as inodes. Byte counts
   // then cannot tell how many caches to remove, so remove all unused ones.
   if (disk.isFull && disk.freeBytes >= disk.requiredBytes) return unused;
   const excessBytes = totalBytes - disk.budgetBytes;
-  const shortageBytes = Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
+  const shortageBytes = shortageOf(disk);
   // Try to keep the most recently used compute cache and the most recently used base (shared page cache). Remove these
   // two only if the caches exceed their budget or the disk is completely full. A disk that other files have nearly
   // filled is not reason enough.

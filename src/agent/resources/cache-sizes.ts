@@ -1,13 +1,13 @@
 /**
- * Tracks the disk space of each endpoint's directory. A directory is measured when the platform starts and when its
- * compute stops. While a compute runs, its size is estimated from the last measurement and the counters in its page
- * map. Those counters miss WAL and temporary files, so running computes are also measured again, for a small share of
- * the time.
+ * Tracks the disk space of each endpoint's directory. A directory is measured when its compute stops, and at the
+ * platform's start unless its mark has the size. While a compute runs, its size is estimated from the last measurement
+ * and the counters in its page map. Those counters miss WAL and temporary files, so running computes are also measured
+ * again, for a small share of the time.
  */
 import { lstatSync } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
-import { ASIDE_SUFFIX, listIfExists, readCacheMark } from '../../compute/pgdata/cache.ts';
+import { ASIDE_SUFFIX, listIfExists, noteCacheSize, readCacheMark } from '../../compute/pgdata/cache.ts';
 import type { CacheUse } from '../../compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { CacheState } from './cache-decision.ts';
@@ -47,7 +47,10 @@ export class CacheSizes {
   readonly #computesDir: string;
   readonly #computes: SizedComputes;
   readonly #measurements = new Map<string, Measurement>();
+  #measuredBytes = 0;
   readonly #changed: Set<string>;
+  /** The endpoints whose directories are as the previous process left them. */
+  readonly #untouched: Set<string>;
   /** For each running endpoint: its cache counters, and when they last changed. */
   readonly #activity = new Map<string, { readonly count: number; readonly atMs: number }>();
   #pausedUntilMs = 0;
@@ -56,6 +59,7 @@ export class CacheSizes {
     this.#computesDir = computesDir;
     this.#computes = computes;
     this.#changed = new Set(listIfExists(computesDir).filter((name) => name.startsWith('ep-')));
+    this.#untouched = new Set(this.#changed);
   }
 
   /**
@@ -64,6 +68,7 @@ export class CacheSizes {
    */
   noteChange(endpointId: string): void {
     this.#changed.add(endpointId);
+    this.#untouched.delete(endpointId);
     this.#activity.delete(endpointId);
   }
 
@@ -81,7 +86,7 @@ export class CacheSizes {
         this.#changed.delete(endpointId);
         // Discard the endpoint's last disk usage measurement. It might describe an earlier data directory, not the one
         // that the running compute uses.
-        this.#measurements.delete(endpointId);
+        this.#record(endpointId, undefined);
       } else {
         await this.#measure(endpointId);
       }
@@ -96,8 +101,14 @@ export class CacheSizes {
     }
   }
 
-  list(): EndpointCache[] {
-    const ids = new Set([...this.#measurements.keys(), ...this.#computes.all.keys()]);
+  /** The disk space of all endpoints that have no running compute. */
+  get stoppedBytes(): number {
+    const running = [...this.#computes.all.keys()];
+    return running.reduce((rest, id) => rest - (this.#measurements.get(id)?.bytes ?? 0), this.#measuredBytes);
+  }
+
+  /** Describes the caches of the given endpoints, or else of all endpoints. */
+  list(ids: Iterable<string> = new Set([...this.#measurements.keys(), ...this.#computes.all.keys()])): EndpointCache[] {
     return Array.from(ids, (endpointId): EndpointCache => {
       const { bytes = 0, counted, keptAtMs } = this.#measurements.get(endpointId) ?? {};
       const use = this.#computes.all.get(endpointId)?.cacheUse();
@@ -124,6 +135,12 @@ export class CacheSizes {
     });
   }
 
+  #record(endpointId: string, measurement: Measurement | undefined): void {
+    this.#measuredBytes += (measurement?.bytes ?? 0) - (this.#measurements.get(endpointId)?.bytes ?? 0);
+    if (measurement === undefined) this.#measurements.delete(endpointId);
+    else this.#measurements.set(endpointId, measurement);
+  }
+
   #usedAtMs(endpointId: string, { hits, misses, writtenBeyond }: CacheUse): number {
     const count = hits + misses + writtenBeyond;
     if (this.#activity.get(endpointId)?.count !== count) this.#activity.set(endpointId, { count, atMs: Date.now() });
@@ -138,10 +155,14 @@ export class CacheSizes {
     this.#changed.delete(endpointId);
     const directory = join(this.#computesDir, endpointId);
     const use = this.#computes.all.get(endpointId)?.cacheUse();
-    const keptAtMs = readCacheMark(directory)?.keptAtMs;
+    const { keptAtMs, sizeBytes } = readCacheMark(directory) ?? {};
+    if (this.#untouched.delete(endpointId) && sizeBytes !== undefined) {
+      this.#record(endpointId, { bytes: sizeBytes, atMs: performance.now(), counted: use, keptAtMs });
+      return yieldToOthers(0);
+    }
     const { bytes, busyMs } = await allocatedBytes(directory);
-    if (bytes === 0) this.#measurements.delete(endpointId);
-    else this.#measurements.set(endpointId, { bytes, atMs: performance.now(), counted: use, keptAtMs });
+    this.#record(endpointId, bytes === 0 ? undefined : { bytes, atMs: performance.now(), counted: use, keptAtMs });
+    if (keptAtMs !== undefined && !this.#computes.isInUse(endpointId)) noteCacheSize(directory, keptAtMs, bytes);
     return busyMs;
   }
 }

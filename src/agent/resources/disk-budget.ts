@@ -13,7 +13,7 @@ import type { BaseCompute } from '../../compute/base-compute.ts';
 import type { Bases } from '../../compute/pgdata/bases.ts';
 import { removeKeptCache } from '../../compute/pgdata/cache.ts';
 import type { OwnWal } from '../../compute/wal/own-wal.ts';
-import { type CacheState, decideCaches } from './cache-decision.ts';
+import { type CacheState, decideCaches, hasRoomFor } from './cache-decision.ts';
 import { CacheSizes, type EndpointCache, type SizedComputes } from './cache-sizes.ts';
 
 export interface DiskBudgetOptions {
@@ -76,8 +76,8 @@ export class DiskBudget {
     return this.#options.limitBytes ?? (Math.floor(totalBytes * DEFAULT_SHARE) || FALLBACK_BYTES);
   }
 
-  #bases(): SharedCache[] {
-    return this.#options.computes.bases.list().map(({ id, bytes, usedAtMs, isInUse }) => ({
+  #bases(bases = this.#options.computes.bases.list()): SharedCache[] {
+    return bases.map(({ id, bytes, usedAtMs, isInUse }) => ({
       ...{ baseId: id, bytes, pageBytes: bytes, usedAtMs },
       isBase: true,
       state: isInUse ? 'in use' : 'unused',
@@ -97,12 +97,13 @@ export class DiskBudget {
     await this.sizes.refresh(this.#closing.signal);
     const space = readDiskSpace(computesDir);
     const budgetBytes = this.#limitOf(space.totalBytes);
-    const caches = [...this.sizes.list(), ...this.#bases()];
-    const { removed, limits } = decideCaches(
-      caches,
-      { ...space, budgetBytes, isFull: disk.level !== 'ok' },
-      Date.now(),
-    );
+    const state = { ...space, budgetBytes, isFull: disk.level !== 'ok' };
+    const inUse = [...this.sizes.list(computes.all.keys()), ...this.#bases(computes.bases.listInUse())];
+    const otherBytes = this.sizes.stoppedBytes + computes.bases.unusedBytes;
+    // Thousands of caches can be unused, so list them only if some may have to be removed.
+    const { removed, limits } = hasRoomFor(inUse, otherBytes, state)
+      ? decideCaches(inUse, state, Date.now(), otherBytes)
+      : decideCaches([...this.sizes.list(), ...this.#bases()], state, Date.now());
     computes.bases.setDefaultLimit(budgetBytes);
     for (const [cache, limitBytes] of limits) {
       if ('baseId' in cache) this.#limitBase(cache, limitBytes);

@@ -3,7 +3,6 @@
  * each heartbeat.
  */
 import { maskerService } from '../../agent/masking/sent-refresh.ts';
-import { readdirSync } from 'node:fs';
 import type { AnyCompute, ComputeDirectories } from '../../agent/computes.ts';
 import type { LocalAgent } from '../../agent/main.ts';
 import type { FileOwner } from '../../api/agent.ts';
@@ -111,14 +110,14 @@ export class AgentService {
     return this.#change(endpointId, () => this.#options.agent.computes.kill(endpointId, forget));
   }
 
-  async removeUnused(ownersOf: (endpointIds: string[]) => Promise<ReadonlyMap<string, FileOwner>>): Promise<boolean> {
-    const { agent, directory } = this.#options;
-    const names = [directory.computesDir, directory.runDir, directory.logsDir].flatMap((path) => readdirSync(path));
-    const owners = await ownersOf([...new Set(names.flatMap((name) => /^ep-[a-z0-9-]+/.exec(name) ?? []))]);
-    // An endpoint that is missing from `owners` started after the agent's directories were listed, so treat it as live
-    // and keep its files. Its timeline ID is unknown, so pass an empty one. At worst, that causes its kept cache to be
-    // deleted.
-    return agent.computeFiles.removeUnused((id) => owners.get(id) ?? { kind: 'live', timelineId: '' });
+  async removeUnused(
+    ownersOf: (endpointIds: string[]) => Promise<ReadonlyMap<string, FileOwner>>,
+    changedIds?: readonly string[],
+  ): Promise<boolean> {
+    const { computeFiles } = this.#options.agent;
+    const endpointIds = computeFiles.endpointsToCheck(changedIds);
+    const owners = await ownersOf(endpointIds);
+    return computeFiles.cleanUp(endpointIds, (id) => owners.get(id)!);
   }
 
   #change<Result>(endpointId: string, work: () => Promise<Result>): Promise<Changed<Result>> {

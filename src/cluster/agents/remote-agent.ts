@@ -170,9 +170,12 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),
     retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),
-    removeUnused: async (ownerOf) => {
+    removeUnused: async (ownerOf, changedIds) => {
       const ownersOf = async (ids: string[]) => new Map(ids.map((id) => [id, ownerOf(id)]));
-      return (await Promise.all(shared().map((node) => hostOf(node).removeUnused(ownersOf)))).every(Boolean);
+      // An agent before 0.9.0 ignores `changedIds`, and checks all its files.
+      return (await Promise.all(shared().map((node) => hostOf(node).removeUnused(ownersOf, changedIds)))).every(
+        Boolean,
+      );
     },
   };
 }

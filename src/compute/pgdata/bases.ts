@@ -77,6 +77,8 @@ interface Base extends BaseDescription {
   readonly directory: string;
   usedAtMs: number;
   userCount: number;
+  /** The disk space at the last measurement. It can grow only while the base is in use. */
+  bytes: number;
   /** If true, the base is given to no new compute, and is deleted once no compute uses it. */
   isObsolete: boolean;
 }
@@ -96,6 +98,9 @@ const BASE_ID = /^[0-9a-f]{32}$/;
 export class Bases {
   readonly #options: BasesOptions;
   readonly #bases = new Map<string, Base>();
+  readonly #inUse = new Set<Base>();
+  /** The sum of the `bytes` of all bases. */
+  #bytes = 0;
   #defaultLimitBytes: number | undefined;
 
   constructor(options: BasesOptions) {
@@ -154,13 +159,24 @@ export class Bases {
   }
 
   list(): BaseStatus[] {
-    return [...this.#bases.values()].map(({ id, projectId, directory, usedAtMs, userCount }) => ({
-      id,
-      projectId,
-      bytes: allocatedBaseBytes(directory),
-      usedAtMs: userCount > 0 ? Date.now() : usedAtMs,
-      isInUse: userCount > 0,
-    }));
+    return Array.from(this.#bases.values(), (base) => this.#measure(base));
+  }
+
+  listInUse(): BaseStatus[] {
+    return Array.from(this.#inUse, (base) => this.#measure(base));
+  }
+
+  /** The disk space of the bases that no compute uses, as last measured. */
+  get unusedBytes(): number {
+    return [...this.#inUse].reduce((rest, { bytes }) => rest - bytes, this.#bytes);
+  }
+
+  #measure(base: Base): BaseStatus {
+    const { id, projectId, directory, usedAtMs, userCount } = base;
+    const bytes = allocatedBaseBytes(directory);
+    this.#bytes += bytes - base.bytes;
+    base.bytes = bytes;
+    return { id, projectId, bytes, usedAtMs: userCount > 0 ? Date.now() : usedAtMs, isInUse: userCount > 0 };
   }
 
   /**
@@ -172,6 +188,7 @@ export class Bases {
     if (base === undefined) return true;
     if (base.userCount > 0) return false;
     this.#bases.delete(id);
+    this.#bytes -= base.bytes;
     await this.#delete(base.directory);
     return true;
   }
@@ -243,8 +260,19 @@ export class Bases {
 
   #add(id: string, { projectId, point, forksCrc }: BaseDescription): Base {
     const directory = join(this.#options.directory, id);
-    const base = { id, directory, projectId, point, forksCrc, usedAtMs: Date.now(), userCount: 0, isObsolete: false };
+    const base = {
+      id,
+      directory,
+      projectId,
+      point,
+      forksCrc,
+      usedAtMs: Date.now(),
+      userCount: 0,
+      bytes: 0,
+      isObsolete: false,
+    };
     this.#bases.set(id, base);
+    this.#tolerate(() => this.#measure(base));
     return base;
   }
 
@@ -266,6 +294,7 @@ export class Bases {
     const { log } = this.#options;
     if (base.userCount === 0) this.#tolerate(() => this.setLimit(base.id, this.#defaultLimitBytes));
     base.userCount++;
+    this.#inUse.add(base);
     let isReleased = false;
     const lease = (async () => {
       await yieldToOthers(); // Yield, so that Postgres is spawned before the lease on the base's LSN is requested.
@@ -284,7 +313,8 @@ export class Bases {
         if (isReleased) return;
         isReleased = true;
         lease.then((taken) => taken.release()).catch(() => {});
-        base.userCount--;
+        if (--base.userCount === 0) this.#inUse.delete(base);
+        this.#tolerate(() => this.#measure(base));
         base.usedAtMs = Date.now();
         if (base.isObsolete) void this.remove(base.id);
         else this.#tolerate(() => utimesSync(join(base.directory, DESCRIPTION_FILE), new Date(), new Date()));

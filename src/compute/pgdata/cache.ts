@@ -11,8 +11,19 @@
  * - fullVersion: the Postgres version
  * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
  * - manifestCrc: see cache-manifest.ts
+ * - sizeBytes: the disk space of the cache directory; added once it has been measured
  */
-import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -29,6 +40,7 @@ export interface CacheMark extends CacheKey {
   readonly keptAtMs: number;
   /** The CRC of the cache's manifest. Absent if an earlier release wrote the cache. */
   readonly manifestCrc?: number;
+  readonly sizeBytes?: number;
 }
 
 export const CACHE_FILE = 'cache.json';
@@ -93,6 +105,24 @@ export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, 
   const file = join(cacheDir, CACHE_FILE);
   writeFileSync(`${file}.new`, `${JSON.stringify(mark)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);
+}
+
+/**
+ * Adds the size to the mark of the cache that was kept at `keptAtMs`, so that the next process need not visit its
+ * files. Does nothing if a compute has taken that cache since.
+ */
+export function noteCacheSize(cacheDir: string, keptAtMs: number, sizeBytes: number): void {
+  const mark = readCacheMark(cacheDir);
+  if (mark?.keptAtMs !== keptAtMs || mark.sizeBytes === sizeBytes) return;
+  const file = join(cacheDir, CACHE_FILE);
+  try {
+    writeFileSync(`${file}.new`, `${JSON.stringify({ ...mark, keptAtMs: undefined, sizeBytes })}\n`, { mode: 0o600 });
+    utimesSync(`${file}.new`, keptAtMs / 1000, keptAtMs / 1000);
+    renameSync(`${file}.new`, file);
+  } catch {
+    // The disk may be full. The next process then measures the cache itself.
+    rmSync(`${file}.new`, { force: true });
+  }
 }
 
 /**

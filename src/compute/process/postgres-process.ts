@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { childrenOf, isBusy } from '../../base/busy-process.ts';
 import { StrataError } from '../../base/errors.ts';
-import { openLogFile } from '../../base/log-file.ts';
+import { openLogFile, releaseLogFile } from '../../base/log-file.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
 import { allocateSharedMemory } from './shared-memory.ts';
@@ -243,7 +243,7 @@ function spawnPostmaster(
       stdio: [isHeld ? 'pipe' : 'ignore', log, log, ...entrances],
       env,
       ...(user === undefined ? {} : { uid: user.uid, gid: user.gid }),
-    });
+    }).once('exit', () => releaseLogFile(options.logFile));
   } finally {
     for (const fd of [log, ...entrances]) closeSync(fd);
   }

@@ -4,7 +4,7 @@
  * branches, a temporary proposer is elected, which yields to any leader and so never disturbs a compute. WAL that a
  * majority has lost is rebuilt (log-rebuild.ts).
  *
- * Committed WAL on disk is also verified, some time after startup and then hourly, and corrupt ranges are repaired from
+ * Committed WAL on disk is also verified periodically (verification-schedule.ts), and corrupt ranges are repaired from
  * the other safekeepers (safekeeper/wal-repair.ts).
  *
  * Each safekeeper reports the LSNs of all its timelines in one message, so checking thousands of timelines is cheap.
@@ -21,6 +21,7 @@ import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import type { LogRebuild } from './log-rebuild.ts';
+import { PASS_INTERVAL_MS, VerificationSchedule } from './verification-schedule.ts';
 
 export interface WalRepairerOptions {
   readonly safekeepers: SafekeeperDirectory;
@@ -35,7 +36,6 @@ export interface WalRepairerOptions {
   readonly intervalMs?: number;
 }
 
-const INTERVAL_MS = 30_000;
 const SECOND_PASS_MS = 1_000;
 /**
  * Number of timelines whose lost WAL is rebuilt concurrently. Each rebuild waits for the object store, and there may be
@@ -43,8 +43,6 @@ const SECOND_PASS_MS = 1_000;
  */
 const REBUILT_AT_A_TIME = 16;
 const REPAIR_TIMEOUT_MS = 120_000;
-/** Interval at which each timeline's WAL on disk is verified. */
-const VERIFY_INTERVAL_MS = 3_600_000;
 /**
  * The time that one repair pass can spend verifying the safekeepers' WAL on disk. Once it is used up, the pass starts
  * on no further timeline.
@@ -75,15 +73,15 @@ export class WalRepairer {
   readonly #timer: NodeJS.Timeout;
   #repairing: Promise<void> | undefined;
   #corruptionRepairs: Promise<void> | undefined;
-  /** When each safekeeper's WAL was last verified, keyed by `timeline id/node id`. */
-  readonly #repairedAtMs = new Map<string, number>();
+  /** By the safekeeper's node ID. */
+  readonly #schedules = new Map<number, VerificationSchedule>();
   #passCount = 0;
 
   constructor(options: WalRepairerOptions) {
     this.#options = options;
     this.#connect();
     this.#stopWatching = options.safekeepers.watch(() => this.#connect());
-    this.#timer = setInterval(() => void this.repair(), options.intervalMs ?? INTERVAL_MS);
+    this.#timer = setInterval(() => void this.repair(), options.intervalMs ?? PASS_INTERVAL_MS);
     this.#timer.unref();
   }
 
@@ -169,35 +167,35 @@ export class WalRepairer {
    */
   async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
-    // Forget when each timeline's WAL was last verified, once most of the entries belong to deleted timelines.
-    if (this.#repairedAtMs.size > 2 * lists.flat().length) this.#repairedAtMs.clear();
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,
       address: safekeepers.current.addresses.get(nodeId)!,
-      commitLsns: new Map(lists[index]!.map(({ timelineId, commitLsn }) => [timelineId, commitLsn])),
+      timelines: lists[index]!,
     }));
     const startedAtMs = performance.now();
-    for (const [index, { nodeId, address }] of members.entries()) {
+    for (const { nodeId, address, timelines } of members) {
+      const schedule = this.#schedules.get(nodeId) ?? new VerificationSchedule();
+      this.#schedules.set(nodeId, schedule);
       // Use a separate connection, so that a slow verification does not block other calls.
       const client = new SafekeeperClient({ address, token });
       const onClosing = (): void => client.close();
       this.#closing.signal.addEventListener('abort', onClosing);
       try {
-        for (const { tenantId, timelineId } of lists[index]!) {
-          const [key, nowMs] = [`${timelineId}/${nodeId}`, performance.now()];
-          if (nowMs - (this.#repairedAtMs.get(key) ?? -Infinity) < VERIFY_INTERVAL_MS) continue;
+        for (const timeline of schedule.due(timelines, performance.now())) {
+          const { tenantId, timelineId } = timeline;
+          const nowMs = performance.now();
           if (this.#closing.signal.aborted || nowMs - startedAtMs > VERIFY_BUDGET_MS) return;
           // If the safekeeper does not respond, stop without marking the timeline as verified, so that the next repair
           // pass tries again.
           const failure = await client.status(tenantId, timelineId).then(() => undefined, toStrataError);
           if (failure?.code === 'unavailable' || failure?.code === 'timeout') break;
-          this.#repairedAtMs.set(key, nowMs);
+          schedule.noteVerified(timeline, nowMs);
           const sources = members
             .filter((member) => member.nodeId !== nodeId)
             .map((member) => ({
               nodeId: member.nodeId,
               address: member.address,
-              endLsn: member.commitLsns.get(timelineId) ?? 0,
+              endLsn: member.timelines.find((each) => each.timelineId === timelineId)?.commitLsn ?? 0,
             }));
           const count = await client.mendWal({ tenantId, timelineId, sources }).catch((error: unknown) => {
             const { code, message } = toStrataError(error);
@@ -273,6 +271,7 @@ export class WalRepairer {
 }
 
 function unequalTimelines(lists: readonly (readonly TimelineProgress[])[]): Unequal[] {
+  if (lists.length === 1) return [];
   const byTimeline = new Map<string, TimelineProgress[]>();
   for (const progress of lists.flat()) {
     const known = byTimeline.get(progress.timelineId);
