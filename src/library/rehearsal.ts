@@ -90,7 +90,7 @@ async function record(api: ApiClient, branch: Branch, run: Migration, { signal, 
 async function createOrReset(api: ApiClient, parent: Branch, name: string): Promise<Branch> {
   const { branches, annotations } = await api.request('GET /projects/:project/branches', {
     project: parent.project_id,
-    query: { search: name },
+    query: { search: name, lookup: name },
   });
   const existing = branches.find((each) => each.name === name);
   if (existing === undefined) return create(api, parent, name, false);

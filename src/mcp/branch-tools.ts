@@ -1,8 +1,9 @@
 /** The MCP tools that list, create, reset and delete branches, and that create and restore checkpoints. */
 import * as z from 'zod';
 import { branchParams } from '../api/v2/client-helpers.ts';
+import { allBranches } from '../api/client/lookup.ts';
 import type { Branch, RestoreOptions } from '../api/v2/branches.ts';
-import { type Caller, findBranch } from './caller.ts';
+import type { Caller } from './caller.ts';
 import { assertCopyable, connectionUri, withDirectSession } from './databases.ts';
 import { Refusal, type Reply } from './replies.ts';
 import { sqlReply } from './sql-replies.ts';
@@ -45,7 +46,8 @@ export const branchTools: Tools = {
     effect: 'reads',
     input: { projectId },
     async run(input, caller) {
-      const { project, branch, branches } = await caller.target(input);
+      const { project, branch } = await caller.target(input);
+      const branches = await allBranches(caller.api, project.id, { sort_order: 'desc' });
       const route = 'GET /projects/:project/branches/:branch/databases';
       const { databases } = await caller.api.request(route, branchParams(branch));
       return {
@@ -116,7 +118,7 @@ export const branchTools: Tools = {
     },
     async run({ branchIdOrName, preserveUnderName, ...input }, caller) {
       const target = await caller.ownTarget({ ...input, branchId: branchIdOrName });
-      const { branch, branches } = target;
+      const { project, branch } = target;
       if (branch.schema_source_id !== undefined) {
         const request = { ...branchParams(branch), body: { preserve_under_name: preserveUnderName } };
         return restoredReply(
@@ -124,7 +126,7 @@ export const branchTools: Tools = {
         );
       }
       if (branch.parent_id === undefined) throw new Refusal('The branch has no parent: use rollback_to_checkpoint.');
-      const parent = findBranch(branches, branch.parent_id);
+      const parent = await caller.branch(project, branch.parent_id);
       assertCopyable({ ...target, branch: parent });
       return restore(caller, branch, { source_branch_id: parent.id, preserve_under_name: preserveUnderName });
     },

@@ -5,6 +5,7 @@
  */
 import { type Action, decide, type Principal } from '../api/access/policy.ts';
 import type { ApiClient } from '../api/client/api-client.ts';
+import { lookUpBranchOrDefault } from '../api/client/lookup.ts';
 import type { Branch } from '../api/v2/branches.ts';
 import type { Project } from '../api/v2/projects.ts';
 import { Refusal } from './replies.ts';
@@ -31,8 +32,6 @@ export interface BranchArguments {
 export interface Target {
   readonly project: Project;
   readonly branch: Branch;
-  /** All branches of the project that the key can see. */
-  readonly branches: readonly Branch[];
 }
 
 const PROJECTS_MAX = 400;
@@ -54,7 +53,9 @@ export class Caller {
   /** Finds a project by ID or name. */
   async project(wanted: string | undefined): Promise<Project> {
     if (wanted === undefined && this.platform.defaultProject !== undefined) return this.platform.defaultProject();
-    const { projects } = await this.api.request('GET /projects', { query: { limit: PROJECTS_MAX, search: wanted } });
+    const { projects } = await this.api.request('GET /projects', {
+      query: { limit: PROJECTS_MAX, search: wanted, lookup: wanted },
+    });
     const matching = projects.filter(({ name }) => wanted === undefined || name === wanted);
     const found = projects.find(({ id }) => id === wanted) ?? (matching.length === 1 ? matching[0] : undefined);
     if (found !== undefined) return found;
@@ -65,18 +66,14 @@ export class Caller {
   /** Finds a branch by ID or name, or else the default branch. */
   async target({ projectId, branchId }: BranchArguments): Promise<Target> {
     const project = await this.project(projectId);
-    const query = { sort_by: 'created_at', sort_order: 'desc' } as const;
-    const branches: Branch[] = [];
-    let cursor: string | undefined;
-    do {
-      const page = await this.api.request('GET /projects/:project/branches', {
-        project: project.id,
-        query: { ...query, cursor },
-      });
-      branches.push(...page.branches);
-      cursor = page.pagination.next;
-    } while (cursor !== undefined);
-    return { project, branches, branch: findBranch(branches, branchId) };
+    return { project, branch: await this.branch(project, branchId) };
+  }
+
+  async branch(project: Project, wanted: string | undefined): Promise<Branch> {
+    const found = await lookUpBranchOrDefault(this.api, project.id, wanted);
+    if (found !== undefined) return found;
+    const problem = 'The branch does not exist, or has expired: use one from describe_project, or call create_branch.';
+    throw new Refusal(problem, { branch: wanted });
   }
 
   /** Like `target`, but refuses a branch that the caller does not own. */
@@ -109,17 +106,4 @@ export class Caller {
     const { id, name, parent_id, expires_at, restricted } = branch;
     return { id, name, parent_id, default: branch.default, writable: this.owns(branch), restricted, expires_at };
   }
-}
-
-export function findBranch(branches: readonly Branch[], wanted: string | undefined): Branch {
-  const found =
-    branches.find((branch) => (wanted === undefined ? branch.default : branch.id === wanted)) ??
-    branches.find(({ name }) => name === wanted);
-  if (found !== undefined) return found;
-  throw new Refusal(
-    'The branch does not exist, or has expired: use one from describe_project, or call create_branch.',
-    {
-      branch: wanted,
-    },
-  );
 }

@@ -6,7 +6,7 @@ import { APPLY_OUTSIDE } from '../api/v2/merges.ts';
 import type { RequestPreview } from '../api/v2/rehearsal/request-previews.ts';
 import { toStrataError } from '../base/errors.ts';
 import { checkpoint as anyCheckpoint } from './branch-tools.ts';
-import { type Caller, findBranch, type Target } from './caller.ts';
+import type { Caller, Target } from './caller.ts';
 import { findDatabase } from './databases.ts';
 import { Refusal, shorten } from './replies.ts';
 import { branchId, count, databaseName, projectId, text, tool, type Tools } from './tool.ts';
@@ -94,14 +94,14 @@ export const changeTools: Tools = {
     input: { projectId, branchId, targetBranchId, maxRows: rowsPerTable },
     async run({ maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
       const source = await caller.target(input);
-      const target = mergeTarget(source, input.targetBranchId);
+      const target = await mergeTarget(caller, source, input.targetBranchId);
       const merge = await caller.api.request('POST /projects/:project/merge_request_previews', {
         project: source.project.id,
         body: { source_branch_id: source.branch.id, branch_id: target.id, rows },
       });
       const { conflict_count, conflicts, warnings, schema_statements, notes, tried_on } = merge;
       const { data: tables, isCut } = shorten(merge.tables, VALUE_LENGTH_MAX);
-      const hasScript = (await openRequestOf(caller, source, target.id))?.script !== undefined;
+      const hasScript = (await openRequestOf(caller, source, target))?.script !== undefined;
       const next = hasScript ? 'Your request has a script, which only its review runs.' : stepAfterPreview(merge);
       return {
         message: `The merge has ${conflict_count === 0 ? 'no ' : ''}conflicts. Nothing was changed. ${next}`,
@@ -120,12 +120,12 @@ export const changeTools: Tools = {
     input: { projectId, branchId, title: text('What the change does, in one line'), targetBranchId, ...attachments },
     async run({ title, ...input }, caller) {
       const source = await caller.ownTarget(input);
-      const ids = { source_branch_id: source.branch.id, branch_id: mergeTarget(source, input.targetBranchId).id };
+      const target = await mergeTarget(caller, source, input.targetBranchId);
+      const ids = { source_branch_id: source.branch.id, branch_id: target.id };
       const project = source.project.id;
       const { script: sql, databaseName: db_name, maskingRules: masking_rules } = input;
       const attached = { script: sql === undefined ? undefined : { sql, db_name }, masking_rules };
-      const open =
-        (sql ?? masking_rules) === undefined ? undefined : await openRequestOf(caller, source, ids.branch_id);
+      const open = (sql ?? masking_rules) === undefined ? undefined : await openRequestOf(caller, source, target);
       const data = await (
         open === undefined
           ? caller.api.request('POST /projects/:project/merge_requests', {
@@ -183,18 +183,18 @@ function withBase(branch: Branch, since: string | undefined): Branch {
 }
 
 /** Finds the branch's open request into a target. A request into a masked branch names the source of that branch. */
-async function openRequestOf({ api }: Caller, { project, branch, branches }: Target, targetId: string) {
+async function openRequestOf({ api }: Caller, { project, branch }: Target, target: Branch) {
   const { merge_requests: open } = await api.request('GET /projects/:project/merge_requests', {
     project: project.id,
     query: { status: 'open', branch_id: branch.id },
   });
   const own = open.filter((each) => each.source_branch_id === branch.id);
-  const isMasked = findBranch(branches, targetId).init_source === 'masked';
-  return isMasked && own.length === 1 ? own[0] : own.find((each) => each.branch_id === targetId);
+  const isMasked = target.init_source === 'masked';
+  return isMasked && own.length === 1 ? own[0] : own.find((each) => each.branch_id === target.id);
 }
 
-function mergeTarget({ branch, branches }: Target, wanted: string | undefined): Branch {
-  const target = findBranch(branches, wanted ?? branch.parent_id);
+async function mergeTarget(caller: Caller, { project, branch }: Target, wanted: string | undefined): Promise<Branch> {
+  const target = await caller.branch(project, wanted ?? branch.parent_id);
   if (target.id !== branch.id) return target;
   throw new Refusal('A branch cannot be merged into itself: pass the branch that has your changes as branchId.');
 }

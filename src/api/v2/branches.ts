@@ -230,6 +230,10 @@ export const branchRoutes = {
       sort_by: sortKey,
       sort_order: enumOf('asc', 'desc'),
       include_deleted: flagText,
+      /** Lists only the branches with exactly this ID or name. Not in Neon's API. */
+      lookup: shortText,
+      /** If true, lists only the default branch. Not in Neon's API. */
+      default: flagText,
     }),
     response: branchList,
   },

@@ -108,7 +108,12 @@ export const endpointRequestFields = {
 const host = { type: 'string', pattern: '^[A-Za-z0-9._:-]{1,253}$', description: 'a host name or an address' } as const;
 
 export const endpointRoutes = {
-  'GET /projects/:project/endpoints': { action: 'project.read', response: endpointList },
+  'GET /projects/:project/endpoints': {
+    action: 'project.read',
+    /** `lookup` lists only the endpoint, or the endpoints of the branch, with this ID. Not in Neon's API. */
+    query: object({ lookup: shortText }),
+    response: endpointList,
+  },
   'GET /projects/:project/branches/:branch/endpoints': { action: 'branch.read', response: endpointList },
   'POST /projects/:project/endpoints': {
     action: 'branch.manage',

@@ -20,7 +20,7 @@ import {
   digits,
   displayName,
   identifier,
-  pageQuery,
+  pageFields,
   shortText,
   uncheckedSettings,
 } from './request-values.ts';
@@ -54,6 +54,12 @@ const fields = {
   owner_id: text,
   org_id: text,
 };
+
+const projectQuery = object({
+  ...pageFields,
+  /** Lists only the projects with exactly this ID or name. Not in Neon's API. */
+  lookup: shortText,
+});
 
 /** Who may create branches with rows from the project's restricted branches. Not in Neon's API. */
 const restrictedBranching = enumOf('maintainers', 'developers');
@@ -160,7 +166,7 @@ const updateRequest = object(
 );
 
 export const projectRoutes = {
-  'GET /projects': { action: 'project.read', query: pageQuery, response: projectList },
+  'GET /projects': { action: 'project.read', query: projectQuery, response: projectList },
   'GET /projects/shared': { action: 'account.read', response: record(listFields) },
   'POST /projects': {
     action: 'platform.manage',

@@ -53,13 +53,14 @@ export const uncheckedSettings = typed<Readonly<Record<string, unknown>>>({ type
  * The query parameters of a paginated list. The schema sets no maximum for `limit`, because that differs between
  * routes. Each handler checks it.
  */
-export const pageQuery = object({
+export const pageFields = {
   cursor: shortText,
   limit: digits,
   search: shortText,
   org_id: shortText,
   recoverable: flagText,
-});
+};
+export const pageQuery = object(pageFields);
 export type PageQuery = Static<typeof pageQuery>;
 
 export const deleteQuery = object({ hard_delete: flagText });

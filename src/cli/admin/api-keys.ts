@@ -12,7 +12,7 @@ import {
   platformCommand,
   show,
 } from '../client/context.ts';
-import { findBranch, findProject, listBranches } from '../client/entities.ts';
+import { findBranch, findProject } from '../client/entities.ts';
 import { timeMs, wholeNumber } from '../client/numbers.ts';
 import { expiresAt, type ExpiryOptions } from '../branches/branch-expiry.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -161,7 +161,7 @@ async function reachOf(
     return { project_id: (await findProject(openPlatform(context, options).api, options.project)).id };
   }
   const { api, project } = await openProject(context, options);
-  const base = findBranch(await listBranches(api, project), sandbox);
+  const base = await findBranch(api, project, sandbox);
   if (base.restricted && project.restricted_branching !== 'developers') {
     context.printError(
       `note: branch ${base.name} is restricted, so the key can create only schema-only branches of it`,

@@ -110,8 +110,10 @@ async function branchesToScrub(
       : [(await currentProject(context, api, options.project)).project];
   const found = [];
   for (const project of projects) {
-    const branches = await listBranches(api, project);
-    const wanted = options.branch === undefined ? branches : [findBranch(branches, options.branch)];
+    const wanted =
+      options.branch === undefined
+        ? await listBranches(api, project)
+        : [await findBranch(api, project, options.branch)];
     for (const branch of wanted) {
       const name = projects.length > 1 ? `${project.name}/${branch.name}` : branch.name;
       found.push({ name, timelineId: branch.timeline_id });

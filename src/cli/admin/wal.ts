@@ -21,7 +21,7 @@ import {
   type ProjectOptions,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { findUpwards } from '../client/find-upwards.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, formatTable } from '../../base/format.ts';
@@ -273,7 +273,7 @@ function assertOrder({ start, end }: { readonly start?: Lsn; readonly end?: Lsn 
 
 async function findBranchPlace(context: CliContext, place: string | undefined, options: ProjectOptions) {
   const { project, ...platform } = await openProject(context, options);
-  const branch = findBranch(await listBranches(platform.api, project), place);
+  const branch = await findBranch(platform.api, project, place);
   return { kind: 'branch', platform, timelineId: branch.timeline_id, params: branchParams(branch) } as const;
 }
 

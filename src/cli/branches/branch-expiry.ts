@@ -1,7 +1,7 @@
 /** Branch expiration options, and `strata branches set-expiration`. */
 import type { Command } from 'commander';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { parseTime } from '../client/point.ts';
 import { timeMs } from '../client/numbers.ts';
@@ -45,7 +45,7 @@ export function setExpirationCommand(context: CliContext): Command {
       if (time === undefined)
         throw new CliError('no expiration specified: use --expires-at, --expires-in or --never', 2);
       const { api, project } = await openProject(context, options);
-      const { id } = findBranch(await listBranches(api, project), wanted);
+      const { id } = await findBranch(api, project, wanted);
       const { branch } = await api.request('PATCH /projects/:project/branches/:branch', {
         project: project.id,
         branch: id,

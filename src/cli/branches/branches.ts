@@ -3,6 +3,7 @@
  * changes.ts, deleted-branches.ts, restore-branch.ts and schema-diff.ts.
  */
 import { Command, Option } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch, DeletedBranch, UpgradeMethod } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { BodyOf } from '../../api/v2/routes.ts';
@@ -73,8 +74,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const { api, project } = await openProject(context, options);
       const point = options.at === undefined ? undefined : parsePoint(options.at, context);
       const start = point === undefined ? {} : { [`parent_${point.kind}`]: point.value };
-      const branches = await listBranches(api, project);
-      const parent = findBranch(branches, options.parent);
+      const parent = await findBranch(api, project, options.parent);
       const { pgVersion, masked } = options;
       if (masked !== undefined) {
         return createMasked(context, { api, project }, parent, {
@@ -110,7 +110,8 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
       const { branch } = created;
       // Show the parent that the API reports. If the requested point in history is older than the requested parent
       // branch, the new branch is created from an ancestor of that branch instead.
-      const owner = branches.find(({ id }) => id === branch.parent_id) ?? parent;
+      const owner =
+        branch.parent_id === parent.id ? parent : ((await lookUpBranch(api, project.id, branch.parent_id)) ?? parent);
       show(context, options, created, () =>
         formatFields([
           ['branch', markedName(branch)],
@@ -173,7 +174,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .argument('<name>', 'new name of the branch')
     .action(async (wanted: string, name: string, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
-      const branch = findBranch(await listBranches(api, project), wanted);
+      const branch = await findBranch(api, project, wanted);
       const renamed = await api.request('PATCH /projects/:project/branches/:branch', {
         ...branchParams(branch),
         body: { branch: { name } },
@@ -194,7 +195,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .argument('<branch>', 'name or ID of the branch')
     .action(async (wanted: string, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
-      const branch = findBranch(await listBranches(api, project), wanted);
+      const branch = await findBranch(api, project, wanted);
       const changed = await api.request(
         'POST /projects/:project/branches/:branch/set_as_default',
         branchParams(branch),
@@ -208,7 +209,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .action(async (wanted: string | undefined, options: ProjectOptions & { readonly branch?: string }) => {
       const { api, project } = await openProject(context, options);
       const asked = wanted === undefined ? undefined : parsePoint(wanted, context, 'the point');
-      const branch = findBranch(await listBranches(api, project), options.branch);
+      const branch = await findBranch(api, project, options.branch);
       const query = asked === undefined ? {} : { [asked.kind]: asked.value };
       const point = await api.request('GET /projects/:project/branches/:branch/point', {
         ...branchParams(branch),

@@ -5,6 +5,7 @@
  * catalogs.
  */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import {
   type ChangedFiles,
   type FileChange,
@@ -32,7 +33,7 @@ import {
   type ProjectScope,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches, listEndpoints } from '../client/entities.ts';
+import { findBranch, listEndpoints } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, formatTable } from '../../base/format.ts';
 import { throttledPrinter } from '../client/progress.ts';
@@ -89,11 +90,10 @@ export function changesCommand(context: CliContext): Command {
       const ends = askedEnds(context, options, otherWanted);
       const query = Object.fromEntries(ends.map(({ end, point }) => [`${end}_${point.kind}`, point.value]));
       const scope = await openProject(context, options);
-      const branches = await listBranches(scope.api, scope.project);
-      const branch = findBranch(branches, wanted);
-      const other = otherWanted === undefined ? undefined : findBranch(branches, otherWanted);
+      const branch = await findBranch(scope.api, scope.project, wanted);
+      const other = otherWanted === undefined ? undefined : await findBranch(scope.api, scope.project, otherWanted);
       if (other?.id === branch.id) throw new CliError(`${branch.name} cannot be compared with itself`, 2);
-      const parent = branches.find((each) => each.id === branch.parent_id);
+      const parent = await lookUpBranch(scope.api, scope.project.id, branch.parent_id);
       const sides: { changes: BranchChanges; names: CatalogNames<FileChange> | undefined; tables: TableChange[] }[] =
         [];
       for (const [side, opposite] of other === undefined
@@ -178,7 +178,7 @@ async function namesOf(
   lsn?: string,
 ): Promise<CatalogNames<FileChange> | undefined> {
   if (files.length === 0) return undefined;
-  const endpoint = (await listEndpoints(api, project)).find((each) => each.branch_id === branch.id);
+  const [endpoint] = await listEndpoints(api, project, branch.id);
   if (endpoint === undefined) {
     if (mayWake)
       context.printError(`branch ${branch.name} has no endpoint: showing file numbers instead of relation names`);

@@ -1,10 +1,11 @@
 /** `strata branches delete | recover`. */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { DeletedBranch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches, listDeletedBranches, quote } from '../client/entities.ts';
+import { findBranch, listDeletedBranches, quote } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { leftoverLines } from '../client/follow-text.ts';
 
@@ -25,11 +26,11 @@ export function deleteCommand(context: CliContext, ask: () => Ask): Command {
     .option('--if-exists', 'succeed if there is no such branch')
     .action(async (wanted: string, { yes, now, ifExists, ...options }: DeleteOptions) => {
       const { api, project } = await openProject(context, options);
-      const branches = await listBranches(api, project);
-      const isKnown = branches.some(({ id, name }) => id === wanted || name === wanted);
-      if (ifExists && !isKnown) return show(context, options, null, () => `there is no branch ${quote(wanted)}`);
+      const known = await lookUpBranch(api, project.id, wanted);
+      if (ifExists && !known) return show(context, options, null, () => `there is no branch ${quote(wanted)}`);
       const branch =
-        now && !isKnown ? findDeleted(await listDeletedBranches(api, project), wanted) : findBranch(branches, wanted);
+        known ??
+        (now ? findDeleted(await listDeletedBranches(api, project), wanted) : await findBranch(api, project, wanted));
       const name = `branch ${branch.name} (${branch.id})`;
       if (!yes) {
         const question = now ? `Delete ${name} permanently?` : `Delete ${name}? It can be recovered for 7 days.`;

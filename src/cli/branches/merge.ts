@@ -4,7 +4,7 @@ import { MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts'
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MergeAnswer, MergeOptions as MergeBody } from '../../api/v2/merges.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatCount } from '../../base/format.ts';
 import type { CommandHelp } from '../client/help.ts';
@@ -241,12 +241,11 @@ async function merge(
   const file =
     named === false || 'fast_forward' in more ? undefined : readRulesFile(context.directory ?? process.cwd(), named);
   const { api, project } = await openProject(context, options);
-  const branches = await listBranches(api, project);
-  const branch = findBranch(branches, wanted);
-  const into = options.into === undefined ? branch.parent_id : findBranch(branches, options.into).id;
+  const branch = await findBranch(api, project, wanted);
+  const into = options.into === undefined ? branch.parent_id : (await findBranch(api, project, options.into)).id;
   if (into === undefined)
     throw new CliError(`branch ${branch.name} has no parent: specify the target branch with --into`, 2);
-  const target = findBranch(branches, into);
+  const target = await findBranch(api, project, into);
   if (!options.preview && !('undo' in more)) await confirmOpening(project, branch, target, options, ask);
   const body: MergeBody = {
     ...{ source_branch_id: branch.id, preview: options.preview, open: options.open, ...more },

@@ -2,7 +2,7 @@
 import type { Command } from 'commander';
 import { formatAgo, formatTable } from '../../base/format.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch, namesOfBranches } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 const HELP: CommandHelp = {
@@ -18,10 +18,11 @@ export function mergesCommand(context: CliContext): Command {
     .argument('[branch]', 'list only the merges into or from this branch')
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
-      const branches = await listBranches(api, project);
-      const query = wanted === undefined ? {} : { branch_id: findBranch(branches, wanted).id };
+      const query = wanted === undefined ? {} : { branch_id: (await findBranch(api, project, wanted)).id };
       const { merges } = await api.request('GET /projects/:project/merges', { project: project.id, query });
-      const nameOf = (id: string | undefined) => branches.find((branch) => branch.id === id)?.name ?? '(deleted)';
+      const ids = merges.flatMap((merge) => [merge.source_branch_id, merge.branch_id]);
+      const names = await namesOfBranches(api, project, ids);
+      const nameOf = (id: string | undefined) => names.get(id ?? '') ?? '(deleted)';
       const rows = merges.map((merge) => [
         formatAgo(merge.merged_at, context.now()),
         merge.kind.replace('_', '-'),

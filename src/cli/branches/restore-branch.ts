@@ -3,6 +3,7 @@
  * branch.
  */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import {
@@ -13,7 +14,7 @@ import {
   type ProjectScope,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields, quoteForShell } from '../../base/format.ts';
 import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
@@ -65,9 +66,8 @@ export function restoreCommand(context: CliContext, ask: () => Ask): Command {
     .option('--at <point>', `point to restore to: ${POINT_FORMS}`)
     .action(async (wanted: string, source: string | undefined, options: RestoreOptions) => {
       const scope = await openProject(context, options);
-      const branches = await listBranches(scope.api, scope.project);
-      const branch = findBranch(branches, wanted);
-      const from = sourceOf(context, branches, branch, source ?? '^self', options.at);
+      const branch = await findBranch(scope.api, scope.project, wanted);
+      const from = await sourceOf(context, scope, branch, source ?? '^self', options.at);
       if (from.branch.id === branch.id && from.point === undefined) {
         throw new CliError(
           `cannot restore branch ${branch.name} without a source: specify --at POINT or another branch`,
@@ -88,12 +88,11 @@ export function resetCommand(context: CliContext, ask: () => Ask): Command {
     .option('--schema-from <branch>', 'source of a schema-only branch (default: the branch that it was copied from)')
     .action(async (wanted: string, options: RestoreOptions) => {
       const scope = await openProject(context, options);
-      const branches = await listBranches(scope.api, scope.project);
-      const branch = findBranch(branches, wanted);
+      const branch = await findBranch(scope.api, scope.project, wanted);
       if (branch.init_source === 'schema-only' || (options.schemaFrom ?? branch.schema_source_id) !== undefined) {
-        return resetSchema(context, scope, branches, branch, options);
+        return resetSchema(context, scope, branch, options);
       }
-      const from = sourceOf(context, branches, branch, '^parent', undefined);
+      const from = await sourceOf(context, scope, branch, '^parent', undefined);
       await confirmOpening(scope.project, from.branch, branch, options, ask);
       await restore(context, scope, branch, from, options);
     });
@@ -159,20 +158,21 @@ async function restore(
 
 async function resetSchema(
   context: CliContext,
-  { api }: ProjectScope,
-  branches: readonly Branch[],
+  { api, project }: ProjectScope,
   branch: Branch,
   options: RestoreOptions,
 ): Promise<void> {
-  const sourceId = options.schemaFrom === undefined ? undefined : findBranch(branches, options.schemaFrom).id;
+  const sourceId =
+    options.schemaFrom === undefined ? undefined : (await findBranch(api, project, options.schemaFrom)).id;
   const reset = await api.request('POST /projects/:project/branches/:branch/reset_schema', {
     ...branchParams(branch),
     body: { source_branch_id: sourceId, preserve_under_name: options.preserveUnderName },
   });
+  const source = await findBranch(api, project, reset.branch.schema_source_id);
   show(context, options, reset, () =>
     formatFields([
       ['reset', branch.name],
-      ['schema', `copied from ${findBranch(branches, reset.branch.schema_source_id).name}`],
+      ['schema', `copied from ${source.name}`],
       ...backupFields(branch, reset.backup),
     ]),
   );
@@ -185,15 +185,15 @@ function backupFields(branch: Branch, backup: Branch): [string, string][] {
   ];
 }
 
-function sourceOf(
+async function sourceOf(
   context: CliContext,
-  branches: readonly Branch[],
+  scope: ProjectScope,
   branch: Branch,
   text: string,
   at: string | undefined,
-): Source {
+): Promise<Source> {
   // A branch name may itself contain `@`, so try the whole text as a name first.
-  const isWhole = branches.some(({ id, name }) => id === text || name === text);
+  const isWhole = text.includes('@') && (await lookUpBranch(scope.api, scope.project.id, text)) !== undefined;
   const end = isWhole ? -1 : text.lastIndexOf('@');
   const [name, inside] = end === -1 ? [text, undefined] : [text.slice(0, end), text.slice(end + 1)];
   if (inside !== undefined && at !== undefined) {
@@ -201,13 +201,18 @@ function sourceOf(
   }
   const point = at ?? inside;
   return {
-    branch: name === '^self' ? branch : name === '^parent' ? parentOf(branches, branch) : findBranch(branches, name),
+    branch:
+      name === '^self'
+        ? branch
+        : name === '^parent'
+          ? await parentOf(scope, branch)
+          : await findBranch(scope.api, scope.project, name),
     point: point === undefined ? undefined : parsePoint(point, context, at === undefined ? 'the point' : '--at'),
   };
 }
 
-function parentOf(branches: readonly Branch[], branch: Branch): Branch {
-  const parent = branches.find(({ id }) => id === branch.parent_id);
+async function parentOf({ api, project }: ProjectScope, branch: Branch): Promise<Branch> {
+  const parent = await lookUpBranch(api, project.id, branch.parent_id);
   if (parent !== undefined) return parent;
   throw new CliError(`branch ${branch.name} has no parent: specify a source branch or a point in its own history`);
 }

@@ -5,7 +5,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatTable } from '../../base/format.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { assertStrict, STRICT_MODE } from '../projects/strict-mode.ts';
 
 interface UnrestrictOptions extends ProjectOptions {
@@ -23,7 +23,7 @@ export function restrictCommand(context: CliContext): Command {
     .option('--strict', STRICT_MODE)
     .action(async (wanted: string, options: ProjectOptions & { readonly strict?: true }) => {
       const { api, project } = await openProject(context, options);
-      const found = findBranch(await listBranches(api, project), wanted);
+      const found = await findBranch(api, project, wanted);
       if (options.strict) {
         const body = { project: { strict_restriction: true } };
         assertStrict((await api.request('PATCH /projects/:project', { project: project.id, body })).project);
@@ -54,7 +54,7 @@ export function unrestrictCommand(context: CliContext, ask: () => Ask): Command 
     .option('--yes', 'do not ask for confirmation')
     .action(async (wanted: string, { unprotect, yes, ...options }: UnrestrictOptions) => {
       const { api, project } = await openProject(context, options);
-      const found = findBranch(await listBranches(api, project), wanted);
+      const found = await findBranch(api, project, wanted);
       if (found.restricted && !yes) {
         const question = `Open branch ${found.name}? Every developer can then read its rows and its history.`;
         await confirm(question, [found.name], ask(), 'changed');

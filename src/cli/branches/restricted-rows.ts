@@ -1,12 +1,12 @@
 /** The options and the confirmation of commands that can give restricted rows to an open branch. */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { Snapshot } from '../../api/v2/snapshots.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import type { ProjectScope } from '../client/context.ts';
-import { listBranches } from '../client/entities.ts';
 
 export interface OpeningOptions {
   readonly open?: true;
@@ -45,7 +45,7 @@ export async function confirmSnapshotOpening(
   ask: Ask,
 ): Promise<void> {
   if (ask === undefined || project.strict_restriction === true) return;
-  if ((await listBranches(api, project)).some(({ id }) => id === snapshot.source_branch_id)) return;
+  if ((await lookUpBranch(api, project.id, snapshot.source_branch_id ?? undefined)) !== undefined) return;
   const found = await api.request('GET /projects/:project/exposure', { project: project.id }).catch((error) => {
     // A platform before 0.8.0 has no such list.
     if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;

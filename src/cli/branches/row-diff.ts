@@ -6,7 +6,7 @@ import type { Command } from 'commander';
 import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
 import type { ApiClient, Query } from '../../api/client/api-client.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { diffText } from '../../library/diff-text.ts';
 import { type RequestedPoint, parsePoint, POINT_FORMS } from '../client/point.ts';
@@ -61,9 +61,8 @@ export function rowDiffCommand(context: CliContext): Command {
       const to = pointOf(context, options.to, '--to');
       const rows = options.rows === true ? SHOWN_ROWS : (options.rows ?? 0);
       const { api, project } = await openProject(context, options);
-      const branches = await listBranches(api, project);
-      const branch = findBranch(branches, wanted);
-      const base = baseWanted === undefined ? undefined : findBranch(branches, baseWanted);
+      const branch = await findBranch(api, project, wanted);
+      const base = baseWanted === undefined ? undefined : await findBranch(api, project, baseWanted);
       const hasBeginning = branch.parent_id !== undefined || branch.init_source === 'schema-only';
       if (base === undefined && from === undefined && !hasBeginning) {
         throw new CliError(`branch ${branch.name} has no parent to compare with: specify --from or a base branch`, 2);

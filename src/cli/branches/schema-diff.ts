@@ -5,7 +5,7 @@
 import type { Command } from 'commander';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { objectsText } from './object-diff.ts';
 import { parsePoint, POINT_FORMS } from '../client/point.ts';
@@ -44,14 +44,13 @@ export function schemaDiffCommand(context: CliContext): Command {
     .action(async (wanted: string, baseWanted: string | undefined, options: SchemaDiffOptions) => {
       const point = options.at === undefined ? undefined : parsePoint(options.at, context);
       const { api, project } = await openProject(context, options);
-      const branches = await listBranches(api, project);
-      const branch = findBranch(branches, wanted);
+      const branch = await findBranch(api, project, wanted);
       const baseId =
         baseWanted === undefined
           ? point === undefined
             ? branch.parent_id
             : branch.id
-          : findBranch(branches, baseWanted).id;
+          : (await findBranch(api, project, baseWanted)).id;
       if (baseId === undefined && branch.init_source !== 'schema-only') {
         throw new CliError(`branch ${branch.name} has no parent to compare with: specify --at or a base branch`, 2);
       }

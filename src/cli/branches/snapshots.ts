@@ -132,9 +132,7 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
       const { api, project } = scope;
       const snapshot = await findSnapshot(scope, wanted);
       const target =
-        options.targetBranch === undefined
-          ? undefined
-          : findBranch(await listBranches(api, project), options.targetBranch);
+        options.targetBranch === undefined ? undefined : await findBranch(api, project, options.targetBranch);
       if (!options.yes) await confirmSnapshotOpening(scope, snapshot, ask());
       const restored = await api.request('POST /projects/:project/snapshots/:snapshot/restore', {
         project: project.id,
@@ -166,7 +164,7 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .option('--name <name>', 'new name of the replaced branch (default: BRANCH_old_TIME)')
     .action(async (wanted: string, options: ProjectOptions & { readonly name?: string }) => {
       const { api, project } = await openProject(context, options);
-      const { id } = findBranch(await listBranches(api, project), wanted);
+      const { id } = await findBranch(api, project, wanted);
       await api.request('POST /projects/:project/branches/:branch/finalize_restore', {
         project: project.id,
         branch: id,

@@ -13,7 +13,7 @@ import {
   type ProjectScope,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { majorVersion } from '../client/numbers.ts';
 import { withBackupName } from './restore-branch.ts';
@@ -46,7 +46,7 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
     .option('-y, --yes', 'do not ask for confirmation if there are warnings')
     .action(async (wanted: string, options: UpgradeOptions) => {
       const scope = await openProject(context, options);
-      const branch = findBranch(await listBranches(scope.api, scope.project), wanted);
+      const branch = await findBranch(scope.api, scope.project, wanted);
       const plan = await announceUpgrade(context, scope, branch, { ...options, isNewBranch: false });
       if (options.preview) {
         return show(context, options, { upgrade: plan }, () =>

@@ -3,7 +3,7 @@ import { withChild } from '../../api/client/temporary-branch.ts';
 import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { CliContext, ProjectScope } from './context.ts';
-import { findBranch, listBranches } from './entities.ts';
+import { findBranch } from './entities.ts';
 import { parsePoint, type RequestedPoint } from './point.ts';
 
 /** Expiration of a temporary branch, in case this process exits before deleting it. */
@@ -21,7 +21,7 @@ export async function withBranchAt<T>(
   use: (branchId: string, readOnlyId?: string) => Promise<T>,
 ): Promise<T> {
   const point = at === undefined ? undefined : parsePoint(at, context);
-  const branch = findBranch(await listBranches(scope.api, scope.project), wanted);
+  const branch = await findBranch(scope.api, scope.project, wanted);
   if (point === undefined) return use(branch.id);
   if (point.shownTime !== undefined) context.printError(`${branch.name} as of ${point.shownTime}`);
   return withTemporaryBranch(context, scope, branch, point, use);

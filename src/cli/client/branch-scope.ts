@@ -3,7 +3,7 @@ import type { Command } from 'commander';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams, type BranchParams } from '../../api/v2/client-helpers.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, type ProjectScope } from './context.ts';
-import { findBranch, listBranches } from './entities.ts';
+import { findBranch } from './entities.ts';
 import type { CommandHelp } from './help.ts';
 
 export interface BranchOptions extends ProjectOptions {
@@ -25,6 +25,6 @@ export function branchCommand(name: string, description: string, help: string | 
 
 export async function openBranch(context: CliContext, options: BranchOptions): Promise<BranchScope> {
   const scope = await openProject(context, options);
-  const branch = findBranch(await listBranches(scope.api, scope.project), options.branch);
+  const branch = await findBranch(scope.api, scope.project, options.branch);
   return { ...scope, branch, params: branchParams(branch) };
 }

@@ -3,8 +3,9 @@
  * applies there and in subdirectories. The file is JSON with the project's ID and, for display, its name.
  */
 import { readFileSync } from 'node:fs';
+import { lookUpProjects } from '../../api/client/lookup.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { findProject, label, listProjects, quote } from './entities.ts';
+import { findProject, label, listProjects, quote, someOf } from './entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findUpwards } from './find-upwards.ts';
 import type { PlatformClient, CliEnvironment } from './platform.ts';
@@ -31,11 +32,10 @@ export async function currentProject(
   const path = findUpwards(directory, CURRENT_PROJECT_FILE);
   if (path === undefined) return { project: await findProject(api, undefined) };
   const { id, name } = readFile(path);
-  const projects = await listProjects(api);
-  const project = projects.find((each) => each.id === id);
+  const project = (await lookUpProjects(api, id)).find((each) => each.id === id);
   if (project !== undefined) return { project, source: path };
   const how = 'choose another with "strata use PROJECT", or remove that file';
-  const names = projects.map(label).join(', ') || 'none';
+  const names = someOf((await listProjects(api)).map(label));
   throw new CliError(
     `${path} names the project ${quote(name)} (${id}), which does not exist: ${how} (projects: ${names})`,
     1,

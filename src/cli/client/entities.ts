@@ -1,14 +1,15 @@
 /** Lists projects, branches and endpoints, and finds one by the name or ID that the user gave. */
-import type { Query } from '../../api/client/api-client.ts';
+import { allBranches, allProjects, lookUpBranchOrDefault, lookUpProjects } from '../../api/client/lookup.ts';
 import type { Branch, DeletedBranch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { DeletedProject, Project } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
 import type { PlatformClient } from './platform.ts';
 
-const PAGE_SIZE = 400;
 /** Maximum number of names listed in a "not found" error. */
 const SHOWN_NAMES = 20;
+/** For more branches than this, one list replaces the separate lookups. */
+const LOOKUPS_MAX = 8;
 
 export function listProjects(api: PlatformClient): Promise<Project[]> {
   return allProjects(api);
@@ -19,46 +20,29 @@ export function listDeletedProjects(api: PlatformClient): Promise<DeletedProject
   return allProjects(api, { recoverable: true }) as Promise<DeletedProject[]>;
 }
 
-async function allProjects(api: PlatformClient, filter?: Query<'GET /projects'>): Promise<Project[]> {
-  const projects: Project[] = [];
-  for (let cursor: string | undefined; ;) {
-    const page = await api.request('GET /projects', { query: { limit: PAGE_SIZE, ...filter, cursor } });
-    projects.push(...page.projects);
-    if (page.projects.length < PAGE_SIZE || page.pagination === undefined) return projects;
-    cursor = page.pagination.cursor;
-  }
-}
-
 /** Lists branches in creation order. */
 export function listBranches(api: PlatformClient, project: Project): Promise<Branch[]> {
-  return allBranches(api, project);
+  return allBranches(api, project.id);
 }
 
 /** Lists the deleted branches that can still be recovered. */
 export async function listDeletedBranches(api: PlatformClient, project: Project): Promise<DeletedBranch[]> {
-  const branches = await allBranches(api, project, { include_deleted: true });
+  const branches = await allBranches(api, project.id, { include_deleted: true });
   return branches.filter((branch): branch is DeletedBranch => 'recovery' in branch);
 }
 
-async function allBranches(
+/** Lists the project's endpoints. With `lookup`, lists only the endpoint or the branch's endpoints with that ID. */
+export async function listEndpoints(
   api: PlatformClient,
   project: Project,
-  filter?: Query<'GET /projects/:project/branches'>,
-): Promise<Branch[]> {
-  const branches: Branch[] = [];
-  for (let cursor: string | undefined; ;) {
-    const page = await api.request('GET /projects/:project/branches', {
-      project: project.id,
-      query: { sort_by: 'created_at', sort_order: 'asc', ...filter, cursor },
-    });
-    branches.push(...page.branches);
-    if (page.pagination.next === undefined) return branches;
-    cursor = page.pagination.next;
-  }
-}
-
-export async function listEndpoints(api: PlatformClient, project: Project): Promise<readonly Endpoint[]> {
-  return (await api.request('GET /projects/:project/endpoints', { project: project.id })).endpoints;
+  lookup?: string,
+): Promise<readonly Endpoint[]> {
+  const { endpoints } = await api.request('GET /projects/:project/endpoints', {
+    project: project.id,
+    query: { lookup },
+  });
+  // A platform before 0.9.0 ignores `lookup`.
+  return endpoints.filter((each) => lookup === undefined || each.id === lookup || each.branch_id === lookup);
 }
 
 /**
@@ -66,14 +50,15 @@ export async function listEndpoints(api: PlatformClient, project: Project): Prom
  * `wanted` for error messages, if it is not the command line.
  */
 export async function findProject(api: PlatformClient, wanted: string | undefined, origin?: string): Promise<Project> {
-  const projects = await listProjects(api);
+  const matching = wanted === undefined ? [] : await lookUpProjects(api, wanted);
+  const projects = matching.length > 0 ? matching : await listProjects(api);
   if (wanted !== undefined) return chooseProject(projects, wanted, 'project', origin);
   const [first, ...others] = projects;
   if (first === undefined)
     throw new CliError('there is no project: create one with "strata projects create"', 1, { code: 'NOT_FOUND' });
   if (others.length === 0) return first;
   const how = 'select one with "strata use PROJECT", --project or STRATA_PROJECT';
-  throw new CliError(`there are several projects; ${how}: ${projects.map(label).join(', ')}`, 2);
+  throw new CliError(`there are several projects; ${how}: ${someOf(projects.map(label))}`, 2);
 }
 
 /** Picks a project from `projects` by ID or name. `kind` is the noun used in error messages. */
@@ -87,7 +72,7 @@ export function chooseProject(projects: readonly Project[], wanted: string, kind
       projects.flatMap(({ id, name }) => [id, name]),
     );
     const which = `${quote(wanted)}${origin === undefined ? '' : ` (from ${origin})`}`;
-    const names = projects.map(label).join(', ') || 'none';
+    const names = someOf(projects.map(label));
     throw new CliError(`there is no ${kind} ${which}${near} (${kind}s: ${names})`, 1, { code: 'NOT_FOUND' });
   }
   if (others.length > 0) {
@@ -98,20 +83,35 @@ export function chooseProject(projects: readonly Project[], wanted: string, kind
 }
 
 /** Finds a branch by ID or name. Returns the default branch if `wanted` is undefined. */
-export function findBranch(branches: readonly Branch[], wanted: string | undefined): Branch {
-  const found = branches.find((branch) =>
-    wanted === undefined ? branch.default : branch.id === wanted || branch.name === wanted,
-  );
+export async function findBranch(api: PlatformClient, project: Project, wanted: string | undefined): Promise<Branch> {
+  const found = await lookUpBranchOrDefault(api, project.id, wanted);
   if (found !== undefined) return found;
-  const names = branches.slice(0, SHOWN_NAMES).map((branch) => branch.name);
-  const more = branches.length > SHOWN_NAMES ? `, and ${branches.length - SHOWN_NAMES} more` : '';
-  const known = `(branches: ${names.join(', ')}${more})`;
+  const branches = await listBranches(api, project);
+  const known = `(branches: ${someOf(branches.map((branch) => branch.name))})`;
   if (wanted === undefined) throw new CliError(`there is no default branch ${known}`, 1, { code: 'NOT_FOUND' });
   const near = nearest(
     wanted,
     branches.map((branch) => branch.name),
   );
   throw new CliError(`there is no branch ${quote(wanted)}${near} ${known}`, 1, { code: 'NOT_FOUND' });
+}
+
+/** Joins the first names of a list, for an error message. */
+export function someOf(names: readonly string[]): string {
+  const more = names.length > SHOWN_NAMES ? `, and ${names.length - SHOWN_NAMES} more` : '';
+  return `${names.slice(0, SHOWN_NAMES).join(', ') || 'none'}${more}`;
+}
+
+/** Maps branch IDs to names. Omits the branches that no longer exist. */
+export async function namesOfBranches(
+  api: PlatformClient,
+  project: Project,
+  ids: readonly (string | undefined)[],
+): Promise<Map<string, string>> {
+  const wanted = [...new Set(ids)].filter((id) => id !== undefined);
+  const filters = wanted.length > LOOKUPS_MAX ? [{}] : wanted.map((lookup) => ({ lookup }));
+  const lists = await Promise.all(filters.map((filter) => allBranches(api, project.id, filter)));
+  return new Map(lists.flat().map(({ id, name }) => [id, name]));
 }
 
 /** Returns a suffix such as `, did you mean "dev"?` if one of `names` is within a small edit distance of `wanted`. */

@@ -8,7 +8,7 @@ import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatFields, subscriptionFields } from '../../base/format.ts';
 import { recordLocalRead } from '../client/local-read.ts';
@@ -63,7 +63,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       assertRoleName(options.superuser);
       if (options.pgdata === '') throw new CliError('--pgdata must not be an empty string', 2);
       const { project, ...platform } = await openProject(context, options);
-      const branch = findBranch(await listBranches(platform.api, project), wanted);
+      const branch = await findBranch(platform.api, project, wanted);
       const point = await platform.api.request('GET /projects/:project/branches/:branch/point', {
         ...branchParams(branch),
         query,

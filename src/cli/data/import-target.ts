@@ -12,7 +12,7 @@ import {
   propertiesOf,
 } from '../../pg-tools/database-properties.ts';
 import { recreateLike, textDifferences } from '../../pg-tools/database-locale.ts';
-import { findBranch, listBranches, quote } from '../client/entities.ts';
+import { findBranch, quote } from '../client/entities.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { CliError } from '../../base/cli-error.ts';
 import type { ImportOptions } from './import-options.ts';
@@ -63,7 +63,7 @@ export async function openTarget(
       );
     }
     const { project } = await currentProject(context, api, options.project);
-    const branch = findBranch(await listBranches(api, project), options.branch);
+    const branch = await findBranch(api, project, options.branch);
     return targetOf(
       platform,
       { ...project, pg_version: branch.pg_version },

@@ -10,7 +10,7 @@ import { sharedHost } from '../../library/shared-platform.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { notEmpty, oneOf } from '../admin/start.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { programEnvironment } from '../projects/connect.ts';
 
@@ -81,7 +81,7 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
     throw new CliError('--setup, --files, --pg-version and --pg-bin-dir require --private', 2);
   }
   const { api, project } = await openProject(context, options);
-  const parent = findBranch(await listBranches(api, project), options.parent);
+  const parent = await findBranch(api, project, options.parent);
   const broker = new Broker(api, project.id, sharedHost(api.origin, project.id));
   const session = broker.openSession();
   try {

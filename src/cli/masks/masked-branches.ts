@@ -1,5 +1,6 @@
 /** `strata branches create --masked` and `strata branches refresh`. */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -12,7 +13,7 @@ import {
   type ProjectScope,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { adviceOn, checkRules, describeMasking, listMasked, printable, readRules, runFields } from './masking.ts';
 
@@ -81,10 +82,9 @@ export function refreshCommand(context: CliContext): Command {
     .action(async (wanted: string, options: RefreshOptions) => {
       const file = options.rules === undefined ? undefined : await readRules(context, options.rules);
       const { api, project } = await openProject(context, options);
-      const [branches, masked] = await Promise.all([listBranches(api, project), listMasked(api, project)]);
-      const branch = findBranch(branches, wanted);
+      const [branch, masked] = await Promise.all([findBranch(api, project, wanted), listMasked(api, project)]);
       const before = masked.find((each) => each.branch_id === branch.id);
-      const source = branches.find(({ id }) => id === before?.source_branch_id);
+      const source = await lookUpBranch(api, project.id, before?.source_branch_id);
       if (file !== undefined && source !== undefined) {
         await checkRules(api, { ...branchParams(source), name: source.name }, file, ({ kind }) => kind === 'unknown');
       }

@@ -7,7 +7,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatCount, formatFields } from '../../base/format.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { timeMs } from '../client/numbers.ts';
 import { adviceOn, checkRules, describeMasking, listMasked, pathIn, printable, readRules } from './masking.ts';
@@ -89,7 +89,7 @@ function statusCommand(context: CliContext): Command {
     .argument('[branch]', 'name or ID of the masked branch (default: all of them)')
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
-      const branch = wanted === undefined ? undefined : findBranch(await listBranches(api, project), wanted);
+      const branch = wanted === undefined ? undefined : await findBranch(api, project, wanted);
       const found = (await listMasked(api, project)).filter(
         (each) => branch === undefined || each.branch_id === branch.id,
       );
@@ -115,7 +115,7 @@ function scheduleCommand(context: CliContext): Command {
       if ((everyMs === undefined) === (never === undefined)) throw new CliError('specify either --every or --never', 2);
       const { api, project } = await openProject(context, options);
       const { masking } = await api.request('PATCH /projects/:project/branches/:branch/masks', {
-        ...branchParams(findBranch(await listBranches(api, project), wanted)),
+        ...branchParams(await findBranch(api, project, wanted)),
         body: { refresh_interval_seconds: everyMs === undefined ? null : everyMs / 1000 },
       });
       show(context, options, masking, () => statusOf(masking, context));

@@ -1,12 +1,13 @@
 /** `strata masks purge`: destroys what was derived under a wrong masking rule. */
 import type { Command } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MaskPurge, PurgedBranch, PurgeOptions } from '../../api/v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatTable, quoteForShell } from '../../base/format.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { waitFor } from '../projects/operations.ts';
 import { printable } from './masking.ts';
@@ -35,13 +36,12 @@ export function purgeCommand(context: CliContext, ask: () => Ask = terminalAsk):
     .option('--yes', 'do not ask for confirmation; required without a terminal')
     .action(async (wanted: string, options: Options) => {
       const scope = await openProject(context, options);
-      const branches = await listBranches(scope.api, scope.project);
-      if (options.output !== 'json' && !branches.some(({ id, name }) => id === wanted || name === wanted)) {
+      if (options.output !== 'json' && (await lookUpBranch(scope.api, scope.project.id, wanted)) === undefined) {
         context.printError(
           'note: if you deleted the masked branch, create it again with correct rules, and purge that',
         );
       }
-      const branch = findBranch(branches, wanted);
+      const branch = await findBranch(scope.api, scope.project, wanted);
       const purge = (body: PurgeOptions) =>
         scope.api.request('POST /projects/:project/branches/:branch/masks/purge', {
           ...branchParams(branch),

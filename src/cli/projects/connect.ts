@@ -14,7 +14,7 @@ import {
 import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { withBranchAt } from '../client/branch-at.ts';
 import { waitFor } from './operations.ts';
-import { findBranch, listBranches, listEndpoints } from '../client/entities.ts';
+import { findBranch, listEndpoints } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { parsePoint, POINT_FORMS } from '../client/point.ts';
 import { isLocalUrl } from '../../base/net/addresses.ts';
@@ -151,9 +151,8 @@ async function findTarget(
   options: Pick<ConnectOptions, 'role' | 'database'>,
 ): Promise<Target> {
   const { api, project } = scope;
-  const endpoints = wanted?.startsWith('ep-') ? await listEndpoints(api, project) : [];
-  const endpoint = endpoints.find(({ id }) => id === wanted);
-  const branch = findBranch(await listBranches(api, project), endpoint?.branch_id ?? wanted);
+  const [endpoint] = wanted?.startsWith('ep-') ? await listEndpoints(api, project, wanted) : [];
+  const branch = await findBranch(api, project, endpoint?.branch_id ?? wanted);
   const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', branchParams(branch));
   const known = databases.find((each) => each.name === options.database) ?? databases[0];
   const databaseName = options.database ?? known?.name;

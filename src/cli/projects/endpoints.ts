@@ -6,7 +6,7 @@ import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { describeSize, formatComputeSize, sizeOption } from './compute-size.ts';
 import { connectionUri } from './connect.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand, show } from '../client/context.ts';
-import { findBranch, listBranches, listEndpoints } from '../client/entities.ts';
+import { findBranch, listBranches, listEndpoints, namesOfBranches } from '../client/entities.ts';
 import { setCommand } from './endpoint-settings.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
@@ -83,7 +83,7 @@ function createCommand(context: CliContext): Command {
     .action(async (wanted: string | undefined, options: CreateOptions) => {
       const scope = await openProject(context, options);
       const { api, project } = scope;
-      const branch = findBranch(await listBranches(api, project), wanted);
+      const branch = await findBranch(api, project, wanted);
       const { endpoint } = await api.request('POST /projects/:project/endpoints', {
         project: project.id,
         body: {
@@ -113,9 +113,9 @@ function getCommand(context: CliContext): Command {
         project: scope.project.id,
         endpoint: id,
       });
-      const names = new Map((await listBranches(scope.api, scope.project)).map((each) => [each.id, each.name]));
+      const names = await namesOfBranches(scope.api, scope.project, [endpoint.shard?.branch_id ?? endpoint.branch_id]);
       const limits = endpoint.settings.pg_settings?.[REPLICAS];
-      const replicas = limits === undefined ? [] : await listEndpoints(scope.api, scope.project);
+      const replicas = limits === undefined ? [] : await listEndpoints(scope.api, scope.project, endpoint.branch_id);
       const running = [endpoint, ...replicas.filter((each) => each.replica_of === id)].filter(isActive);
       show(context, options, endpoint, () =>
         formatFields([

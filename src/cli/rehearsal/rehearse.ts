@@ -1,13 +1,14 @@
 /** `strata branches rehearse`: runs a migration on a branch, and reports its durations, locks and diff. */
 import { constants } from 'node:os';
 import { type Command, InvalidArgumentError } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { rehearse } from '../../library/rehearsal.ts';
 import { confirmOpening } from '../branches/restricted-rows.ts';
 import { terminalAsk } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectScope } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { connectionUri, programEnvironment } from '../projects/connect.ts';
 import { failuresOf, type Limits } from './findings.ts';
@@ -67,10 +68,9 @@ export function rehearseCommand(
         throw new CliError('put the program after "--": strata branches rehearse -- npm run migrate', 2);
       }
       const scope = await openProject(context, { ...options, output: options.output === 'json' ? 'json' : 'table' });
-      const branches = await listBranches(scope.api, scope.project);
-      const parent = findBranch(branches, options.parent);
+      const parent = await findBranch(scope.api, scope.project, options.parent);
       if (options.keepAs !== undefined) {
-        const kept = branches.find(({ name }) => name === options.keepAs) ?? { name: options.keepAs };
+        const kept = (await lookUpBranch(scope.api, scope.project.id, options.keepAs)) ?? { name: options.keepAs };
         await confirmOpening(scope.project, parent, kept, options, terminalAsk);
       }
       using interruption = catchSignals();

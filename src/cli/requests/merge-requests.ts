@@ -1,6 +1,7 @@
 /** `strata merge-requests preview | create | update | list | show | review | approve | reject | withdraw`. */
 import { isDeepStrictEqual } from 'node:util';
 import { Command, InvalidArgumentError, Option } from 'commander';
+import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { APPLY_OUTSIDE, type MergeAnswer, type MergeRequest } from '../../api/v2/merges.ts';
@@ -15,7 +16,7 @@ import {
   type ProjectScope,
   show,
 } from '../client/context.ts';
-import { findBranch, listBranches } from '../client/entities.ts';
+import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { parseRule, readRulesFile } from '../branches/merge-rules.ts';
 import { conflictsText, type MergeLabels, terminated, textOf } from '../branches/merge-text.ts';
@@ -147,9 +148,8 @@ function createCommand(context: CliContext): Command {
       const attached = await readAttachments(context, options);
       const scope = await openProject(context, options);
       const { api, project } = scope;
-      const branches = await listBranches(api, project);
-      const source = findBranch(branches, wanted);
-      const target = findBranch(branches, options.into ?? source.parent_id);
+      const source = await findBranch(api, project, wanted);
+      const target = await findBranch(api, project, options.into ?? source.parent_id);
       const body = {
         merge_request: { title: options.title, source_branch_id: source.id, branch_id: target.id, ...attached },
       };
@@ -251,7 +251,7 @@ function listCommand(context: CliContext): Command {
     .action(
       async (wanted: string | undefined, options: ProjectOptions & { status: MergeRequest['status'] | 'all' }) => {
         const { api, project } = await openProject(context, options);
-        const branchId = wanted === undefined ? undefined : findBranch(await listBranches(api, project), wanted).id;
+        const branchId = wanted === undefined ? undefined : (await findBranch(api, project, wanted)).id;
         const status = options.status === 'all' ? undefined : options.status;
         const { merge_requests: requests } = await api.request('GET /projects/:project/merge_requests', {
           project: project.id,
@@ -277,9 +277,8 @@ function previewCommand(context: CliContext): Command {
     .option('--rows <count>', 'number of changed rows to show for each table, up to 1000', parseRowCount, 10)
     .action(async (wanted: string, options: ProjectOptions & { readonly into?: string; readonly rows: number }) => {
       const { api, project } = await openProject(context, options);
-      const branches = await listBranches(api, project);
-      const isNumber = /^#?\d+$/.test(wanted) && !options.into && !branches.some(({ name }) => name === wanted);
-      const source = isNumber ? undefined : findBranch(branches, wanted);
+      const isNumber = /^#?\d+$/.test(wanted) && !options.into && !(await lookUpBranch(api, project.id, wanted));
+      const source = isNumber ? undefined : await findBranch(api, project, wanted);
       const rows = options.rows || undefined;
       const answer = await (source === undefined
         ? api.request('POST /projects/:project/merge_requests/:request/preview', {
@@ -290,7 +289,7 @@ function previewCommand(context: CliContext): Command {
             project: project.id,
             body: {
               source_branch_id: source.id,
-              branch_id: findBranch(branches, options.into ?? source.parent_id).id,
+              branch_id: (await findBranch(api, project, options.into ?? source.parent_id)).id,
               rows,
             },
           }));
@@ -358,9 +357,8 @@ function approveCommand(context: CliContext, ask: () => Ask): Command {
     .action(async (request: string, options: ApproveOptions) => {
       const { api, project, found, path } = await openRequest(context, request, options);
       if (found.status === 'open' && found.script === undefined) {
-        const branches = await listBranches(api, project);
-        const [source, target] = [found.source_branch_id, found.branch_id].map((id) =>
-          branches.find((each) => each.id === id),
+        const [source, target] = await Promise.all(
+          [found.source_branch_id, found.branch_id].map((id) => lookUpBranch(api, project.id, id)),
         );
         if (source && target) await confirmOpening(project, source, target, options, ask);
       }

@@ -10,7 +10,7 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
-import { db, type Parameter, prepared } from '../metadata/query.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
 import { heldBy } from '../metadata/conditions.ts';
@@ -62,7 +62,9 @@ export function originalsOf(metadata: Metadata, branch: BranchRow): BranchRow[] 
  * in any transaction that changes a branch's restriction or which branch is a copy of which.
  */
 export function restrictCopies(metadata: Metadata, projectId: string): void {
-  for (const row of metadata.all(db.selectFrom('branches').selectAll().where('project_id', '=', projectId))) {
+  const branches = db.selectFrom('branches').selectAll().where('project_id', '=', projectId);
+  if (!metadata.has(branches.where('restricted', '=', lit(1)))) return;
+  for (const row of metadata.all(branches)) {
     const chain = originalsOf(metadata, row);
     // A copy can itself be copied. It is restricted if the branch at the start of that chain is, or a branch in the
     // chain that has a restriction of its own. A shard's protection only mirrors that of its home shard. A copy whose

@@ -69,6 +69,9 @@ export type BranchSortKey = 'name' | 'created_at' | 'updated_at';
 
 export interface BranchListOptions extends PageRequest {
   readonly search?: string;
+  /** An exact ID or name. */
+  readonly lookup?: string | undefined;
+  readonly isDefaultOnly?: boolean;
   readonly sortBy: BranchSortKey;
   readonly descending: boolean;
   /** Also list deleted branches that can still be recovered. */
@@ -156,11 +159,17 @@ export class Branches {
         `cursor does not belong to a list sorted by ${key}: ${JSON.stringify(options.cursor)}`,
       );
     }
+    const ids = options.lookup === undefined ? undefined : this.#idsFor(projectId, options.lookup, options.withDeleted);
+    const baseId = options.viewer?.sandbox_branch_id;
     const recoverableAt = options.withDeleted ? this.#context.now() : Number.MAX_SAFE_INTEGER;
     const rows = this.#context.metadata.all(
       searched(projectId, options.search, options.viewer)
         .selectAll()
         .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', '>', recoverableAt))
+        .$if(ids !== undefined, (query) => query.where('id', 'in', ids!))
+        .$if(options.isDefaultOnly === true, (query) =>
+          baseId === undefined ? query.where('is_default', '=', lit(1)) : query.where('id', '=', baseId),
+        )
         .$if(after !== undefined, (query) =>
           query.where((eb) => eb(eb.refTuple(key, 'id'), compare, eb.tuple(after![0]!, after![1] as string))),
         )
@@ -171,6 +180,17 @@ export class Branches {
     const items = rows.slice(0, options.limit);
     const last = items.at(-1);
     return { items, ...(rows.length > items.length && last ? { cursor: encodeCursor([last[key], last.id]) } : {}) };
+  }
+
+  /** Returns the IDs that a name or ID can mean. With OR in the list's query, SQLite would read the whole project. */
+  #idsFor(projectId: string, wanted: string, withDeleted: boolean): string[] {
+    const named = db
+      .selectFrom('branches')
+      .select('id')
+      .where('project_id', '=', projectId)
+      .where('name', '=', wanted)
+      .$if(!withDeleted, (all) => all.where('deleted_at', 'is', null));
+    return [wanted, ...this.#context.metadata.all(named).map(({ id }) => id)];
   }
 
   count(projectId: string, search?: string, viewer?: Principal): number {

@@ -347,7 +347,7 @@ export function reachedTimelines(projectId?: string) {
 export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
   const { timeline_id: timelineId, ancestor_timeline_id: ancestorId } = branch;
   const eb = expressionBuilder<Tables, 'merges' | 'settled_conflicts'>();
-  const its = eb(eb.val(timelineId), 'in', [eb.ref('from_timeline_id'), eb.ref('into_timeline_id')]);
+  const its = eb('from_timeline_id', '=', timelineId).or('into_timeline_id', '=', timelineId);
   metadata.run(db.deleteFrom('started_merges').where('into_timeline_id', '=', timelineId));
   metadata.run(db.deleteFrom('settled_conflicts').where(its));
   const merges = metadata.all(

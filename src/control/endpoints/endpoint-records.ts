@@ -70,11 +70,13 @@ export class EndpointRecords {
     return this.#context.metadata.all(writersFirst.where('project_id', '=', projectId).where(IS_LIVE_ENDPOINT));
   }
 
-  /** Like `list`, but returns only the endpoints that users see. */
-  listed(projectId: string): EndpointRow[] {
-    return this.#context.metadata.all(
-      writersFirst.where('project_id', '=', projectId).where(IS_VISIBLE_ENDPOINT).where(IS_LISTED_ENDPOINT),
-    );
+  /** Like `list`, but returns only the endpoints that users see. `id` selects one endpoint, or those of one branch. */
+  listed(projectId: string, id?: string): EndpointRow[] {
+    const { metadata } = this.#context;
+    const listed = writersFirst.where(IS_VISIBLE_ENDPOINT).where(IS_LISTED_ENDPOINT);
+    if (id === undefined) return metadata.all(listed.where('project_id', '=', projectId));
+    const rows = metadata.all(listed.where((eb) => eb('id', '=', id).or('branch_id', '=', id)));
+    return rows.filter((row) => row.project_id === projectId);
   }
 
   exists(endpointId: string): boolean {

@@ -7,7 +7,8 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
-import { db, lit, type Query } from '../metadata/query.ts';
+import type { Metadata } from '../metadata/metadata.ts';
+import { db, lit, type Parameter, prepared, type Query } from '../metadata/query.ts';
 
 interface Base {
   readonly name: string;
@@ -21,7 +22,7 @@ interface Base {
  * - the newest merge that is older than half the retention period;
  * - the newest merge that is too old to be undone.
  */
-function wantedBases(nowMs: number): Query<Base> {
+function wantedBases(nowMs: number): Query<Base & { readonly into_timeline_id: string }> {
   const shares = db.selectNoFrom(lit<number>(500).as('ms')).union(db.selectNoFrom(lit<number>(1000).as('ms')));
   const last = db
     .selectFrom(shares.as('shares'))
@@ -49,28 +50,18 @@ function wantedBases(nowMs: number): Query<Base> {
           .end(),
       ];
     });
-  return withUsed()
+  return db
     .selectFrom('merges')
     .innerJoin('branches', 'timeline_id', 'from_timeline_id')
-    .select(['name', 'timeline_id', 'from_lsn as lsn'])
+    .select(['name', 'timeline_id', 'from_lsn as lsn', 'into_timeline_id'])
     .distinct()
     .where('sequence', 'in', last)
-    .whereRef('from_lsn', '>', 'ancestor_lsn')
-    .where('into_timeline_id', 'in', (eb) => eb.selectFrom('used').select('used.timeline_id'))
-    .where((eb) =>
-      eb.exists(
-        eb
-          .selectFrom('used')
-          .select('lsn')
-          .whereRef('used.timeline_id', '=', 'from_timeline_id')
-          .whereRef('used.lsn', '>=', 'from_lsn'),
-      ),
-    );
+    .whereRef('from_lsn', '>', 'ancestor_lsn');
 }
 
-/** Selects the first state of each schema-only timeline that is in use and older than half the retention period. */
+/** Selects the first state of each schema-only timeline that is older than half the retention period. */
 function wantedCopies(nowMs: number): Query<Base> {
-  return withUsed()
+  return db
     .selectFrom('branches')
     .innerJoin('projects', 'projects.id', 'project_id')
     .select(['branches.name', 'timeline_id', 'ancestor_lsn as lsn'])
@@ -78,7 +69,6 @@ function wantedCopies(nowMs: number): Query<Base> {
     .where('init_source', 'in', [lit('schema-only'), lit('anonymized')])
     .where('upgraded_lsn', 'is', null)
     .where('state', '=', lit('ready'))
-    .where('timeline_id', 'in', (eb) => eb.selectFrom('used').select('used.timeline_id'))
     .where((eb) => {
       const halfMs = eb(eb.cast<number>('history_retention_seconds', 'bigint'), '*', lit(500));
       // Treat a backup branch as old enough, whenever it was created. A restore moves an existing timeline to a new
@@ -108,24 +98,42 @@ function wantedSources(nowMs: number): Query<Base> {
     .$narrowType<{ lsn: number }>();
 }
 
-/**
- * Begins a query with a recursive CTE named `used`. For each timeline, the CTE gives the LSN up to which users'
- * branches depend on that timeline.
- */
-function withUsed() {
-  return db.withRecursive('used(timeline_id, lsn)', (query) =>
-    query
-      .selectFrom('branches')
-      .select((eb) => ['timeline_id', eb.cast<number>(lit(Number.MAX_SAFE_INTEGER), 'bigint').as('lsn')])
-      .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
-      .where('kind', '=', lit('branch'))
-      .union(
-        query
-          .selectFrom('branches')
-          .innerJoin('used', 'branches.timeline_id', 'used.timeline_id')
-          .select(['ancestor_timeline_id as timeline_id', 'ancestor_lsn as lsn']),
-      ),
-  );
+const userBranchOf = prepared((timelineId: Parameter<string>) =>
+  db
+    .selectFrom('branches')
+    .select('id')
+    .where('timeline_id', '=', timelineId)
+    .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
+    .where('kind', '=', lit('branch')),
+);
+const childrenOf = prepared((timelineId: Parameter<string>) =>
+  db
+    .selectFrom('branches')
+    .select(['timeline_id', 'ancestor_lsn'])
+    .where('ancestor_timeline_id', '=', timelineId)
+    .whereRef('timeline_id', '<>', 'ancestor_timeline_id'),
+);
+
+/** Returns true if the history of a user's branch contains the timeline up to at least `lsn`. */
+function isUsed(metadata: Metadata, timelineId: string, lsn: Lsn = 0): boolean {
+  const reached = new Set([timelineId]);
+  for (const id of reached) {
+    if (metadata.has(userBranchOf(id))) return true;
+    for (const child of metadata.all(childrenOf(id))) {
+      if (id !== timelineId || child.ancestor_lsn >= lsn) reached.add(child.timeline_id);
+    }
+  }
+  return false;
+}
+
+/** Returns all states to pin. A base that no user's branch descends from is not needed. */
+function wantedPins(metadata: Metadata, nowMs: number): Base[] {
+  const merges = metadata.all(wantedBases(nowMs)).filter((base) => isUsed(metadata, base.into_timeline_id));
+  return [
+    ...merges.filter((base) => isUsed(metadata, base.timeline_id, base.lsn)),
+    ...metadata.all(wantedCopies(nowMs)).filter((base) => isUsed(metadata, base.timeline_id)),
+    ...metadata.all(wantedSources(nowMs)),
+  ];
 }
 
 /** Checking for merge bases to pin once a minute is enough, because retention periods are measured in hours. */
@@ -152,7 +160,7 @@ export class PinnedMergeBases {
     if (now() < this.#nextMs) return;
     this.#nextMs = now() + INTERVAL_MS;
     const retained = metadata.all(db.selectFrom('branches').selectAll().where('kind', '=', lit('merge_base')));
-    const bases = [wantedBases, wantedCopies, wantedSources].flatMap((query) => metadata.all(query(now())));
+    const bases = wantedPins(metadata, now());
     const wanted = new Map(bases.map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
     for (const branch of retained) {
       const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);

@@ -711,4 +711,14 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX branches_kind ON branches (kind, holder)
     WHERE kind = 'snapshot' OR kind = 'shard' OR kind = 'merge_base' OR kind = 'schema_source' OR kind = 'temporary';
   `,
+  // This migration adds the indexes that keep lookups and scheduled jobs from reading every project or branch.
+  `
+  CREATE INDEX projects_name ON projects (name);
+  CREATE INDEX projects_created ON projects (created_at, id);
+  CREATE INDEX projects_recoverable ON projects (recoverable_until) WHERE recoverable_until IS NOT NULL;
+  CREATE INDEX branches_project ON branches (project_id);
+  CREATE INDEX branches_restricted ON branches (project_id, restricted) WHERE restricted = 1;
+  CREATE INDEX branches_init_source ON branches (init_source);
+  CREATE INDEX branches_scheduled ON branches (deleted_at) WHERE backup_schedule <> '[]';
+  `,
 ];

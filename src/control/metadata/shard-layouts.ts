@@ -109,14 +109,15 @@ export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout
 
 /** Returns the branches that are or were sharded, including snapshots and deleted branches, but no temporary ones. */
 export function branchesWithLayouts(metadata: Metadata, projectId?: string): BranchRow[] {
-  return metadata.all(
+  const homes = metadata.all(
     db
       .selectFrom('branches')
       .selectAll()
       .where('timeline_id', 'in', db.selectFrom('shard_layouts').select('timeline_id'))
-      .where('kind', '<>', lit('temporary'))
-      .$if(projectId !== undefined, (query) => query.where('project_id', '=', projectId!)),
+      .where('kind', '<>', lit('temporary')),
   );
+  // With this condition in the query, SQLite would read all branches of the project.
+  return homes.filter((home) => projectId === undefined || home.project_id === projectId);
 }
 
 /** Whether the branch is a shard other than a home shard. */

@@ -129,6 +129,8 @@ export class Projects {
   list(
     page: PageRequest & {
       readonly search?: string;
+      /** An exact ID or name. */
+      readonly lookup?: string | undefined;
       readonly recoverable?: boolean;
       readonly only?: readonly string[] | undefined;
     },
@@ -145,6 +147,9 @@ export class Projects {
         .selectAll()
         .where((eb) => (page.recoverable ? eb('recoverable_until', '>', now()) : eb('deleted_at', 'is', null)))
         .where(matchesSearch('projects', page.search))
+        .$if(page.lookup !== undefined, (all) =>
+          all.where((eb) => eb('id', '=', page.lookup!).or('name', '=', page.lookup!)),
+        )
         .where((eb) => (page.only === undefined ? eb.and([]) : eb.or(page.only.map((each) => eb('id', '=', each)))))
         .where((eb) => eb(eb.refTuple('created_at', 'id'), '<', eb.tuple(createdAt, id)))
         .orderBy('created_at', 'desc')

@@ -16,6 +16,11 @@ export type ConsumptionUnit = ConsumptionRow['unit'];
 export type Usage = { -readonly [Name in keyof typeof NOTHING_USED]: number };
 type MeteredLsn = Row<'consumption_lsns'>;
 
+export interface ProjectUsage {
+  readonly total: Usage;
+  readonly byBranchId: Map<string, Usage>;
+}
+
 export const NOTHING_USED = {
   active_ms: 0,
   compute_ms: 0,
@@ -44,8 +49,8 @@ export class ConsumptionStore {
   readonly #unsavedLsns = new Set<string>();
   readonly #unsavedRows = new Map<string, ConsumptionRow>();
   #isBeginningSaved: boolean;
-  /** One month's usage by project ID and branch ID, including unsaved usage. */
-  #month: { readonly start: number; readonly used: Map<string, Map<string, Usage>> } | undefined;
+  /** One month's usage by project ID, including unsaved usage. */
+  #month: { readonly start: number; readonly used: Map<string, ProjectUsage> } | undefined;
 
   constructor({ metadata, now }: ControlContext) {
     this.#metadata = metadata;
@@ -89,15 +94,15 @@ export class ConsumptionStore {
     this.#unsavedLsns.clear();
   }
 
-  /** Returns a project's usage in the current month, by branch ID. Only a month's first call queries the database. */
-  thisMonth(projectId: string): ReadonlyMap<string, Usage> {
+  /** Returns a project's usage in the current month. Only a month's first call queries the database. */
+  thisMonth(projectId: string): ProjectUsage | undefined {
     const start = startOf('month', this.#now());
     if (this.#month?.start !== start) {
       const stored = this.#metadata.all(PERIODS.where('unit', '=', lit('month')).where('start', '=', start));
       this.#month = { start, used: new Map() };
       for (const row of [...stored, ...this.#unsavedRows.values()]) if (row.unit === 'month') this.#addToMonth(row);
     }
-    return this.#month.used.get(projectId) ?? new Map();
+    return this.#month.used.get(projectId);
   }
 
   /**
@@ -143,9 +148,14 @@ export class ConsumptionStore {
 
   #addToMonth(row: ConsumptionRow): void {
     if (row.start !== this.#month?.start) return;
-    const branches = this.#month.used.get(row.project_id) ?? new Map<string, Usage>();
-    this.#month.used.set(row.project_id, branches);
-    mergeInto(branches, row.branch_id, row);
+    const used = this.#month.used.get(row.project_id) ?? {
+      total: { ...NOTHING_USED },
+      byBranchId: new Map<string, Usage>(),
+    };
+    this.#month.used.set(row.project_id, used);
+    const grownBytes = Math.max(0, row.stored_bytes - (used.byBranchId.get(row.branch_id)?.stored_bytes ?? 0));
+    addTo(used.total, { ...row, stored_bytes: grownBytes });
+    mergeInto(used.byBranchId, row.branch_id, row);
   }
 }
 

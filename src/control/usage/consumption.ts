@@ -150,28 +150,28 @@ export class Consumption {
 
   /** Returns the current month's usage of a project, or of one of its branches. */
   thisMonth(projectId: string, branchId?: string): Usage {
-    const sum = { ...NOTHING_USED };
-    for (const used of this.branchesThisMonth(projectId, branchId).values()) addTo(sum, used);
+    if (branchId !== undefined) return this.branchesThisMonth(projectId, [branchId]).get(branchId)!;
+    const sum = { ...(this.#store.thisMonth(projectId)?.total ?? NOTHING_USED) };
+    for (const time of this.#awakeTimes()) if (time.projectId === projectId) addTo(sum, this.#usedThisMonth(time));
     return sum;
   }
 
-  /**
-   * Returns the current month's usage by branch ID, for one branch if `branchId` is given. Branches without usage are
-   * omitted.
-   */
-  branchesThisMonth(projectId: string, branchId?: string): ReadonlyMap<string, Usage> {
-    const { now } = this.#context;
-    const start = startOf('month', now());
-    const all = this.#store.thisMonth(projectId);
-    const used = new Map(branchId === undefined ? all : all.has(branchId) ? [[branchId, all.get(branchId)!]] : []);
+  /** Returns the current month's usage of some branches of a project, by branch ID. */
+  branchesThisMonth(projectId: string, branchIds: readonly string[]): ReadonlyMap<string, Usage> {
+    const stored = this.#store.thisMonth(projectId)?.byBranchId;
+    const used = new Map(branchIds.map((id) => [id, { ...NOTHING_USED }]));
+    for (const [id, sum] of used) addTo(sum, stored?.get(id) ?? NOTHING_USED);
     for (const time of this.#awakeTimes()) {
-      if (time.projectId !== projectId || (branchId !== undefined && time.branchId !== branchId)) continue;
-      const active = Math.max(0, (time.until ?? now()) - Math.max(time.since, start));
-      const sum = { ...NOTHING_USED, active_ms: active, compute_ms: active * time.computeUnits };
-      addTo(sum, used.get(time.branchId) ?? NOTHING_USED);
-      used.set(time.branchId, sum);
+      const sum = used.get(time.branchId);
+      if (sum !== undefined) addTo(sum, this.#usedThisMonth(time));
     }
     return used;
+  }
+
+  #usedThisMonth({ since, until, computeUnits }: AwakeTime): Usage {
+    const nowMs = this.#context.now();
+    const active = Math.max(0, (until ?? nowMs) - Math.max(since, startOf('month', nowMs)));
+    return { ...NOTHING_USED, active_ms: active, compute_ms: active * computeUnits };
   }
 
   /**

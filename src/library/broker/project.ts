@@ -32,7 +32,7 @@ export async function provideProject(api: Api, project: { name: string; pg_versi
 
 /** Returns the IDs of the projects that match `wanted`, newest first. */
 async function matchingIds(api: Api, wanted: string): Promise<string[]> {
-  const { projects } = await api.request('GET /projects', { query: { limit: 400, search: wanted } });
+  const { projects } = await api.request('GET /projects', { query: { limit: 400, search: wanted, lookup: wanted } });
   // Listing projects is the client's first request, so check here that the server is a Strata API.
   if (!Array.isArray(projects)) throw new StrataError('unavailable', 'the server is not a Strata API: check the URL');
   return projects.filter(({ id, name }) => id === wanted || name === wanted).map(({ id }) => id);

@@ -33,7 +33,7 @@ const NOTE_LENGTH_MAX = 1000;
 export async function claimTemplate(branches: TestBranches, inputHash: string, signal: AbortSignal): Promise<Claim> {
   let listed = await branches.list();
   await branches.purgeExpired(listed);
-  const parent = listed.find((branch) => branch.default)!;
+  const parent = await branches.defaultBranch();
   // Include the parent's timeline ID, so that a restore or major upgrade of the parent invalidates the template.
   // Include the owner, because a user or sandbox key cannot change another's branches.
   const inputs = `${parent.timeline_id} ${inputHash}${await branches.owner()}`;

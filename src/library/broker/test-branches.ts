@@ -3,6 +3,7 @@
  * permanently. A *held* branch has its expiry renewed until it is deleted or retained.
  */
 import type { Principal } from '../../api/access/policy.ts';
+import { lookUpBranchOrDefault } from '../../api/client/lookup.ts';
 import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 import type { Operation } from '../../api/v2/operations.ts';
@@ -68,8 +69,12 @@ export class TestBranches {
     return baseId === undefined ? userId : `key-${keyId}`;
   }
 
-  /** Lists the project's branches, including deleted ones that are still recoverable. */
-  async list(search?: string): Promise<TestBranch[]> {
+  async defaultBranch(): Promise<Branch> {
+    return (await lookUpBranchOrDefault(this.#api, this.#projectId))!;
+  }
+
+  /** Lists the branches whose names contain `search`, including deleted ones that are still recoverable. */
+  async list(search = 'test-'): Promise<TestBranch[]> {
     const { branches, annotations } = await this.#api.request('GET /projects/:project/branches', {
       project: this.#projectId,
       query: { include_deleted: true, search },

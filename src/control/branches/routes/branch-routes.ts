@@ -87,6 +87,8 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     const page = branches.list(projects.get(request.params.project).id, {
       ...pageOf(request.query, BRANCHES_LIMIT),
       ...(search === undefined ? {} : { search }),
+      lookup: request.query.lookup,
+      isDefaultOnly: request.query.default === 'true',
       sortBy: sort_by,
       descending: sort_order === 'desc',
       withDeleted: request.query.include_deleted === 'true',

@@ -26,8 +26,8 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     return { endpoints: await withLag(control, control.endpoints.records.ofBranch(row.id)) };
   });
 
-  serve(api, 'GET /projects/:project/endpoints', async ({ params, access }) => {
-    const rows = endpoints.records.listed(projects.get(params.project).id);
+  serve(api, 'GET /projects/:project/endpoints', async ({ params, query, access }) => {
+    const rows = endpoints.records.listed(projects.get(params.project).id, query.lookup);
     return {
       endpoints: await withLag(
         control,

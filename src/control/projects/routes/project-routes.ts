@@ -24,6 +24,7 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
     const list = projects.list({
       ...pageOf(request.query, PROJECTS_LIMIT),
       ...(search === undefined ? {} : { search }),
+      lookup: request.query.lookup,
       recoverable: recoverable === 'true',
       only: request.access.projects('project.read'),
     });

@@ -125,7 +125,10 @@ function showUsage(api: FastifyInstance, consumption: Consumption, now: () => nu
     const branches = (answer['branches'] ?? []) as Record<string, unknown>[];
     const projectId = branches[0]?.['project_id'];
     if (typeof projectId === 'string') {
-      const used = consumption.branchesThisMonth(projectId);
+      const used = consumption.branchesThisMonth(
+        projectId,
+        branches.map((branch) => String(branch['id'])),
+      );
       for (const branch of branches) fill(branch, usageFieldsOf(used.get(String(branch['id'])) ?? NOTHING_USED));
     }
     done(null, payload);
