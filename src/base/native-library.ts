@@ -1,6 +1,6 @@
 /**
- * Builds the project's native libraries with the machine's C compiler. In a clone, npm builds them (tools/compile.ts).
- * Otherwise, they are built at the first start.
+ * Builds the project's native libraries with the machine's C compiler. In a clone, npm builds them
+ * (tools/prepare-clone.ts). Otherwise, they are built at the first start.
  *
  * A library's name contains two hashes: one of its sources, compiler flags and the machine's libc, and one of its own
  * bytes. A changed source therefore yields a different file. An intact file is never recompiled, or overwritten while a

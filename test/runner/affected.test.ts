@@ -1,8 +1,10 @@
 import assert from 'node:assert/strict';
+import { globSync } from 'node:fs';
 import { test } from 'node:test';
 import { affectedBy, tableViolations } from './affected.ts';
 import { ROWS } from './areas.ts';
 import { isQuick, quickSuiteViolations } from './quick-suite.ts';
+import { RELEASE_TIERS } from './release-tiers.ts';
 import { allFiles } from './tiers.ts';
 
 const files = allFiles();
@@ -28,6 +30,17 @@ test('a change to several source areas selects the tests of each', () => {
   assert(ofStorage.includes(endToEnd('storage/scrub')) && !ofStorage.includes(endToEnd('pool/pool-wake')));
   const ofBoth = addedBy('src/console/main.tsx', 'src/pageserver/main.ts');
   assert.deepEqual(ofBoth, [...new Set([...ofConsole, ...ofStorage])].sort());
+});
+
+test('a change to the cluster or to consensus selects the failover test', () => {
+  for (const area of ['cluster', 'consensus', 'proposer', 'safekeeper']) {
+    assert(addedBy(`src/${area}/file.ts`).includes(endToEnd('cluster/standby')), area);
+  }
+});
+
+test('every test file belongs to a tier of the release check', () => {
+  const covered = new Set(RELEASE_TIERS.flatMap((tier) => tier.jobs()).map(({ file }) => file));
+  assert.deepEqual(covered, new Set([...files, ...globSync('test/{kubernetes,vm}/*.test.ts')]));
 });
 
 test('a changed test file is selected to run, and a deleted one selects no tests', () => {

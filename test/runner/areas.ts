@@ -84,6 +84,7 @@ export const ROWS: readonly Row[] = [
   { paths: ['deploy/pull-request', 'deploy/merge-request'], tests: endToEnd('branches/pull-requests') },
   { paths: ['src/library/rehearsal'], tests: endToEnd('branches/rehearse', 'branches/pull-requests') },
   { paths: ['test/postgres-headers'], tests: ['src/compute/shim/internals/'] },
+  { paths: ['.ci/run'], tests: ['test/runner/'] },
   { paths: ['examples/', 'LICENSE'], tests: PACKAGE },
 
   // Source directories of individual features, with the tests that a change to each selects.

@@ -6,20 +6,21 @@ import { writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { join, resolve } from 'node:path';
 import { describe } from 'node:test';
+import type { Job } from './plan.ts';
 
 const FILES_PER_BATCH = 30;
 
 /**
  * Divides the unit test files into batches, each of which runs in one process. Writes a script that runs each batch,
- * and returns the scripts' paths. Neighbouring files share a batch, because they load the same modules.
+ * and returns them as jobs. Neighbouring files share a batch, because they load the same modules.
  */
-export function writeBatches(files: readonly string[], directory: string): string[] {
+export function writeBatches(files: readonly string[], directory: string): Job[] {
   const batches = Map.groupBy(files, (_, index) => Math.floor(index / FILES_PER_BATCH));
   return [...batches].map(([index, batch]) => {
     const entry = join(directory, `unit-tests-${index + 1}.mjs`);
     const load = `import { runBatch } from ${JSON.stringify(import.meta.url)};`;
     writeFileSync(entry, `${load}\nrunBatch(${JSON.stringify(batch)});\n`);
-    return entry;
+    return { file: entry, members: batch };
   });
 }
 

@@ -2,32 +2,14 @@
  * Finds the files that have changed since the last tested commit, so that CI can select the tests to run.
  * That commit's hash is stored in the repository, because CI's clone has no base branch to compare with. The
  * commit need not be an ancestor of HEAD, because only the file contents are compared.
- *
- * The lines after the hash name the *pending* test files, which have failed or not run at that commit. CI runs those
- * too, so each test has either passed on the same code, or runs again.
+ * tested-commit.ts describes the file.
  */
 import { execFileSync } from 'node:child_process';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { transformSync } from 'esbuild';
-
-export const TESTED_COMMIT_FILE = '.ci/tested-commit';
-
-export interface TestedCommit {
-  readonly commit: string;
-  readonly pendingFiles: readonly string[];
-}
-
-export function readTestedCommit(path = TESTED_COMMIT_FILE): TestedCommit {
-  const [commit = '', ...pendingFiles] = readFileSync(path, 'utf8').trim().split('\n');
-  // Require a full commit hash. A name such as HEAD would move with each commit, and hide that commit's changes.
-  if (/^[0-9a-f]{40,64}$/.test(commit)) return { commit, pendingFiles };
-  throw new Error(`${path} contains "${commit}": it must begin with the full hash of a commit`);
-}
-
-export function saveTestedCommit({ commit, pendingFiles }: TestedCommit, path = TESTED_COMMIT_FILE): void {
-  writeFileSync(path, `${[commit, ...pendingFiles].join('\n')}\n`);
-}
+import { DURATIONS_FILE } from './durations.ts';
+import { TESTED_COMMIT_FILE } from './tested-commit.ts';
 
 /**
  * Returns true if a TypeScript file differs from its version in the commit only in comments, types and layout. Node
@@ -64,9 +46,14 @@ export function changedPaths(commit: string, cwd = '.'): string[] | undefined {
   }
 }
 
+/** Like `changedPaths`, but without the files that the runner writes. */
+export function editedPaths(commit: string): string[] | undefined {
+  return changedPaths(commit)?.filter((path) => path !== TESTED_COMMIT_FILE && path !== DURATIONS_FILE);
+}
+
 /** Returns the commit that the working tree equals. Throws if the tree has uncommitted changes. */
 export function cleanCommit(): string {
-  const [first] = changedPaths('HEAD') ?? [];
+  const [first] = editedPaths('HEAD') ?? [];
   if (first !== undefined) throw new Error(`cannot save a tested commit while ${first} has uncommitted changes`);
   return git('.', 'rev-parse', 'HEAD').trim();
 }

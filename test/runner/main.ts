@@ -1,30 +1,31 @@
-/** The test runner behind `npm test`, `npm run test:all` and `npm run test:changed`. */
-import { execFileSync } from 'node:child_process';
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { availableParallelism, constants, setPriority } from 'node:os';
-import { join } from 'node:path';
-import { run } from 'node:test';
+/** The test runner behind `npm test`, `npm run test:all`, `npm run test:changed` and `npm run test:release`. */
+import { writeFileSync } from 'node:fs';
+import { constants } from 'node:os';
 import { parseArgs } from 'node:util';
-import { forEachLimited } from '../../src/base/concurrency/all-done.ts';
-import { buildNativeLibrary } from '../../src/base/native-library.ts';
-import { provideInstallation } from '../../src/compute/process/installation.ts';
-import { PG_VERSIONS } from '../../src/postgres/version.ts';
-import { NATIVE_LIBRARIES } from '../../tools/native-libraries.ts';
-import { writeBatches } from './batch.ts';
-import { changedPaths, cleanCommit, saveTestedCommit, TESTED_COMMIT_FILE } from './changes.ts';
-import { DURATIONS_FILE, estimateMinutes, readDurations, saveDurations } from './durations.ts';
-import { type Job, nameOf, pendingAfter, planRun } from './plan.ts';
-import { Report } from './report.ts';
-import { scratchParent } from './scratch.ts';
-import { type Tier, TIERS, tierOf } from './tiers.ts';
+import * as programs from '../clients/programs.ts';
+import { testsAll } from '../extent.ts';
+import { cleanCommit, editedPaths } from './changes.ts';
+import { estimateMinutes, saveDurations } from './durations.ts';
+import { nameOf, type Plan, planRun, recordAfter } from './plan.ts';
+import { ReleaseCheck } from './release-check.ts';
+import { RELEASE_TIERS } from './release-tiers.ts';
+import type { Outcome, Report } from './report.ts';
+import { CONCURRENCY, runJobs } from './run-jobs.ts';
+import { readTestedCommit, saveTestedCommit, TESTED_COMMIT_FILE } from './tested-commit.ts';
+import { TIERS } from './tiers.ts';
 
 const USAGE = `Usage: npm test -- [OPTION]... [AREA]...
 Runs the quick suite, or all test files whose path contains an AREA.
 
-  --all              run all tests
+  --all              run all test files; with STRATA_TEST_ALL, also their slow tests
   --changed          run the quick suite, and the tests for the changes since ${TESTED_COMMIT_FILE}
   --since COMMIT     run the quick suite, and the tests for the changes since COMMIT
   --tier TIER        run all files of this tier (${TIERS.join(', ')}); can be repeated
+  --release          start or resume the release check, which runs every tier with a new seed and saves the commit;
+                     --tier then takes ${RELEASE_TIERS.map(({ name }) => name).join(', ')}
+  --restart          with --release: discard the earlier results and their seed
+  --sanitize         build the shim with AddressSanitizer and UBSan, and fail if they report an error
+  --require-programs fail at once if a program of .ci/install is missing
   --list             print the selected files instead of running them
   --max-minutes N    fail at once if the selected files would take more than N minutes
   --verbose          print each test, the output of files that pass, and the slowest files
@@ -37,6 +38,10 @@ const OPTIONS = {
   changed: { type: 'boolean' },
   since: { type: 'string' },
   tier: { type: 'string', multiple: true },
+  release: { type: 'boolean' },
+  restart: { type: 'boolean' },
+  sanitize: { type: 'boolean' },
+  'require-programs': { type: 'boolean' },
   list: { type: 'boolean' },
   'max-minutes': { type: 'string' },
   verbose: { type: 'boolean' },
@@ -47,119 +52,94 @@ const OPTIONS = {
   'save-durations': { type: 'boolean' },
   'save-names': { type: 'string' },
 } as const;
-/**
- * Number of files that run at once. It exceeds the number of CPUs, because most files spend part of their time waiting.
- */
-const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
-const TEST_TIMEOUT_MS = 600_000;
-/** Test files that need an idle machine. They run last, one at a time. */
-const ALONE = new Set([
-  // This autoscaling test needs a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
-  'test/end-to-end/compute/compute-size.test.ts',
-]);
+/** Variables that make a test file check something other than what the record says. */
+const UNRECORDABLE = ['PG_VERSION', 'PG_BIN_DIR', 'RUNS', 'SHIM_FLAGS'].map((name) => `STRATA_TEST_${name}`);
 
-const { options, plan, commit } = parseOrExit();
-console.error(`Selected ${plan.jobs.length} test ${plan.jobs.length === 1 ? 'file' : 'files'}: ${plan.description}`);
-const minutes = estimateMinutes(plan.jobs, CONCURRENCY);
-if (minutes > 1) console.error(`By their recorded times, they take about ${minutes} minutes`);
-if (minutes > Number(options['max-minutes'] ?? Infinity)) {
-  console.error(
-    `That exceeds the limit of ${options['max-minutes']} minutes. ` +
-      `Run "npm run test:changed -- --save-commit", and commit ${TESTED_COMMIT_FILE}.`,
-  );
-  process.exit(1);
+// Exit explicitly on a signal, because the default action would skip the handlers that save results and clean up.
+for (const signal of ['SIGINT', 'SIGTERM'] as const)
+  process.on(signal, () => process.exit(128 + constants.signals[signal]));
+const { values: options, positionals: areas } = orExit(() => parseArgs({ allowPositionals: true, options: OPTIONS }));
+if (options.help) {
+  console.log(USAGE);
+  process.exit(0);
 }
-if (options.list) console.log(plan.jobs.map(nameOf).join('\n'));
-const exitCode = options.list || (await runTests(plan.jobs)) ? 0 : 1;
+orExit(checkOptions);
+const isVerbose = options.verbose === true;
+const hasPassed = await (options.release ? checkRelease() : runPlan(orExit(() => planRun({ ...options, areas }))));
 // Exit explicitly, because a process that a failed test has left behind may hold a pipe of the runner open.
-process.stdout.write('', () => process.exit(exitCode));
+process.stdout.write('', () => process.exit(hasPassed ? 0 : 1));
 
-function parseOrExit() {
+function orExit<T>(step: () => T): T {
   try {
-    const { values, positionals } = parseArgs({ allowPositionals: true, options: OPTIONS });
-    if (values.help) {
-      console.log(USAGE);
-      return process.exit(0);
-    }
-    if (!/^\d+$/.test(values['max-minutes'] ?? '0')) {
-      throw new Error(`--max-minutes takes a whole number, not "${values['max-minutes']}"`);
-    }
-    const plan = planRun({ ...values, areas: positionals });
-    return { options: values, plan, commit: values['save-commit'] ? cleanCommit() : undefined };
+    return step();
   } catch (error) {
-    console.error(`${(error as Error).message}\n\n${USAGE}`);
+    console.error(`${(error as Error).message}\n"npm test -- --help" lists the options.`);
     return process.exit(2);
   }
 }
 
-/** Runs the jobs, and returns true if all of them pass. */
-async function runTests(jobs: readonly Job[]): Promise<boolean> {
-  const scratch = await prepare(new Set(jobs.map(({ file }) => tierOf(file))));
-  const {
-    unit = [],
-    together = [],
-    alone = [],
-  } = Object.groupBy(jobs, ({ file }) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
-  const durations = readDurations();
-  together.sort((a, b) => (durations.get(b.file) ?? 0) - (durations.get(a.file) ?? 0));
-  const unitFiles = unit.map(({ file }) => file);
-  const batches = writeBatches(unitFiles, scratch).map((file) => ({ file }));
+function checkOptions(): void {
+  if (!/^\d+$/.test(options['max-minutes'] ?? '0')) {
+    throw new Error(`--max-minutes takes a whole number, not "${options['max-minutes']}"`);
+  }
+  if (options.release) {
+    const other = Object.keys(options).find((name) => !/^(release|restart|tier|list|verbose|save-commit)$/.test(name));
+    if (other !== undefined) throw new Error(`--release cannot be combined with --${other}`);
+  } else if (options.restart) throw new Error('--restart needs --release');
+  if (options['save-durations'] && testsAll) throw new Error('the durations are those of CI: unset STRATA_TEST_ALL');
+  const isRecorded = options['save-commit'] || options.release;
+  const obstacle = options.sanitize ? '--sanitize' : UNRECORDABLE.find((name) => process.env[name] !== undefined);
+  if (isRecorded && obstacle !== undefined) throw new Error(`cannot save a tested commit with ${obstacle}: omit it`);
+  if (isRecorded || options['require-programs']) {
+    const missing = Object.entries(programs)
+      .filter(([name, reason]) => name.startsWith('no') && reason !== false)
+      .filter(([name]) => name !== 'noOldestSysroot' || process.arch === 'x64')
+      .map(([, reason]) => `\n  ${reason}`);
+    if (missing.length > 0) throw new Error(`this run needs the programs of .ci/install, but${missing.join('')}`);
+  }
+}
 
-  const report = new Report(batches.length + together.length + alone.length, options.verbose === true);
-  // Save at exit, so that an interrupted run also records the files that have passed.
-  if (commit !== undefined) process.once('exit', () => saveProgress(commit, report));
-  await forEachLimited([...batches, ...together], CONCURRENCY, (job) => runJob(job, report));
-  for (const job of alone) await runJob(job, report);
-  report.printSummary();
+async function checkRelease(): Promise<boolean> {
+  const request = { tiers: options.tier ?? [], areas, isRestart: options.restart === true, isVerbose };
+  const check = orExit(() => new ReleaseCheck(RELEASE_TIERS, request));
+  if (!options.list) return check.run();
+  check.list();
+  return true;
+}
 
+/** Runs or lists the jobs, and returns true if none fails. */
+async function runPlan({ jobs, description }: Plan): Promise<boolean> {
+  console.error(`Selected ${jobs.length} test ${jobs.length === 1 ? 'file' : 'files'}: ${description}`);
+  const minutes = estimateMinutes(jobs, CONCURRENCY);
+  if (minutes > 1)
+    console.error(`By their recorded times, they take ${testsAll ? 'over' : 'about'} ${minutes} minutes`);
+  if (minutes > Number(options['max-minutes'] ?? Infinity)) {
+    console.error(
+      `That exceeds the limit of ${options['max-minutes']} minutes. ` +
+        `Run "npm run test:changed -- --save-commit", and commit ${TESTED_COMMIT_FILE}.`,
+    );
+    return false;
+  }
+  if (options.list) {
+    console.log(jobs.map(nameOf).join('\n'));
+    return true;
+  }
+  const afterJob = options['save-commit'] ? orExit(startRecording) : () => {};
+  const report = await runJobs(jobs, { isVerbose, isSanitized: options.sanitize === true, afterJob });
   if (options['save-durations']) saveDurations(report.seconds);
   if (options['save-names'] !== undefined) writeFileSync(options['save-names'], `${report.names.sort().join('\n')}\n`);
   return report.failures.length === 0;
 }
 
-function saveProgress(commit: string, report: Report): void {
-  if (changedPaths(commit)?.some((path) => path !== DURATIONS_FILE) !== false) {
-    return console.log(`The working tree has changed during the run, so ${TESTED_COMMIT_FILE} stays as it is`);
-  }
-  const pendingFiles = pendingAfter(report.passedJobs);
-  saveTestedCommit({ commit, pendingFiles });
-  console.log(`Wrote ${commit} and ${pendingFiles.length} pending test files to ${TESTED_COMMIT_FILE}`);
-}
-
-/** Sets up the environment that the test processes inherit, and returns their temporary directory. */
-async function prepare(tiers: ReadonlySet<Tier>): Promise<string> {
-  // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
-  setPriority(constants.priority.PRIORITY_LOW);
-  const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
-  // Make the directory writable for all users, like /tmp, because Postgres may run as another user.
-  chmodSync(scratch, 0o1777);
-  process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
-  // Exit explicitly on SIGINT, because the default action would skip the exit handler that removes the scratch
-  // directory.
-  process.once('SIGINT', () => process.exit(130));
-  process.env['STRATA_TEST_SCRATCH'] = scratch;
-  process.env['STRATA_TEST_SEED'] ??= '1';
-  // Compile the native libraries now. Otherwise, after a change to the C code, several platforms would compile them at
-  // once. Unit tests cannot compile them, because they must not start a process.
-  await Promise.all(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, scratch)));
-  if (tiers.has('integration') || tiers.has('end-to-end')) {
-    // Download Postgres once. On a new machine, each of the first test files would otherwise download it.
-    await Promise.all(PG_VERSIONS.map((pgVersion) => provideInstallation({ pgVersion }, console.error)));
-  }
-  if (tiers.has('end-to-end')) {
-    // Run the platforms from the built package, which starts faster than the sources.
-    execFileSync(process.execPath, ['tools/build-package.ts'], { stdio: 'inherit' });
-    process.env['STRATA_MAIN'] = 'dist/main.js';
-  }
-  return scratch;
-}
-
-/**
- * Runs one job in its own node:test run, because a shared run withholds a file's events until all earlier files have
- * ended.
- */
-async function runJob(job: Job, report: Report): Promise<void> {
-  const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${TEST_TIMEOUT_MS}`, '--test-force-exit'];
-  const env = { ...process.env, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
-  await report.follow(job, run({ files: [job.file], execArgv, env, testNamePatterns: job.only }));
+/** Returns a function that collects outcomes. They are saved at exit, so that an interrupted run records them too. */
+function startRecording(): (report: Report) => void {
+  const commit = cleanCommit();
+  const outcomes = new Map<string, Outcome>();
+  process.once('exit', () => {
+    if (editedPaths(commit)?.length !== 0) {
+      return console.log(`The working tree has changed during the run, so ${TESTED_COMMIT_FILE} stays as it is`);
+    }
+    console.log(saveTestedCommit(recordAfter(readTestedCommit(), commit, outcomes)));
+  });
+  return ({ results }) => results.forEach(({ outcome }, name) => outcomes.set(name, outcome));
 }

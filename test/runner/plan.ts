@@ -1,10 +1,11 @@
 /** Turns the runner's arguments into the test files to run. */
-import * as programs from '../clients/programs.ts';
 import { testsAll } from '../extent.ts';
 import { type Affected, affectedBy } from './affected.ts';
 import { OTHER_MAJORS, ROWS } from './areas.ts';
-import { changedPaths, readTestedCommit, runsTheSame, type TestedCommit } from './changes.ts';
+import { changedPaths, runsTheSame } from './changes.ts';
 import { isQuick, SAMPLE_OF } from './quick-suite.ts';
+import type { Outcome } from './report.ts';
+import { readTestedCommit, type TestedCommit } from './tested-commit.ts';
 import { allFiles, filterFiles } from './tiers.ts';
 
 /** A test file that runs in one process. */
@@ -16,6 +17,12 @@ export interface Job {
   readonly major?: number;
   /** If present, only the tests whose name contains this text run. */
   readonly only?: string | undefined;
+  /** The unit test files that `file` loads, if it is a batch (batch.ts). */
+  readonly members?: readonly string[];
+  /** If present, this command sets up the file's surroundings and runs it (script-events.ts). */
+  readonly command?: readonly [string, ...string[]];
+  /** The architecture of the virtual machine that the file tests. */
+  readonly architecture?: string;
 }
 
 export interface Plan {
@@ -38,10 +45,6 @@ export function planRun(request: Request): Plan {
   const filter = [...tiers, ...areas].join(', ');
   const isFiltered = filter !== '';
   const files = filterFiles(allFiles(), tiers, areas);
-  if (request['save-commit']) {
-    const missing = Object.entries(programs).find(([name, reason]) => name.startsWith('no') && reason !== false);
-    if (missing !== undefined) throw new Error(`--save-commit needs the programs of .ci/install, but ${missing[1]}`);
-  }
   if (request['save-commit'] && !request.changed) {
     // Include the runs on other Postgres major versions that the changes require, or they would stay pending.
     const { onEveryMajor } = affectedSince(readTestedCommit(), files);
@@ -59,25 +62,42 @@ export function planRun(request: Request): Plan {
   if (isFiltered) return { jobs: jobsOf(files), description: filter };
   if (request.all || testsAll) return { jobs: jobsOf(files), description: 'all tests' };
   const jobs = files.filter(isQuick).map((file) => ({ file, only: SAMPLE_OF.get(file) }));
-  return { jobs, description: 'the quick suite ("npm run test:all" runs all tests)' };
+  return { jobs, description: 'the quick suite (--all runs all test files)' };
 }
 
 /**
- * Returns the test files that CI must still run for the working tree after the `passed` jobs, apart from the quick
- * suite, which it always runs.
+ * Returns the record for `commit`, which the working tree equals, after jobs have ended with the given outcomes. The
+ * quick suite is never pending, because CI always runs it.
  */
-export function pendingAfter(passed: ReadonlySet<string>): string[] {
-  const { files, onEveryMajor } = affectedSince(readTestedCommit(), allFiles());
-  const open = jobsOf(files, onEveryMajor).filter((job) => !passed.has(nameOf(job)));
-  return [...new Set(open.filter(({ file, major }) => major !== undefined || !isQuick(file)).map(({ file }) => file))];
+export function recordAfter(
+  before: TestedCommit,
+  commit: string,
+  outcomes: ReadonlyMap<string, Outcome>,
+): TestedCommit {
+  const all = allFiles();
+  const { files, onEveryMajor } = affectedSince(before, all);
+  const due = new Set(jobsOf(files, onEveryMajor).map(nameOf));
+  const pendingFiles = new Set<string>();
+  const skippedJobs: string[] = [];
+  for (const job of jobsOf(all, all)) {
+    const name = nameOf(job);
+    const outcome = outcomes.get(name);
+    if (outcome === 'failed' || (outcome === undefined && due.has(name))) {
+      if (job.major !== undefined || !isQuick(job.file)) pendingFiles.add(job.file);
+    } else if (outcome === 'skipped' || (outcome === undefined && before.skippedJobs.includes(name))) {
+      skippedJobs.push(name);
+    }
+  }
+  return { ...before, commit, pendingFiles: [...pendingFiles], skippedJobs };
 }
 
-export function nameOf({ file, major }: Job): string {
+export function nameOf({ file, major, architecture }: Job): string {
+  if (architecture !== undefined) return `${file} on ${architecture}`;
   return major === undefined ? file : `${file} on Postgres ${major}`;
 }
 
 function affectedSince(
-  { commit, pendingFiles }: TestedCommit,
+  { commit, pendingFiles }: Pick<TestedCommit, 'commit' | 'pendingFiles'>,
   files: readonly string[],
 ): Affected & { readonly description: string } {
   const paths = changedPaths(commit)?.filter((path) => !runsTheSame(commit, path));

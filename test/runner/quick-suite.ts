@@ -36,6 +36,7 @@ const HEADLINES: Readonly<Record<string, string>> = {
 /** For each long file of HEADLINES, a part of the name of the one test that `npm test` runs. CI runs all tests. */
 const SAMPLES: Readonly<Record<string, string>> = {
   'branches/branches': 'branches at an LSN and a time before a DELETE',
+  'branches/recipes': 'following the guide restores one dropped table',
   'branches/rehearse': 'the migrations of Knex are reported',
   'cluster/cluster': 'a cluster serves queries',
   'compute/publications': 'a subscriber catches up across catalog changes',
@@ -46,6 +47,8 @@ const SAMPLES: Readonly<Record<string, string>> = {
   'follow/guides': 'the guide to following works as written',
   'library/shared-platform': 'a test database on a shared platform',
   'masks/workflow': 'suggested rules contain no values',
+  'pool/pool-service': 'lists each pinned client',
+  'shards/router': 'the rows of each shard key are on one of three shards',
   'storage/survival': 'every acknowledged commit survives SIGKILL',
 };
 
@@ -91,6 +94,8 @@ const SLOW: readonly string[] = [
   'src/proposer/',
   'src/safekeeper/',
   'src/sharding/',
+  'test/runner/release-check',
+  'test/runner/sanitizers/',
   'test/simulation/explore',
   'tools/chart',
 ];

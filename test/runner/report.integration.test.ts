@@ -25,8 +25,18 @@ async function reportOn(t: TestContext, code: string): Promise<string> {
 
 test('the report prints one line for a passing file, and counts skipped tests by reason', async (t) => {
   const code = `describe('s', () => { test('a', () => console.log('noise')); test('b', { skip: 'no psql' }) })`;
-  const expected = /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s\)\s+Skipped:\s+1 {2}no psql\s+1 passed, 0 failed, 1 skipped/;
+  const expected =
+    /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s, 1 skipped\)\s+Skipped:\s+1 {2}no psql\s+Tests: 1 passed, 0 failed, 1 skipped/;
   assert.match(await reportOn(t, code), expected);
+});
+
+test('the report shows a file in which no test has run as skipped, and counts suites apart', async (t) => {
+  const output = await reportOn(t, `describe('s', { skip: 'slow' }, () => { test('a'); test('b') })`);
+  assert.match(
+    output,
+    /- skipped sample.mjs \(slow\)[^]*whole suites skipped: 1\nFiles: 0 passed, 0 failed, 1 skipped/,
+  );
+  assert.match(await reportOn(t, ''), /- skipped sample.mjs \(it has no tests\)[^]*Tests: 0 passed/);
 });
 
 for (const [kind, code, expected] of [

@@ -1,5 +1,5 @@
 /** Prints a line for each test file that ends, each failure when it occurs, and a summary. */
-import { basename, isAbsolute, relative } from 'node:path';
+import { basename, relative } from 'node:path';
 import type { TestEvent } from 'node:test/reporters';
 import { inspect } from 'node:util';
 import { type Job, nameOf } from './plan.ts';
@@ -7,6 +7,21 @@ import { type Job, nameOf } from './plan.ts';
 const SLOWEST_COUNT = 10;
 /** The summary repeats the start of each error, because a CI service may keep only the end of a long log. */
 const SUMMARY_ERROR_LINES = 20;
+const MARKS = { passed: '✔', failed: '✖', skipped: '- skipped' };
+
+/** A file is `skipped` if none of its tests has run. */
+export type Outcome = 'passed' | 'failed' | 'skipped';
+
+export interface Result {
+  readonly outcome: Outcome;
+  /** The reason of each skipped test or suite. */
+  readonly skipReasons: readonly string[];
+}
+
+interface Tally {
+  passedCount: number;
+  readonly skipReasons: string[];
+}
 
 export class Report {
   /** Duration in seconds, by test file. */
@@ -15,13 +30,15 @@ export class Report {
   readonly names: string[] = [];
   /** One message per failed test, with the test's name and the first lines of its error. */
   readonly failures: string[] = [];
-  /** The names of the jobs that have ended without a failure. */
-  readonly passedJobs = new Set<string>();
+  /** The results of the jobs that have ended, by name. Each member of a batch has its own. */
+  readonly results = new Map<string, Result>();
   readonly #skipReasons: string[] = [];
   readonly #jobCount: number;
   readonly #isVerbose: boolean;
   #endedCount = 0;
   #passedCount = 0;
+  /** node:test does not run the function of a skipped suite, so the number of its tests is unknown. */
+  #skippedSuiteCount = 0;
 
   constructor(jobCount: number, isVerbose: boolean) {
     this.#jobCount = jobCount;
@@ -31,11 +48,13 @@ export class Report {
   /** Reads the events of one job. Its output is printed only if it fails, or if the report is verbose. */
   async follow(job: Job, events: AsyncIterable<TestEvent>): Promise<void> {
     const startMs = performance.now();
-    // Recognize a batch of unit tests by its absolute path. Only the files that batch.ts generates have one.
-    const isBatch = isAbsolute(job.file);
+    const isBatch = job.members !== undefined;
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];
     let hasFailed = false;
+    const tallies = new Map<string, Tally>();
+    let tally: Tally = { passedCount: 0, skipReasons: [] };
+    if (!isBatch) tallies.set(jobName, tally);
     for await (const { type, data } of events) {
       if (type === 'test:stdout' || type === 'test:stderr') output.push(data.message.trimEnd());
       if (type === 'test:diagnostic' && data.file !== undefined) output.push(`ℹ ${data.message}`);
@@ -43,7 +62,14 @@ export class Report {
       const { name, details, skip } = data;
       const seconds = details.duration_ms / 1000;
       if (job.major === undefined) this.names.push(name);
-      if (isBatch && data.nesting === 0 && name.endsWith('.test.ts')) this.seconds.set(name, seconds);
+      if (isBatch && data.nesting === 0 && name.endsWith('.test.ts')) {
+        // The suite of a batch's member is reported after its tests.
+        this.seconds.set(name, seconds);
+        tallies.set(name, tally);
+        tally = { passedCount: 0, skipReasons: [] };
+      }
+      // node:test reports a file without tests as one passed test.
+      const isTest = details.type !== 'suite' && !name.endsWith(job.file);
       if (type === 'test:fail') {
         const { error } = data.details;
         // Skip a suite's failure that only repeats the reported failure of one of its tests.
@@ -51,19 +77,30 @@ export class Report {
         hasFailed = true;
         this.#fail(`${isBatch ? relative('', data.file ?? job.file) : jobName}: ${name}`, error);
       } else if (skip !== undefined) {
-        this.#skipReasons.push(typeof skip === 'string' ? skip : 'no reason given');
+        tally.skipReasons.push(typeof skip === 'string' ? skip : 'no reason given');
+        if (details.type === 'suite') this.#skippedSuiteCount++;
         if (this.#isVerbose) output.push(`- ${name}: skipped`);
-      } else if (details.type !== 'suite') {
+      } else if (isTest) {
+        tally.passedCount++;
         this.#passedCount++;
         if (this.#isVerbose) output.push(`✔ ${name} (${seconds.toFixed(1)} s)`);
       }
     }
     const seconds = (performance.now() - startMs) / 1000;
     if (job.major === undefined && job.only === undefined && !isBatch) this.seconds.set(job.file, seconds);
-    if (!hasFailed) this.passedJobs.add(jobName);
+    for (const name of job.members ?? [jobName]) {
+      const { passedCount = 0, skipReasons = [] } = tallies.get(name) ?? {};
+      this.results.set(name, { outcome: hasFailed ? 'failed' : passedCount > 0 ? 'passed' : 'skipped', skipReasons });
+    }
+    const skipReasons = [...tallies.values()].flatMap((each) => each.skipReasons);
+    this.#skipReasons.push(...skipReasons);
+    const outcome = this.results.get(jobName)?.outcome ?? (hasFailed ? 'failed' : 'passed');
+    const note =
+      outcome === 'skipped'
+        ? (skipReasons[0] ?? 'it has no tests')
+        : `${seconds.toFixed(0)} s${skipReasons.length > 0 ? `, ${skipReasons.length} skipped` : ''}`;
     const position = `${++this.#endedCount}`.padStart(`${this.#jobCount}`.length);
-    const mark = hasFailed ? '✖' : '✔';
-    console.log(`[${position}/${this.#jobCount}] ${formatClock()} ${mark} ${jobName} (${seconds.toFixed(0)} s)`);
+    console.log(`[${position}/${this.#jobCount}] ${formatClock()} ${MARKS[outcome]} ${jobName} (${note})`);
     if (output.length > 0 && (hasFailed || this.#isVerbose)) console.log(indent(output.join('\n')));
   }
 
@@ -79,9 +116,17 @@ export class Report {
       !this.#isVerbose && /^there (is|are) no /.test(reason) ? 'a program is missing: --verbose names it' : reason;
     const skipped = [...Map.groupBy(this.#skipReasons, shorten)];
     printList('Skipped', skipped.map(([reason, { length }]) => `${`${length}`.padStart(3)}  ${reason}`).sort());
+    const filesWith = (wanted: Outcome) =>
+      [...this.results.keys()].filter((name) => this.results.get(name)!.outcome === wanted);
+    printList('Skipped files', filesWith('skipped'));
     printList('Failed', this.failures);
-    const counts = `${this.#passedCount} passed, ${this.failures.length} failed, ${this.#skipReasons.length} skipped`;
-    console.log(`\n${counts} in ${formatClock().trim()}`);
+    const skippedCount = this.#skipReasons.length - this.#skippedSuiteCount;
+    const suites = this.#skippedSuiteCount > 0 ? `; whole suites skipped: ${this.#skippedSuiteCount}` : '';
+    console.log(
+      `\nTests: ${this.#passedCount} passed, ${this.failures.length} failed, ${skippedCount} skipped${suites}`,
+    );
+    const files = (['passed', 'failed', 'skipped'] as const).map((each) => `${filesWith(each).length} ${each}`);
+    console.log(`Files: ${files.join(', ')} in ${formatClock().trim()}`);
   }
 
   #fail(test: string, error: Error): void {

@@ -4,11 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { testsAll } from '../extent.ts';
 import { simulate } from './cluster.ts';
 import { Violation } from './invariants.ts';
 import { type Bug, BUGS } from './simulated-acceptor.ts';
 
-const SEED_COUNT = 200;
+const START_SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
+const SEED_COUNT = testsAll ? 2_000 : 200;
 const MAX_SEEDS_FOR_BUG = 2_000;
 /**
  * The planted bugs that can appear only if acceptors remove old WAL and prune their term histories. The tests of all
@@ -37,7 +39,7 @@ test('committed WAL is never lost or changed under faults, and commits resume af
   let configurationCount = 0;
   let lateLogCount = 0;
   let unfinishedLogCount = 0;
-  for (let seed = 1; seed <= SEED_COUNT; seed++) {
+  for (let seed = START_SEED; seed < START_SEED + SEED_COUNT; seed++) {
     const result = simulate(seed);
     committedBytes += result.committedBytes;
     crashCount += result.crashCount;
@@ -56,7 +58,7 @@ test('committed WAL is never lost or changed under faults, and commits resume af
 });
 
 test('with leases, no deposed primary answers reads, and commits resume after faults', () => {
-  for (let seed = 1; seed <= SEED_COUNT / 2; seed++) simulate(seed, { isCluster: true });
+  for (let seed = START_SEED; seed < START_SEED + SEED_COUNT / 2; seed++) simulate(seed, { isCluster: true });
 });
 
 /** Regression seeds. Each once revealed a real bug. */

@@ -1,4 +1,4 @@
-/** Tests failover between two control planes. The tests depend on their order. */
+/** Tests failover between two control planes. The tests depend on their order. CI runs one of them. */
 import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -11,14 +11,16 @@ import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
+/** In CI, other test files compete for the CPUs, so a healthy node can be silent for seconds. */
+const HEARTBEATS = isShort ? { STRATA_TEST_MISSED_HEARTBEATS: '12' } : REAL_HEARTBEATS;
 
-void describe('a standby control plane takes over when the leader fails', { skip: noMinio || isShort }, () => {
+void describe('a standby control plane takes over when the leader fails', { skip: noMinio }, () => {
   let cluster: TestCluster;
   let main: string;
   let standby = 'control-2';
   let branchCount = 0;
   const history = new History();
-  const startStandby = async () => (await cluster.launch(standby, REAL_HEARTBEATS)).printed(/standing by/);
+  const startStandby = async () => (await cluster.launch(standby, HEARTBEATS)).printed(/standing by/);
 
   before(async () => {
     cluster = await TestCluster.start();
@@ -69,7 +71,7 @@ void describe('a standby control plane takes over when the leader fails', { skip
     return output;
   }
 
-  test('a standby does not take over when connections to the metadata database merely drop', async () => {
+  test('a standby does not take over when its metadata connections merely drop', { skip: isShort }, async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -87,11 +89,11 @@ void describe('a standby control plane takes over when the leader fails', { skip
     await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
   });
 
-  test('a standby control plane takes over when the leader stops', async (context) => {
+  test('a standby control plane takes over when the leader stops', { skip: isShort }, async (context) => {
     await failOver(context, async (name) => assert.equal(await cluster.stop(name), 0));
   });
 
-  test('a standby control plane replaces a hung leader, which exits when it resumes', async (context) => {
+  test('a standby replaces a hung leader, which exits when it resumes', { skip: isShort }, async (context) => {
     const output = await failOver(
       context,
       (name) => cluster.signal(name, 'SIGSTOP'),

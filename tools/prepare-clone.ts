@@ -3,8 +3,9 @@
  *
  * The script creates the links in the Postgres package, because the user that runs the service may lack permission to
  * create them. It also compiles the native libraries and the modules into the cache of bin/node. If the machine has no
- * C compiler, the first start reports what to do.
+ * working C compiler or no Postgres, the first start reports what to do. Any other failure fails the installation.
  */
+import { StrataError } from '../src/base/errors.ts';
 import { buildNativeLibrary } from '../src/base/native-library.ts';
 import { findInstallation } from '../src/compute/process/installation.ts';
 import { NATIVE_LIBRARIES } from './native-libraries.ts';
@@ -14,7 +15,11 @@ const builder = await import('./build-console.ts').catch((error: NodeJS.ErrnoExc
   console.error('strata: the console is not built without the development dependencies: run "npm ci" to build it');
 });
 await builder?.buildConsole();
-findInstallation({});
+try {
+  findInstallation({});
+} catch (error) {
+  if (!(error instanceof StrataError) || error.code !== 'bad-request') throw error;
+}
 const directory = process.env['NODE_COMPILE_CACHE'];
 if (directory !== undefined) {
   await Promise.allSettled(NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, directory)));

@@ -1,0 +1,137 @@
+/** Prepares the environment of test files, and runs them. */
+import { execFile } from 'node:child_process';
+import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
+import { availableParallelism, constants, getPriority, setPriority } from 'node:os';
+import { basename, join } from 'node:path';
+import { run } from 'node:test';
+import type { TestEvent } from 'node:test/reporters';
+import { promisify } from 'node:util';
+import { allDone, forEachLimited } from '../../src/base/concurrency/all-done.ts';
+import { buildNativeLibrary } from '../../src/base/native-library.ts';
+import { provideInstallation } from '../../src/compute/process/installation.ts';
+import { SHIM_SOURCES } from '../../src/compute/shim/build.ts';
+import { PG_VERSIONS } from '../../src/postgres/version.ts';
+import { NATIVE_LIBRARIES } from '../../tools/native-libraries.ts';
+import { writeBatches } from './batch.ts';
+import { readDurations } from './durations.ts';
+import type { Job } from './plan.ts';
+import { Report } from './report.ts';
+import { Sanitizers } from './sanitizers/sanitizers.ts';
+import { scratchParent } from './scratch.ts';
+import { failureEvent, scriptEvents } from './script-events.ts';
+import { tierOf } from './tiers.ts';
+
+/**
+ * Number of files that run at once. It exceeds the number of CPUs, because most files spend part of their time waiting.
+ */
+export const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
+const TEST_TIMEOUT_MS = 600_000;
+const SLOW_TEST_TIMEOUT_MS = 3_600_000;
+const START_PRIORITY = getPriority();
+/** Test files that need an idle machine. They run last, one at a time. */
+const ALONE = new Set([
+  // This autoscaling test needs a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
+  'test/end-to-end/compute/compute-size.test.ts',
+]);
+
+export interface RunOptions {
+  /** Additional environment variables of the tests. */
+  readonly env?: NodeJS.ProcessEnv;
+  readonly isVerbose: boolean;
+  readonly isSanitized: boolean;
+  readonly afterJob: (report: Report) => void;
+}
+
+/** Runs the jobs, and prints their results. */
+export async function runJobs(jobs: readonly Job[], options: RunOptions): Promise<Report> {
+  const scripts = jobs.filter(({ command }) => command !== undefined);
+  const files = jobs.filter(({ command }) => command === undefined);
+  const {
+    unit = [],
+    together = [],
+    alone = [],
+  } = Object.groupBy(files, ({ file }) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
+  const durations = readDurations();
+  together.sort((a, b) => (durations.get(b.file) ?? 0) - (durations.get(a.file) ?? 0));
+  const scratch = createScratch();
+  const unitFiles = unit.map(({ file }) => file);
+  const batches = writeBatches(unitFiles, scratch);
+  const report = new Report(jobs.length - unit.length + batches.length, options.isVerbose);
+  const env = { STRATA_TEST_SEED: '1', ...process.env, ...options.env };
+
+  if (files.length > 0) {
+    const sanitizers = options.isSanitized ? new Sanitizers(scratch) : undefined;
+    const prepared = { ...env, ...(await prepare(files, scratch, sanitizers)) };
+    // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
+    setPriority(constants.priority.PRIORITY_LOW);
+    const runFile = async (job: Job): Promise<void> => {
+      await report.follow(job, fileEvents(job, prepared, sanitizers));
+      options.afterJob(report);
+    };
+    await forEachLimited([...batches, ...together], CONCURRENCY, runFile);
+    for (const job of alone) await runFile(job);
+    try {
+      setPriority(START_PRIORITY);
+    } catch {
+      // Raising a priority needs a privilege. Without it, later tiers also run at low priority.
+    }
+  }
+  for (const job of scripts) {
+    await report.follow(job, scriptEvents(job.command!, env));
+    options.afterJob(report);
+  }
+  report.printSummary();
+  return report;
+}
+
+function createScratch(): string {
+  const scratch = mkdtempSync(join(scratchParent(), 'strata-'));
+  // Make the directory writable for all users, like /tmp, because Postgres may run as another user.
+  chmodSync(scratch, 0o1777);
+  process.once('exit', () => rmSync(scratch, { recursive: true, force: true, maxRetries: 20 }));
+  return scratch;
+}
+
+/** Builds and downloads what the jobs share, and returns the environment variables that point to it. */
+async function prepare(jobs: readonly Job[], scratch: string, sanitizers?: Sanitizers): Promise<NodeJS.ProcessEnv> {
+  const tiers = new Set(jobs.map(({ file }) => tierOf(file)));
+  const env: NodeJS.ProcessEnv = { STRATA_TEST_SCRATCH: scratch };
+  // Compile the native libraries now. Otherwise, after a change to the C code, several platforms would compile them at
+  // once. Unit tests cannot compile them, because they must not start a process.
+  const work: Promise<unknown>[] = NATIVE_LIBRARIES.map((sources) => buildNativeLibrary(sources, scratch));
+  if (tiers.has('integration') || tiers.has('end-to-end')) {
+    // Download Postgres once. On a new machine, each of the first test files would otherwise download it.
+    work.push(...PG_VERSIONS.map((pgVersion) => provideInstallation({ pgVersion }, console.error)));
+  }
+  if (tiers.has('end-to-end')) {
+    // Run the platforms from the built package, which starts faster than the sources.
+    work.push(promisify(execFile)(process.execPath, ['tools/build-package.ts']));
+    env['STRATA_MAIN'] = 'dist/main.js';
+  }
+  if (sanitizers !== undefined) {
+    work.push(buildSanitizedShim(sanitizers, scratch));
+    env['STRATA_TEST_SHIM_FLAGS'] = sanitizers.flags.join('\n');
+  }
+  await allDone(work);
+  return env;
+}
+
+async function buildSanitizedShim({ flags }: Sanitizers, scratch: string): Promise<void> {
+  const path = await buildNativeLibrary({ ...SHIM_SOURCES, flags: [...SHIM_SOURCES.flags!, ...flags] }, scratch);
+  // The flags contain the scratch directory, so no later run can use the cached copy.
+  const cached = join(process.env['NODE_COMPILE_CACHE'] ?? scratch, basename(path));
+  process.once('exit', () => rmSync(cached, { force: true }));
+}
+
+/**
+ * Runs one job in its own node:test run, because a shared run withholds a file's events until all earlier files have
+ * ended.
+ */
+async function* fileEvents(job: Job, shared: NodeJS.ProcessEnv, sanitizers?: Sanitizers): AsyncIterable<TestEvent> {
+  const timeoutMs = shared['STRATA_TEST_ALL'] ? SLOW_TEST_TIMEOUT_MS : TEST_TIMEOUT_MS;
+  const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${timeoutMs}`, '--test-force-exit'];
+  const env = { ...shared, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
+  const reports = sanitizers?.watch();
+  yield* run({ files: [job.file], execArgv, env, testNamePatterns: job.only });
+  for (const text of reports?.() ?? []) yield failureEvent('a sanitizer has found an error while this file ran', text);
+}
