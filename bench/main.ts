@@ -11,6 +11,7 @@ import { branchCreation } from './branches/branch-creation.ts';
 import { bulkInsert } from './storage/bulk-insert.ts';
 import { catchUp } from './storage/catch-up.ts';
 import { busyBranches } from './compute/busy-branches.ts';
+import { overload } from './compute/overload.ts';
 import { changes } from './storage/changes.ts';
 import { cluster } from './cluster/cluster.ts';
 import { commitLatency } from './storage/commit-latency.ts';
@@ -79,6 +80,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'api-reads': apiReads,
   append,
   'busy-branches': busyBranches,
+  overload,
   'compute-cache': computeCache,
   'commit-latency': commitLatency,
   'control-plane': controlPlane,

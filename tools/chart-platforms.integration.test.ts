@@ -184,6 +184,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
       ['StrataFollowRetainsWal', `strata_follow_retained_wal_bytes${own}`, '1000x30', '9000000000x30'],
       ['StrataFollowNearSlotLimit', `strata_follow_safe_wal_bytes${own}`, '20000000000x30', '500x30'],
       ['StrataFollowInterrupted', `strata_follow_stopped${own}`, '0x30', '1x30'],
+      ['StrataOverloaded', `strata_event_loop_delay_seconds_sum${own}`, '0+1x30', '0+30x30'],
       ['StrataWakesRejected', `strata_pod_wakes_rejected_total${own}`, '5x30', '0+1x30'],
       ['StrataBackupFailing', `kube_cronjob_status_last_successful_time${job}`, '200x30', '50x30'],
     ] as const;

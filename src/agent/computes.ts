@@ -10,12 +10,14 @@ import type {
   ComputeExitListener,
   ComputeNode,
   ComputeSpec,
+  SqlAnswer,
   SqlAnswerer,
   StartedCompute,
 } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { HostMemory } from '../api/settings/host-resources.ts';
 import type { RunningCompute } from '../api/wake.ts';
+import { sharedRead } from '../base/concurrency/shared-read.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
@@ -96,6 +98,8 @@ const INGEST_STALL_MS = 30_000;
 const DEATH_NOTICE_MS = 1_000;
 /** If a new replica would have to replay more WAL than this, the primary runs a checkpoint first. */
 const REPLAY_BYTES = 16 * 1024 * 1024;
+/** After this time without a response from the control plane, the `compute_nodes` view shows its previous list. */
+const NODES_TIMEOUT_MS = 5_000;
 
 export type AnyCompute = Compute | Replica;
 
@@ -218,9 +222,11 @@ export class LocalComputes implements ComputeLifecycle {
       signal: this.#closing.signal,
       log: log.child({ endpoint: spec.endpointId }),
     };
+    const refreshNodes = sharedRead(() => this.#refreshNodes(spec.endpointId));
     const questions = await Questions.open({
       ...{ socketDir, user: environment.user, log: options.log },
-      answer: async (question, signal) => this.#answerer!(spec.endpointId, question, signal),
+      answer: async (question, signal) =>
+        question.kind === 'nodes' ? refreshNodes() : this.#answerer!(spec.endpointId, question, signal),
     });
     const starting =
       spec.readOnly === undefined
@@ -366,6 +372,12 @@ export class LocalComputes implements ComputeLifecycle {
         this.#options.log.warn({ endpoint: endpointId, err: error }, 'could not update the compute_nodes view');
       }
     }
+  }
+
+  async #refreshNodes(endpointId: string): Promise<SqlAnswer> {
+    const { rows } = await this.#answerer!(endpointId, { kind: 'nodes' }, AbortSignal.timeout(NODES_TIMEOUT_MS));
+    this.showNodes([endpointId], rows as readonly ComputeNode[]);
+    return { rows: [], notes: [] };
   }
 
   computeOf(processId: number): RunningCompute | undefined {

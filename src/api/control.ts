@@ -470,6 +470,11 @@ export interface SqlQuestion {
   readonly max_rows?: number | null;
 }
 
+/** A request for the rows of the view `compute_nodes`. */
+export interface NodesQuestion {
+  readonly kind: 'nodes';
+}
+
 /** A table's description, in the format of Neon's API. */
 export interface DescribedTable {
   readonly schema: string;
@@ -484,7 +489,11 @@ export interface SqlAnswer {
   readonly notes: readonly string[];
 }
 
-export type SqlAnswerer = (endpointId: string, question: SqlQuestion, signal: AbortSignal) => Promise<SqlAnswer>;
+export type SqlAnswerer = (
+  endpointId: string,
+  question: SqlQuestion | NodesQuestion,
+  signal: AbortSignal,
+) => Promise<SqlAnswer>;
 
 /** The exit reason of a compute begins with this text if the agent killed it because Postgres hung. */
 export const HUNG_REASON = 'Postgres hung';

@@ -16,10 +16,14 @@ export const errorTable = {
   'not-implemented': { httpStatus: 501, sqlState: '0A000', retry: false },
   internal: { httpStatus: 500, sqlState: 'XX000', retry: false },
   unavailable: { httpStatus: 503, sqlState: '57P03', retry: true },
+  overloaded: { httpStatus: 503, sqlState: '57P03', retry: true },
   timeout: { httpStatus: 504, sqlState: '57P03', retry: true },
   'out-of-memory': { httpStatus: 503, sqlState: '53200', retry: true },
   'disk-full': { httpStatus: 507, sqlState: '53100', retry: false },
 } as const;
+
+/** The Retry-After of an `overloaded` error. That code promises that the request has changed nothing. */
+export const RETRY_AFTER_SECONDS = 2;
 
 export type ErrorCode = keyof typeof errorTable;
 

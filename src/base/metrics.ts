@@ -33,9 +33,12 @@ export const DURATION_BOUNDS: readonly number[] = [
 ];
 
 const families: { read(): Metric }[] = [];
+const LOOP_SAMPLE_MS = 500;
+let loopTimer: NodeJS.Timeout | undefined;
 
 /** Returns all metrics that this process has recorded since its start, and its CPU and memory use. */
 export function readCounted(): Metric[] {
+  loopTimer ??= sampleLoopDelay();
   const { user, system } = process.cpuUsage();
   const one = (value: number): readonly Sample[] => [{ labels: {}, value }];
   return [
@@ -59,6 +62,18 @@ export function readCounted(): Metric[] {
       samples: one(performance.timeOrigin / 1000),
     },
   ];
+}
+
+/** Measures how late a timer fires. It begins with the first reading, so that only services pay for it. */
+function sampleLoopDelay(): NodeJS.Timeout {
+  const help = 'Delay of the event loop of each process, sampled twice per second';
+  const delays = histograms('strata_event_loop_delay_seconds', help).of();
+  let sampledAtMs = performance.now();
+  return setInterval(() => {
+    const elapsedMs = performance.now() - sampledAtMs;
+    sampledAtMs += elapsedMs;
+    delays.observe(Math.max(0, elapsedMs - LOOP_SAMPLE_MS) / 1000);
+  }, LOOP_SAMPLE_MS).unref();
 }
 
 /**

@@ -484,6 +484,7 @@ export class Compute extends BaseCompute {
    * matches the branch. A failure loses no acknowledged commit.
    */
   async #saveShutdownState(proposer: Proposer, timeoutMs: number): Promise<Lsn | undefined> {
+    await ownTurn(); // Several computes may have exited at once, and the steps below are synchronous.
     const { endLsn } = proposer;
     const { log, environment } = this.options;
     const { fullVersion } = environment.installation;

@@ -8,6 +8,7 @@ import {
   type RequestArguments,
   type RequestInput,
 } from '../api/client/api-client.ts';
+import { withRetryAfter } from '../api/client/retry-after.ts';
 import type { RouteName } from '../api/v2/routes.ts';
 import type { ErrorResponse } from '../api/v2/values.ts';
 import { currentKey, forgetKey } from './session.ts';
@@ -62,7 +63,7 @@ async function send(
   { signal, requestId }: RequestOptions = {},
 ): Promise<Response> {
   const isBinary = body instanceof Blob;
-  const response = await fetch(path, {
+  const request = {
     method,
     headers: {
       authorization: `Bearer ${currentKey() ?? ''}`,
@@ -71,6 +72,10 @@ async function send(
     },
     body: body === undefined ? null : isBinary ? body : JSON.stringify(body),
     signal: signal ?? null,
+  };
+  const { response } = await withRetryAfter(async () => {
+    const response = await fetch(path, request);
+    return { response, status: response.status, retryAfter: response.headers.get('retry-after') };
   });
   if (response.status === 401) {
     forgetKey();

@@ -146,7 +146,9 @@ export class Control implements WakeService {
     this.pastBranches = new PastBranches(this);
     this.#pastEndpoints = new PastEndpoints(this);
     this.#fallback = new PrimaryFallback(context, this.endpoints);
-    context.computes.onQuestion((...asked) => answerQuestion(this, ...asked));
+    context.computes.onQuestion((id, question, signal) =>
+      question.kind === 'nodes' ? this.endpoints.nodes.answer(id) : answerQuestion(this, id, question, signal),
+    );
     const mergeBasePins = new PinnedMergeBases(context, this.branches);
     this.dueWork = new ScheduledJobs(context.log, {
       'removal of temporary branches': () => this.branches.temporary.sweep(),
@@ -279,6 +281,8 @@ export class Control implements WakeService {
     const { at, lastEndpointId: lastId } = request;
     if (at !== undefined)
       return this.endpoints.lifecycle.admit(await this.#pastEndpoints.find(endpoint, at, lastId), signal);
+    await this.endpoints.lifecycle.awaitTurn(endpoint);
+    if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
     // If a read replica fails to start, fall back to the primary only for a newly connected client. A pooled client
     // that has already used an endpoint (`lastId`) must stay on that endpoint.
     return lastId === undefined

@@ -2,13 +2,14 @@
  * Collects the metrics of all processes for `GET /metrics`. Nothing is stored between requests: each process has its
  * own counters, and other values are read on demand.
  */
+import { sharedTurn } from '../base/concurrency/own-turn.ts';
 import { type Labels, type Metric, readCounted } from '../base/metrics.ts';
 import type { CacheUse } from '../compute/pgdata/page-map.ts';
 import type { PostgresStatistics } from '../compute/admin/statistics.ts';
 import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import type { AnyCompute } from '../agent/computes.ts';
 import { inTime } from '../agent/optional-timeout.ts';
-import { usageWithChildren } from '../agent/resources/process-usage.ts';
+import { type ProcessUsage, usageWithChildren } from '../agent/resources/process-usage.ts';
 import { replicaLagBytes } from '../agent/replica-lag.ts';
 
 /** Maximum number of computes in one metrics response, at about twenty samples each. Further computes are omitted. */
@@ -46,6 +47,7 @@ export function processMetrics(
 }
 
 interface ComputeReading {
+  readonly usage: ProcessUsage | undefined;
   readonly cache: CacheUse | undefined;
   readonly statistics: PostgresStatistics | undefined;
   readonly lagBytes: number | undefined;
@@ -55,9 +57,6 @@ export async function computeMetrics(
   computes: readonly (readonly [endpoint: string, compute: AnyCompute])[],
 ): Promise<Metric[]> {
   const readings = await Promise.all(computes.map(([, compute]) => read(compute)));
-  const usages = computes.map(([, { processId }]) =>
-    processId === undefined ? undefined : usageWithChildren(processId),
-  );
   const metric = (
     name: string,
     help: string,
@@ -84,10 +83,10 @@ export async function computeMetrics(
     });
   return [
     metric('strata_compute_cpu_seconds_total', 'CPU time of a compute, including all sessions', (index) => [
-      [usages[index]?.cpuSeconds],
+      [readings[index]?.usage?.cpuSeconds],
     ]),
     metric('strata_compute_memory_bytes', 'Memory use of a compute, including all sessions', (index) => [
-      [usages[index]?.memoryBytes],
+      [readings[index]?.usage?.memoryBytes],
     ]),
     metric('strata_compute_sessions', 'Client and pool sessions on a compute, by state', (index) => {
       const { active, idle, idleInTransaction } = readings[index]?.statistics ?? {};
@@ -149,10 +148,13 @@ export async function computeMetrics(
  * not counted as ingest lag.
  */
 async function read(compute: AnyCompute): Promise<ComputeReading> {
+  await sharedTurn('metrics');
+  const usage = compute.processId === undefined ? undefined : usageWithChildren(compute.processId);
+  const cache = compute.cacheUse();
   const statistics = await inTime(compute.statistics());
   const status = await inTime(compute.pageserver.timelineStatus(compute.timelineId));
   const flushLsn = statistics?.flushLsn ?? undefined;
   const lagBytes =
     flushLsn === undefined || status === undefined ? undefined : Math.max(0, flushLsn - status.lastRecordLsn);
-  return { cache: compute.cacheUse(), statistics, lagBytes };
+  return { usage, cache, statistics, lagBytes };
 }

@@ -72,6 +72,11 @@ StrataNoSparePods:
   for: 5m
   severity: warning
   summary: No spare compute pod is left. Run "strata doctor", or raise compute.spares.
+StrataOverloaded:
+  expr: rate(strata_event_loop_delay_seconds_sum{{ $own }}[5m]) > 0.2 or increase(strata_queue_rejections_total{{ $own }}[10m]) > 0
+  for: 5m
+  severity: warning
+  summary: The event loop of a process is delayed, or a queue is full. Give the process more CPU, or reduce the load.
 StrataWakesRejected:
   expr: increase(strata_pod_wakes_rejected_total{{ $own }}[10m]) > 0 or increase(strata_wakes_rejected_total{{ $own }}[10m]) > 0
   for: 0m

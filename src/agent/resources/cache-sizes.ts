@@ -6,7 +6,7 @@
  */
 import { lstatSync } from 'node:fs';
 import { join } from 'node:path';
-import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { ASIDE_SUFFIX, listIfExists, noteCacheSize, readCacheMark } from '../../compute/pgdata/cache.ts';
 import type { CacheUse } from '../../compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -177,14 +177,14 @@ async function allocatedBytes(directory: string): Promise<{ bytes: number; busyM
   );
   let [bytes, busyMs] = [0, 0];
   while (pending.length > 0) {
-    await yieldToOthers();
+    await sharedTurn('cache sizes');
     const startMs = performance.now();
-    for (let count = 0; count < 128 && pending.length > 0; count++) {
+    do {
       const path = pending.pop()!;
       const status = lstatSync(path, { throwIfNoEntry: false });
       bytes += (status?.blocks ?? 0) * STAT_BLOCK_BYTES;
       if (status?.isDirectory() === true) for (const name of listIfExists(path)) pending.push(`${path}/${name}`);
-    }
+    } while (pending.length > 0 && performance.now() - startMs < 1);
     busyMs += performance.now() - startMs;
   }
   return { bytes, busyMs };

@@ -4,7 +4,8 @@
  * A compute starts small and grows, so it reserves all of its shared buffers from the start. A background loop measures
  * the processes; a wake only reads the results.
  */
-import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
+import { availableParallelism } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import { SHARED_BUFFERS_MB } from '../../compute/process/settings.ts';
 import { memoryWithChildren, type ProcessMemory } from './process-usage.ts';
@@ -48,6 +49,10 @@ const INTERVAL_MS = 1_000;
  * megabyte.
  */
 const STEADY_INTERVAL_MS = 3_000;
+/** The pause after measuring one compute. It bounds the meter's work per second, however many computes run. */
+const PAUSE_MS = 20;
+/** Two per CPU, because a start also waits for the disk. Read once, because the agent may later pin itself to a CPU. */
+const STARTS_MAX = Math.max(4, 2 * availableParallelism());
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 
 export const WAKE_BYTES = SHARED_BYTES + PRIVATE_BYTES;
@@ -86,6 +91,7 @@ export class MemoryMeter {
       limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),
       availableBytes: availableBytes - Math.min(Math.ceil(totalBytes * MARGIN_SHARE), MARGIN_BYTES_MAX) - growthBytes,
       wakeBytes: WAKE_BYTES,
+      startsMax: STARTS_MAX,
       computes,
     };
   }
@@ -107,7 +113,7 @@ export class MemoryMeter {
         const isSteady = Math.abs(memory.privateBytes - entry.memory.privateBytes) < MB;
         entry.memory = memory;
         entry.dueAtMs = isSteady ? performance.now() + STEADY_INTERVAL_MS : 0;
-        await yieldToOthers();
+        await sleep(PAUSE_MS, undefined, { ref: false });
       }
     }
   }

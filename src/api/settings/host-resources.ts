@@ -10,6 +10,8 @@ export interface HostMemory {
   readonly availableBytes: number;
   /** The memory that a compute reserves when it starts. */
   readonly wakeBytes: number;
+  /** How many computes should start at a time. Undefined if there is no limit, or the agent's release is older. */
+  readonly startsMax?: number | undefined;
   /** The computes that are running or stopping. */
   readonly computes: readonly ComputeMemory[];
   /**

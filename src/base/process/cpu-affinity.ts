@@ -16,6 +16,12 @@ import { promisify } from 'node:util';
 import type { Logger } from '../log.ts';
 
 const MOST_CPUS = 4;
+/**
+ * More new walsenders than this, without a pause of `BURST_PAUSE_MS`, are a burst of wakes. Nothing is pinned during a
+ * burst, because the supervisor then needs a CPU of its own, and each pinning spawns a process.
+ */
+const BURST_COUNT = 4;
+const BURST_PAUSE_MS = 2_000;
 
 /** CPU lists in the kernel's format, such as `0-1,4`. */
 export interface Cpus {
@@ -35,7 +41,12 @@ export class SharedCpu implements Cpus {
   readonly shared: string;
   readonly #log: Logger;
   readonly #sharing = new Set([process.pid]);
+  /** The walsenders that have arrived during a burst, and are not pinned yet. */
+  readonly #postponed = new Set<number>();
   #senderCount = 0;
+  #recentCount = 0;
+  #pause: NodeJS.Timeout | undefined;
+  #isPinned = false;
   #moved: Promise<void> = Promise.resolve();
 
   constructor({ all, shared }: Cpus, log: Logger) {
@@ -55,7 +66,7 @@ export class SharedCpu implements Cpus {
       this.#sharing.add(pid);
       child.once('exit', () => this.#sharing.delete(pid));
     }
-    this.#move(isSharing && this.#senderCount > 0 ? this.shared : this.all, [pid]);
+    this.#move(isSharing && this.#isPinned ? this.shared : this.all, [pid]);
   }
 
   /**
@@ -63,13 +74,35 @@ export class SharedCpu implements Cpus {
    * supervisor and the safekeepers are pinned to that CPU too, until every walsender has been released.
    */
   pinSender(pid: number): () => void {
-    void pinToCpus(this.shared, pid, this.#log);
-    if (this.#senderCount++ === 0) this.#move(this.shared);
+    if (++this.#recentCount > BURST_COUNT) this.#postponed.add(pid);
+    else void pinToCpus(this.shared, pid, this.#log);
+    clearTimeout(this.#pause);
+    this.#pause = setTimeout(() => void this.#endBurst(), BURST_PAUSE_MS).unref();
+    this.#senderCount++;
+    this.#update();
     let isThere = true;
     return () => {
-      if (isThere && --this.#senderCount === 0) this.#move(this.all);
+      if (isThere) this.#senderCount--;
       isThere = false;
+      this.#postponed.delete(pid);
+      this.#update();
     };
+  }
+
+  async #endBurst(): Promise<void> {
+    this.#recentCount = 0;
+    this.#update();
+    for (const pid of this.#postponed) {
+      if (!this.#isPinned) return;
+      this.#postponed.delete(pid);
+      await pinToCpus(this.shared, pid, this.#log);
+    }
+  }
+
+  #update(): void {
+    const isPinned = this.#senderCount > 0 && this.#recentCount <= BURST_COUNT;
+    if (isPinned !== this.#isPinned) this.#move(isPinned ? this.shared : this.all);
+    this.#isPinned = isPinned;
   }
 
   /**

@@ -15,6 +15,7 @@ export interface HttpRequest {
 export interface HttpResponse {
   readonly status: number;
   readonly contentType: string | undefined;
+  readonly retryAfter?: string | undefined;
   readonly text: string;
   /** The body of a binary response. `text` is then empty. */
   readonly bytes?: Buffer;
@@ -24,7 +25,7 @@ export async function sendRequest(url: string, options: HttpRequest): Promise<Ht
   const answer = await openRequest(url, options);
   const head = { status: answer.statusCode ?? 0, contentType: answer.headers['content-type'] };
   if (head.contentType === 'application/octet-stream') return { ...head, text: '', bytes: await buffer(answer) };
-  return { ...head, text: await text(answer) };
+  return { ...head, retryAfter: answer.headers['retry-after'], text: await text(answer) };
 }
 
 /** Sends a request and resolves when the response headers arrive. */

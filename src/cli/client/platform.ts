@@ -9,6 +9,7 @@ import {
   type RequestArguments,
   type RequestTimeout,
 } from '../../api/client/api-client.ts';
+import { withRetryAfter } from '../../api/client/retry-after.ts';
 import { API_KEY_FILE_NAME, NODE_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
 import { notedPlatforms } from '../../api/files/running-platforms.ts';
 import type { RouteName } from '../../api/v2/routes.ts';
@@ -206,14 +207,16 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     const request = { method, body: JSON.stringify(body), tls: this.#tls };
     const signal = new AbortController().signal;
     const url = `${this.origin}${path}`;
-    const answer = await openRequest(url, { ...request, headers, signal }).catch((error: unknown) => {
-      throw this.#unreachable(error);
+    const { answer, ...head } = await withRetryAfter(async () => {
+      const answer = await openRequest(url, { ...request, headers, signal }).catch((error: unknown) => {
+        throw this.#unreachable(error);
+      });
+      const status = answer.statusCode ?? 0;
+      const { 'content-type': contentType, 'retry-after': retryAfter } = answer.headers;
+      answer.setEncoding('utf8');
+      return { answer, status, contentType, retryAfter, text: status >= 300 ? await text(answer) : '' };
     });
-    const { statusCode: status = 0, headers: answered } = answer;
-    answer.setEncoding('utf8');
-    if (status >= 300) {
-      throw this.#refusal({ status, contentType: answered['content-type'], text: await text(answer) });
-    }
+    if (head.status >= 300) throw this.#refusal(head);
     let rest = '';
     try {
       for await (const piece of answer as AsyncIterable<string>) {
@@ -298,7 +301,11 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     );
   }
 
-  async #send({ method, path, body }: EncodedRequest, timeoutMs?: number): Promise<HttpResponse> {
+  #send(request: EncodedRequest, timeoutMs?: number): Promise<HttpResponse> {
+    return withRetryAfter(() => this.#sendOnce(request, timeoutMs));
+  }
+
+  async #sendOnce({ method, path, body }: EncodedRequest, timeoutMs?: number): Promise<HttpResponse> {
     const id = crypto.randomUUID();
     const headers = {
       authorization: `Bearer ${this.#key}`,

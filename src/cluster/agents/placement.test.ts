@@ -17,6 +17,12 @@ function agent(name: string, free: number, others: Partial<Candidate> = {}): Can
 
 const choose = (wishes: PlacementWishes, ...agents: Candidate[]) => chooseAgent(agents, wishes)?.name;
 
+test('each host adds to the number of computes that start at a time, and an older agent lifts the limit', () => {
+  const startsOf = (...hosts: (number | undefined)[]) =>
+    combinedMemory(hosts.map((startsMax) => ({ ...memory(0), startsMax }))).startsMax;
+  assert.deepEqual([startsOf(4, 16), startsOf(4, undefined), startsOf()], [20, Infinity, undefined]);
+});
+
 test('placement picks the agent with the most free memory, after deducting starting computes', () => {
   assert.equal(choose({}), undefined);
   assert.equal(choose({}, agent('a', 300), agent('b', 500)), 'b');

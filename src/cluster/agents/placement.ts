@@ -84,6 +84,7 @@ export function combinedMemory(hosts: readonly HostMemory[]): HostMemory {
     limitBytes: sum(computes.map(({ reservedBytes }) => reservedBytes)) + total(hosts.map(freeBytes)),
     availableBytes: total(hosts.map(({ availableBytes }) => availableBytes)),
     wakeBytes,
+    startsMax: sum(hosts.map(({ startsMax }) => startsMax ?? Infinity)) || undefined,
     computes,
     hosts,
   };

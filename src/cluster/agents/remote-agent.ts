@@ -2,7 +2,7 @@
  * Presents all agents of a cluster as one `Agent` (api/agent.ts). Each call goes to the agent that has the endpoint.
  */
 import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger } from '../../api/agent.ts';
-import type { SqlAnswerer, SqlQuestion } from '../../api/control.ts';
+import type { NodesQuestion, SqlAnswerer, SqlQuestion } from '../../api/control.ts';
 import type { Follower, FollowSpec } from '../../api/follow/follower.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { HostCaches } from '../../api/settings/host-resources.ts';
@@ -77,13 +77,12 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
       }
     },
     onQuestion: (answerer: SqlAnswerer) => {
-      type Asked = { endpointId: string; question: SqlQuestion };
-      link.serve({
-        question: allow(['agent'], async ({ endpointId, question }: Asked, context) => {
-          if (table.agentOf(endpointId) !== link.nodeOf(context)) throw notRunning(endpointId);
-          return { result: await answerer(endpointId, question, context.signal) };
-        }),
+      type Asked = { endpointId: string; question: SqlQuestion | NodesQuestion };
+      const answer = allow(['agent'], async ({ endpointId, question }: Asked, context) => {
+        if (table.agentOf(endpointId) !== link.nodeOf(context)) throw notRunning(endpointId);
+        return { result: await answerer(endpointId, question, context.signal) };
       });
+      link.serve({ question: answer, computeNodes: answer });
     },
   };
 }

@@ -6,7 +6,7 @@
  */
 import { createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';
-import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
+import type { NodesQuestion, SqlAnswer, SqlQuestion } from '../../api/control.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { UnixUser } from '../process/installation.ts';
@@ -23,7 +23,7 @@ export interface QuestionsOptions {
   readonly socketDir: string;
   readonly user: UnixUser | undefined;
   readonly log: Logger;
-  readonly answer: (question: SqlQuestion, signal: AbortSignal) => Promise<SqlAnswer>;
+  readonly answer: (question: SqlQuestion | NodesQuestion, signal: AbortSignal) => Promise<SqlAnswer>;
 }
 
 export function questionSocket(socketDir: string): string {
@@ -63,15 +63,14 @@ export class Questions {
 
   async #answer(line: string, signal: AbortSignal): Promise<string> {
     try {
-      const question = JSON.parse(Buffer.from(line.trimEnd(), 'hex').toString()) as SqlQuestion;
+      const question = JSON.parse(Buffer.from(line.trimEnd(), 'hex').toString()) as SqlQuestion | NodesQuestion;
       const answer = JSON.stringify(await this.#options.answer(question, signal));
       if (Buffer.byteLength(answer) <= ANSWER_BYTES_MAX) return answer;
       const message = `the result exceeds ${ANSWER_BYTES_MAX / 1e6} MB: request fewer rows`;
       throw new StrataError('bad-request', message);
     } catch (error) {
       const { code, message } = toStrataError(error);
-      if (code === 'internal' && !signal.aborted)
-        this.#options.log.error({ err: error }, 'a branch comparison requested from SQL failed');
+      if (code === 'internal' && !signal.aborted) this.#options.log.error({ err: error }, 'a request from SQL failed');
       return JSON.stringify({ message, sqlstate: errorTable[code].sqlState });
     }
   }

@@ -15,8 +15,8 @@
  */
 import { closeSync, lstatSync, openSync, readdirSync, readFileSync, readSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { crc32 } from 'node:zlib';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { parseRelationPath, type RelationFile } from '../../postgres/relation.ts';
 import { checksumDirectoryOf } from './page-checksums.ts';
 import { pageMapCrc } from './page-map.ts';
@@ -91,7 +91,7 @@ async function describeInstance(instanceDir: string): Promise<Descriptions> {
       files[path] = `unreadable: ${(error as Error).message}`;
     }
     if (performance.now() < turnEndMs) continue;
-    await yieldToOthers();
+    await sharedTurn('manifests');
     turnEndMs = performance.now() + TURN_MS;
   }
   return files;

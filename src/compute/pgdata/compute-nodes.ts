@@ -1,7 +1,8 @@
 /**
  * The view `neon_local_pg.compute_nodes`, which lists the project's computes. A stock Postgres cannot query the control
  * plane, so the platform writes the list next to the data directory (`<instance>/compute-nodes.json`), and the view
- * reads that file. Nothing is written to the cluster, and each branch or replica has its own list.
+ * reads that file. Nothing is written to the cluster, and each branch or replica has its own list. The shim asks
+ * the agent to refresh the file whenever Postgres opens it (shim/privileges/platform-request.c).
  *
  * The view exists in every database, including template1. It is a member of the extension plpgsql, because dumps omit
  * extension members. Its privileges count as the extension's initial ones, so dumps contain only later changes to them.

@@ -14,6 +14,7 @@ import { join } from 'node:path';
 import { deflateRawSync, inflateRawSync } from 'node:zlib';
 import type { BasebackupFile } from '../../api/basebackup.ts';
 import { WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
+import { ownTurn } from '../../base/concurrency/own-turn.ts';
 import { installationEnvironment } from '../process/installation.ts';
 import type { PostgresProcessOptions } from '../process/postgres-process.ts';
 
@@ -42,14 +43,14 @@ export class Warming {
    * is killed. That process may have left a page claimed for fetching, which would block every reader of the page.
    */
   constructor(options: PostgresProcessOptions, onKilled: () => void) {
-    this.#timer = setTimeout(() => {
-      try {
-        if (this.#isFetching) this.#timer.refresh();
-        else this.#start(options, onKilled);
-      } catch {
-        // Ignore the error, because prewarming is optional. It can fail, for example, when no more files can be opened.
-      }
-    }, DELAY_MS);
+    const begin = (): void => {
+      if (this.#isStopped) return;
+      if (this.#isFetching) this.#timer.refresh();
+      else this.#start(options, onKilled);
+    };
+    // Ignore errors, because prewarming is optional. It can fail, for example, when no more files can be opened.
+    const beginInTurn = (): Promise<void> => ownTurn().then(begin);
+    this.#timer = setTimeout(() => void beginInTurn().catch(() => {}), DELAY_MS);
     this.#timer.unref();
   }
 

@@ -5,6 +5,7 @@
  * of arrival.
  */
 import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { RoundRobin } from '../../base/concurrency/round-robin.ts';
 
 export interface WaitingWake {
   readonly projectId: string;
@@ -58,24 +59,36 @@ export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): W
   };
 
   const admitted: Wake[] = [];
-  let { turns } = input;
-  let waiting = input.waiting.toSorted((a, b) => (b.isDefaultBranch ? 1 : 0) - (a.isDefaultBranch ? 1 : 0));
-  for (;;) {
-    const ranks = new Map(turns.map((projectId, rank) => [projectId, rank]));
-    const rankOf = ({ projectId, isNeededBy }: Wake): number =>
-      isNeededBy === 'restart' ? -2 : (ranks.get(projectId) ?? -1);
-    const next = waiting.filter(fits).sort((a, b) => rankOf(a) - rankOf(b))[0];
-    if (next === undefined) break;
+  const turns = new Set(input.turns);
+  for (const next of inTurns(input.waiting.filter(fits), input.turns)) {
+    if (!fits(next)) continue;
     admitted.push(next);
-    waiting = waiting.filter((wake) => wake !== next);
-    turns = [...turns.filter((projectId) => projectId !== next.projectId), next.projectId];
+    turns.delete(next.projectId);
+    turns.add(next.projectId);
     reservedBytes += wakeBytes;
     availableBytes -= wakeBytes;
   }
+  const waitingCount = input.waiting.length - admitted.length;
   const roomBytes = Math.min(limitBytes - reservedBytes, availableBytes);
-  const isAlone = waiting.length === 0 && computes.length <= 1 && reservedBytes === computes[0]?.reservedBytes;
-  const missingBytes = isAlone ? 0 : Math.max(0, waiting.length * wakeBytes - roomBytes);
-  return { admitted, turns, reservedBytes, availableBytes, missingBytes };
+  const isAlone = waitingCount === 0 && computes.length <= 1 && reservedBytes === computes[0]?.reservedBytes;
+  const missingBytes = isAlone ? 0 : Math.max(0, waitingCount * wakeBytes - roomBytes);
+  return { admitted, turns: [...turns], reservedBytes, availableBytes, missingBytes };
+}
+
+/** Yields the wakes in the order of admission, in linear time. */
+function* inTurns<Wake extends WaitingWake>(wakes: readonly Wake[], turns: readonly string[]): Generator<Wake> {
+  const kinds = Object.groupBy(wakes, ({ isNeededBy, isDefaultBranch }) =>
+    isNeededBy === 'restart' ? 'restarts' : isDefaultBranch ? 'defaults' : 'others',
+  );
+  const { restarts = [], defaults = [], others = [] } = kinds;
+  yield* restarts;
+  const byProject = Map.groupBy([...defaults, ...others], ({ projectId }) => projectId);
+  const served = new Set(turns);
+  const queue = new RoundRobin<Wake>();
+  for (const projectId of [...Array.from(byProject.keys()).filter((id) => !served.has(id)), ...turns]) {
+    for (const wake of byProject.get(projectId) ?? []) queue.add(projectId, wake);
+  }
+  while (queue.size > 0) yield queue.take()!;
 }
 
 export interface IdleCandidate {

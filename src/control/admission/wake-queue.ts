@@ -1,14 +1,18 @@
 /**
  * Keeps the computes of a host within its memory limit. A wake that does not fit is queued while idle endpoints are
  * suspended early. It fails once the queue has made no progress for 30 seconds. wake-decision.ts makes the decisions.
+ *
+ * A wake that has its memory then waits for a slot (slots.ts), so that only a few computes start at a time.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { counters, histograms } from '../../base/metrics.ts';
 import { inRequest } from '../../base/request-id.ts';
 import type { ControlContext } from '../core/context.ts';
+import { Slots } from './slots.ts';
 import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from './wake-decision.ts';
 
 export const WAIT_LIMIT_MS = 30_000;
@@ -25,6 +29,8 @@ export const MEMORY_ADVICE =
 const RETRY_MS = 100;
 /** A longer queue is checked only every `RETRY_MS`, and not at each event, because a check visits every queued wake. */
 const LONG_QUEUE = 64;
+/** The checks of a very long queue are further apart, so that they visit no more wakes than this per millisecond. */
+const VISITS_PER_MS = 10;
 /**
  * An endpoint must be unused for this long before it may be suspended to free memory. An endpoint that turns out to be
  * busy is checked again after the same time.
@@ -39,12 +45,11 @@ const SUSPENDS_MAX = 8;
  * are waiting for memory.
  */
 const RESTART_MS = 60_000;
-/** How often a queued wake checks whether its branch has a running read replica. Each check reads the metadata. */
-const REPLICA_CHECK_MS = 2_000;
 
 const earlySuspends = counters('strata_early_suspends_total', 'Idle endpoints suspended early to free memory').of();
 const rejections = counters('strata_wakes_rejected_total', 'Wakes that failed for lack of memory').of();
 const waits = histograms('strata_wake_wait_duration_seconds', 'Time that queued wakes waited for memory').of();
+const slotWaits = histograms('strata_start_wait_duration_seconds', 'Time that wakes waited for other starts').of();
 
 export interface WakeRequest {
   readonly endpointId: string;
@@ -52,7 +57,10 @@ export interface WakeRequest {
   readonly isDefaultBranch?: boolean;
   /** Polled while the wake is queued. The wake is cancelled if this returns false. */
   readonly isWanted?: () => boolean;
-  readonly hasRunningReplica?: () => boolean;
+  /** The ID of the branch, if the endpoint is its primary. */
+  readonly primaryOf?: string | undefined;
+  /** Whether the start waits for a slot. Work that does more than start a compute takes none. */
+  readonly takesSlot?: boolean;
 }
 
 /** The interface through which the wake queue finds and suspends idle endpoints to free memory. */
@@ -61,6 +69,8 @@ export interface IdleEndpoints {
    * Returns the IDs of the endpoints that are eligible for an early suspend. Whether they are idle is checked later.
    */
   candidateIds(): readonly string[];
+  /** Returns the IDs of the branches that have a running read replica. */
+  replicatedBranchIds(): readonly string[];
   /** Suspends the endpoint if it is idle. Resolves to false if it is in use. */
   suspendIfIdle(endpointId: string): Promise<boolean>;
 }
@@ -76,7 +86,7 @@ export interface WakeQueueStatus {
 /** Thrown when a queued wake is cancelled because it is no longer needed. */
 export class WakeAbandoned extends StrataError {
   constructor(endpointId: string) {
-    super('unavailable', `the wake of endpoint ${endpointId} was cancelled while it waited for memory`);
+    super('unavailable', `the wake of endpoint ${endpointId} was cancelled while it was queued`);
   }
 }
 
@@ -84,7 +94,7 @@ interface Waiter extends WakeRequest {
   readonly sinceMs: number;
   readonly turn: PromiseWithResolvers<void>;
   hasWaited: boolean;
-  replicaCheck?: { readonly atMs: number; readonly isRunning: boolean };
+  isRestart?: boolean;
 }
 
 /** The endpoints whose computes one operation, such as a diff or merge, needs at the same time. */
@@ -95,6 +105,9 @@ export class WakeQueue {
   readonly #idle: IdleEndpoints;
   readonly #waiting = new Set<Waiter>();
   readonly #starting = new Set<Waiter>();
+  readonly #slots = new Slots(Infinity);
+  /** The wakes of `#starting` that wait for a slot, each with the controller that ends its wait. */
+  readonly #withoutSlot = new Map<Waiter, AbortController>();
   /** Start time of each suspend that is in progress to free memory, by endpoint ID. */
   readonly #suspending = new Map<string, number>();
   readonly #usedAtMs = new Map<string, number>();
@@ -144,7 +157,7 @@ export class WakeQueue {
     this.check();
     await waiter.turn.promise;
     try {
-      return await start();
+      return await (request.takesSlot ? this.#withSlot(waiter, start) : start());
     } finally {
       this.#starting.delete(waiter);
       this.noteUse(request.endpointId);
@@ -200,13 +213,33 @@ export class WakeQueue {
    * called periodically, because the memory use of running computes grows.
    */
   check(): void {
-    if (this.#waiting.size <= LONG_QUEUE) this.#checkNow();
+    if (this.#waiting.size + this.#withoutSlot.size <= LONG_QUEUE) this.#checkNow();
   }
 
   /** Rejects all queued wakes. */
   close(): void {
     this.#isClosed = true;
     this.#checkNow();
+  }
+
+  #withSlot<T>(waiter: Waiter, start: () => Promise<T>): Promise<T> {
+    const { now } = this.#context;
+    const sinceMs = now();
+    const unwanted = new AbortController();
+    if (this.#slots.isFull) {
+      this.#withoutSlot.set(waiter, unwanted);
+      if (this.#withoutSlot.size === 1) this.check();
+    }
+    const isAlone = this.#slots.isIdle;
+    const begin = async (): Promise<T> => {
+      if (this.#withoutSlot.delete(waiter)) this.#progressAtMs = now();
+      slotWaits.observe((now() - sinceMs) / 1000);
+      if (!isAlone) await sharedTurn('starts');
+      return start();
+    };
+    // A default branch or a restart has its own group, so that it does not wait for the other wakes of its project.
+    const group = waiter.isDefaultBranch || waiter.isRestart ? waiter.endpointId : waiter.projectId;
+    return this.#slots.run(group, begin, unwanted.signal);
   }
 
   #checkNow(): void {
@@ -227,8 +260,10 @@ export class WakeQueue {
       }
     }
     this.#isChecking = false;
-    if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#checkNow(), RETRY_MS);
-    else this.#turns = [];
+    const queuedCount = this.#waiting.size + this.#withoutSlot.size;
+    const delayMs = Math.max(RETRY_MS, queuedCount / VISITS_PER_MS);
+    if (queuedCount > 0) this.#timer = setTimeout(() => this.#checkNow(), delayMs);
+    if (this.#waiting.size === 0) this.#turns = [];
   }
 
   async #check(): Promise<void> {
@@ -237,15 +272,19 @@ export class WakeQueue {
     const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
     const memory = await this.#context.computes.memory();
     for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
+    for (const waiter of this.#withoutSlot.keys()) this.#dropIfUnwanted(waiter);
+    this.#slots.resize(memory.isElastic === true ? Infinity : (memory.startsMax ?? Infinity));
     for (const [id, atMs] of this.#interruptedAtMs) {
       if (this.#context.now() - atMs > RESTART_MS) this.#interruptedAtMs.delete(id);
     }
     const [oldest] = this.#operations;
+    let replicated: ReadonlySet<string | undefined> | undefined;
     const waiting = Array.from(this.#waiting, (waiter): WaitingWake & { readonly waiter: Waiter } => {
       const { projectId, endpointId, isDefaultBranch, hasWaited } = waiter;
       if (this.#interruptedAtMs.has(endpointId)) return { waiter, projectId, isNeededBy: 'restart' };
       if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
-      const isNeededBy = hasWaited && this.#hasRunningReplica(waiter) ? 'replica' : undefined;
+      if (hasWaited) replicated ??= new Set(this.#idle.replicatedBranchIds());
+      const isNeededBy = hasWaited && replicated?.has(waiter.primaryOf) ? 'replica' : undefined;
       return { waiter, projectId, isDefaultBranch, isNeededBy };
     });
     const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
@@ -267,19 +306,11 @@ export class WakeQueue {
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
   }
 
-  #hasRunningReplica(waiter: Waiter): boolean {
-    const atMs = this.#context.now();
-    if (waiter.replicaCheck === undefined || atMs - waiter.replicaCheck.atMs >= REPLICA_CHECK_MS) {
-      waiter.replicaCheck = { atMs, isRunning: waiter.hasRunningReplica?.() === true };
-    }
-    return waiter.replicaCheck.isRunning;
-  }
-
   #admit(waiter: Waiter): void {
     this.#waiting.delete(waiter);
     this.#starting.add(waiter);
     this.#admittedAtMs.set(waiter.endpointId, this.#context.now());
-    this.#interruptedAtMs.delete(waiter.endpointId);
+    waiter.isRestart = this.#interruptedAtMs.delete(waiter.endpointId);
     if (waiter.hasWaited) waits.observe((this.#context.now() - waiter.sinceMs) / 1000);
     waiter.turn.resolve();
   }
@@ -287,6 +318,8 @@ export class WakeQueue {
   #reject(waiter: Waiter, error: StrataError): void {
     this.#waiting.delete(waiter);
     waiter.turn.reject(error);
+    this.#withoutSlot.get(waiter)?.abort(error);
+    this.#withoutSlot.delete(waiter);
   }
 
   #dropIfUnwanted(waiter: Waiter): void {

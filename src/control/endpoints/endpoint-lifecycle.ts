@@ -10,9 +10,11 @@ import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
+import { QueueLimit } from '../admission/queue-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
@@ -95,6 +97,11 @@ export class EndpointLifecycle {
   readonly #starting = new Map<string, PendingStart>();
   readonly #entering = new EnteringClients();
   readonly #heldGateways = new Map<string, HeldGateway>();
+  readonly #queueLimit = new QueueLimit('wakes');
+  /** The endpoints whose clients are in `awaitTurn`, each with the turn that they share. */
+  readonly #arriving = new Map<string, Promise<void>>();
+  /** Lets one endpoint of each project wait for a turn at a time, so that projects alternate. */
+  readonly #arrivals = new KeyedMutex();
   #isClosed = false;
 
   constructor({ context, catalog, records, specs, observer, nodes, shards }: LifecycleParts) {
@@ -108,6 +115,7 @@ export class EndpointLifecycle {
     this.shardStarts = new ShardStarts(context, shards, (branch, use) => this.withCompute(branch, use));
     this.wakes = new WakeQueue(context, {
       candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
+      replicatedBranchIds: () => records.activeReplicas().map((row) => row.branch_id),
       suspendIfIdle: (endpointId) => this.#suspendIfIdle(endpointId),
     });
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
@@ -277,6 +285,22 @@ export class EndpointLifecycle {
     return goOn();
   }
 
+  /**
+   * Call this before waking an endpoint for a client. It spreads a burst of wakes over iterations of the event loop,
+   * because each begins with a metadata commit. Throws `overloaded` if too many endpoints are waking. Operations do not
+   * call it, so that none fails halfway.
+   */
+  async awaitTurn({ id, project_id: projectId }: EndpointRow): Promise<void> {
+    if (this.#context.computes.running(id) !== undefined || this.#starting.has(id)) return;
+    if (!this.#arriving.has(id)) {
+      this.#queueLimit.assertRoom(this.#starting.size + this.#arriving.size);
+      const turn = this.#arrivals.run(projectId, () => sharedTurn('wakes'));
+      this.#arriving.set(id, turn);
+    }
+    await this.#arriving.get(id);
+    this.#arriving.delete(id);
+  }
+
   async wake(endpointId: string, signal?: AbortSignal): Promise<RunningCompute> {
     const row = this.#records.find(endpointId);
     if (row === undefined) throw new StrataError('not-found', `endpoint ${endpointId} does not exist`);
@@ -286,7 +310,7 @@ export class EndpointLifecycle {
       return await (this.#starting.get(endpointId) ?? this.#beginStart(row, 'wake')).wait(signal);
     } catch (error) {
       if (!(error instanceof WakeAbandoned)) throw error;
-      // A suspend, a restore or a deletion cancelled the wake while it was waiting for memory. This caller still needs
+      // A suspend, a restore or a deletion cancelled the wake while it was queued. This caller still needs
       // the compute, so request a new wake.
       return this.wake(endpointId, signal);
     }
@@ -552,11 +576,18 @@ export class EndpointLifecycle {
         throw disk !== undefined && (isDiskFull(error) || disk.level === 'exhausted') ? disk.error(error) : error;
       });
     };
-    const hasRunningReplica = (): boolean =>
-      row.type === 'read_write' &&
-      this.#records.ofBranch(row.branch_id).some(({ id }) => computes.running(id) !== undefined);
-    const isDefaultBranch = metadata.byId('branches', row.branch_id)?.is_default === 1;
-    const request = { endpointId, projectId, isDefaultBranch, isWanted, hasRunningReplica };
+    const branch = metadata.byId('branches', row.branch_id);
+    const primaryOf = row.type === 'read_write' ? row.branch_id : undefined;
+    // The new shard of a split starts at once, because writes are paused until it runs.
+    const takesSlot = branch === undefined || !this.shardStarts.isBeingAdded(branch);
+    const request = {
+      endpointId,
+      projectId,
+      isDefaultBranch: branch?.is_default === 1,
+      isWanted,
+      primaryOf,
+      takesSlot,
+    };
     const work = () => this.wakes.withMemory(request, start);
     return operations.run(operationId, work, {
       onFinished: ({ catalog, adoption, disabledSubscriptions, isCold }) => {
@@ -579,7 +610,7 @@ export class EndpointLifecycle {
         if (adoption !== undefined) noteAdoption(this.#context, branchId, adoption);
         const started = this.#records.row(endpointId);
         if (started === undefined) return;
-        this.#nodes.showTo(projectId, endpointId);
+        this.#nodes.push([started]);
         // Resize the compute in the background, so that its first client does not wait.
         void this.#applySize(endpointId);
         if (isCold === true) void inheritHotPages(this.#context, this.#records, started);

@@ -32,7 +32,9 @@ const liveById = prepared((id: Parameter<string>) => endpoints.where('id', '=', 
 const ofBranch = prepared((branchId: Parameter<string>) =>
   writersFirst.where('branch_id', '=', branchId).where('deleted_at', 'is', null),
 );
-const active = prepared(() => endpoints.where('state', '=', lit('active')).where('deleted_at', 'is', null));
+const activeEndpoints = endpoints.where('state', '=', lit('active')).where('deleted_at', 'is', null);
+const active = prepared(() => activeEndpoints);
+const activeReplicas = prepared(() => activeEndpoints.where('type', '=', lit('read_only')));
 const stoppedSubscribers = prepared(() =>
   endpoints
     .where('subscriptions', '<>', lit('[]'))
@@ -110,6 +112,10 @@ export class EndpointRecords {
   /** Returns the endpoints of all projects that are recorded as active. */
   active(): EndpointRow[] {
     return this.#context.metadata.all(active());
+  }
+
+  activeReplicas(): EndpointRow[] {
+    return this.#context.metadata.all(activeReplicas());
   }
 
   /**

@@ -151,6 +151,35 @@ test('a queued wake is cancelled when its last client leaves or its endpoint is 
   assert.equal(world.metadata.byId('endpoints', ids[1]!)!.pending_state, null);
 });
 
+for (const isElastic of [false, true]) {
+  const name = isElastic ? 'pods start all at once' : 'computes start a few at a time, unless their client has left';
+  test(name, async (context) => {
+    await using world = new World();
+    const { ids, pass, visit } = await setUp(world, 5, 10);
+    const { computes } = world;
+    const [memory, start] = [computes.memory.bind(computes), computes.start.bind(computes)];
+    const released = Promise.withResolvers<void>();
+    const begun: number[] = [];
+    computes.memory = async () => ({ ...(await memory()), startsMax: 2, isElastic });
+    computes.start = (spec) => {
+      begun.push(ids.indexOf(spec.endpointId));
+      return released.promise.then(() => start(spec));
+    };
+    context.mock.timers.enable({ apis: ['setInterval'] });
+    const client = new AbortController();
+    const visits = Promise.allSettled(ids.map((_, index) => visit(index, index === 3 ? client.signal : undefined)));
+    await pass(0);
+    client.abort();
+    await turn();
+    await pass(0);
+    const concurrentCount = begun.length;
+    released.resolve();
+    await visits;
+    context.mock.timers.reset();
+    assert.deepEqual([concurrentCount, begun], isElastic ? [5, [0, 1, 2, 3, 4]] : [2, [0, 1, 2, 4]]);
+  });
+}
+
 test('two operations that each need more computes than fit in memory do not deadlock', async () => {
   await using world = new World();
   const { branches, pass, running } = await setUp(world, 6, 2);

@@ -10,7 +10,7 @@ import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ControlContext } from '../core/context.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-import { homeOf, isShard } from '../metadata/shard-layouts.ts';
+import { currentLayout, homeOf, isShard } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 
@@ -38,6 +38,13 @@ export class ShardStarts {
    */
   count(endpointId: string): number {
     return this.#counts.get(endpointId) ?? 0;
+  }
+
+  /** Whether the branch is a shard that its layout does not list yet. */
+  isBeingAdded(branch: BranchRow): boolean {
+    const { metadata } = this.#context;
+    const home = isShard(branch) ? homeOf(metadata, branch) : undefined;
+    return home !== undefined && !currentLayout(metadata, home)?.shards.some(({ branchId }) => branchId === branch.id);
   }
 
   forget(endpointId: string): void {

@@ -4,6 +4,7 @@
  */
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { ApiClient, type EncodedRequest } from '../../api/client/api-client.ts';
+import { withRetryAfter } from '../../api/client/retry-after.ts';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { isLocalUrl, plainAddress } from '../../base/net/addresses.ts';
 import type { HttpEndpoint } from '../../mcp/http.ts';
@@ -76,10 +77,14 @@ class InProcessClient extends ApiClient {
   }
 
   protected async fetchJson({ method, path, body }: EncodedRequest): Promise<unknown> {
-    const response = await this.#server.inject({
+    const request = {
       ...{ method: method as 'GET', url: path, remoteAddress: this.#remoteAddress },
       headers: { authorization: this.#authorization },
       ...(body !== undefined && { body: body as object }),
+    };
+    const { response } = await withRetryAfter(async () => {
+      const response = await this.#server.inject(request);
+      return { response, status: response.statusCode, retryAfter: response.headers['retry-after'] };
     });
     if (response.statusCode === 204) return undefined;
     const content = response.json<{ code?: string; message: string }>();

@@ -9,7 +9,7 @@ import fastify, { type FastifyError, type FastifyInstance, type FastifyReply, ty
 import type { BackupAdmin } from '../../api/backups.ts';
 import type { DatabaseImportAdmin } from '../../api/database-imports.ts';
 import type { SafekeeperAdmin } from '../../api/control.ts';
-import { StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
+import { RETRY_AFTER_SECONDS, StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
 import type { StorageTools } from '../../api/cluster/storage-tools.ts';
@@ -18,6 +18,7 @@ import { isDiskFull } from '../../base/disk/disk-space.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
 import type { Access } from '../access/access.ts';
+import { queueRequests } from '../admission/request-queue.ts';
 import { admit } from '../routes/access.ts';
 import { registerApiKeys } from '../access/routes/api-key-routes.ts';
 import { registerAuditLog } from '../audit/routes/audit-routes.ts';
@@ -168,6 +169,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
   registerSignIn(server, control, accounts);
   server.register(
     async (api) => {
+      queueRequests(api);
       api.addHook('onRequest', async (request, reply) => {
         // `/nodes` is served during startup, because it shows what a starting cluster is waiting for.
         if (!isReady() && request.routeOptions.url !== '/api/v2/nodes') {
@@ -303,7 +305,8 @@ function sendError(control: Control, thrown: FastifyError | StrataError, request
   const known = asStrataError(thrown);
   const error = known.code === 'internal' && disk !== undefined && isDiskFull(known) ? disk.error(known) : known;
   const status = errorTable[error.code].httpStatus;
-  if (status >= 500 && error.code !== 'not-implemented') {
+  if (error.code === 'overloaded') reply.header('retry-after', RETRY_AFTER_SECONDS);
+  else if (status >= 500 && error.code !== 'not-implemented') {
     const route = `${request.method} ${request.routeOptions.url ?? 'unknown route'}`;
     control.context.log.error({ err: error, requestId: request.id }, `${route} failed`);
   }

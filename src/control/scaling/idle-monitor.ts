@@ -6,12 +6,17 @@
  * Endpoints are checked independently. An unresponsive compute is checked again only after its previous check has
  * ended.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDecision } from '../endpoints/suspend.ts';
 
 const POLL_INTERVAL_MS = 2000;
+/** The time between the checks of two endpoints. It shrinks only if a round would exceed `ROUND_MS_MAX`. */
+const CHECK_GAP_MS = 40;
+const ROUND_MS_MAX = 10_000;
 /** `last_active` is updated at most once per this interval. It is only informational, and each write costs an fsync. */
 const LAST_ACTIVE_STEP_MS = 60_000;
 /**
@@ -31,6 +36,8 @@ export class IdleMonitor {
   readonly #lastActiveMs = new Map<string, number>();
   readonly #catalogLooks = new Map<string, { readonly lsn: string | undefined; readonly atMs: number }>();
   #timer: NodeJS.Timeout | undefined;
+  readonly #closing = new AbortController();
+  #nextCheckAtMs = 0;
   /** The running idle checks, by endpoint ID. */
   readonly #looks = new Map<string, Promise<void>>();
   /** The backoff state of automatic restarts, by endpoint ID. */
@@ -43,7 +50,7 @@ export class IdleMonitor {
 
   start(intervalMs: number = POLL_INTERVAL_MS): void {
     this.#timer = setInterval(() => {
-      this.poll().catch((error: unknown) =>
+      this.poll(CHECK_GAP_MS).catch((error: unknown) =>
         this.#context.log.error({ err: error }, 'could not check for idle endpoints'),
       );
     }, intervalMs);
@@ -52,6 +59,7 @@ export class IdleMonitor {
 
   async close(): Promise<void> {
     clearInterval(this.#timer);
+    this.#closing.abort();
     await Promise.allSettled(this.#looks.values());
   }
 
@@ -59,7 +67,7 @@ export class IdleMonitor {
    * Checks every active endpoint whose previous check has ended, and restarts stopped endpoints that have enabled
    * subscriptions.
    */
-  async poll(): Promise<void> {
+  async poll(gapMs = 0): Promise<void> {
     for (const endpoint of this.#endpoints.records.missed()) this.#restart(endpoint);
     this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
@@ -70,13 +78,16 @@ export class IdleMonitor {
     const free = active.filter((endpoint) => !this.#looks.has(endpoint.id));
     await Promise.all(
       free.map((endpoint) => {
-        const look = this.#check(endpoint).finally(() => this.#looks.delete(endpoint.id));
+        const check =
+          gapMs === 0
+            ? this.#check(endpoint)
+            : this.#checkLater(endpoint.id, Math.min(gapMs, ROUND_MS_MAX / active.length));
+        const look = check.finally(() => this.#looks.delete(endpoint.id));
         this.#looks.set(endpoint.id, look);
         return look;
       }),
     );
-    for (const projectId of new Set(active.map((endpoint) => endpoint.project_id)))
-      this.#endpoints.nodes.show(projectId);
+    this.#endpoints.nodes.push(active);
   }
 
   #restart({ id, project_id: projectId, subscriptions }: EndpointRow): void {
@@ -88,6 +99,16 @@ export class IdleMonitor {
     this.#restarts.set(id, { delayMs, nextMs: nowMs + delayMs });
     this.#context.log.info({ endpointId: id, subscriptions }, 'starting an endpoint that has enabled subscriptions');
     this.#endpoints.lifecycle.start(projectId, id);
+  }
+
+  async #checkLater(endpointId: string, gapMs: number): Promise<void> {
+    const delayMs = Math.max(0, this.#nextCheckAtMs - performance.now());
+    this.#nextCheckAtMs = performance.now() + delayMs + gapMs;
+    const { signal } = this.#closing;
+    await sleep(delayMs, undefined, { signal }).catch(() => {});
+    await sharedTurn('polls');
+    const endpoint = signal.aborted ? undefined : this.#endpoints.records.row(endpointId);
+    if (endpoint?.state === 'active' && endpoint.deleted_at === null) await this.#check(endpoint);
   }
 
   async #check(endpoint: EndpointRow): Promise<void> {

@@ -3,6 +3,7 @@ import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
 import { ApiClient, type EncodedRequest } from '../../api/client/api-client.ts';
+import { type ResponseHead, withRetryAfter } from '../../api/client/retry-after.ts';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { PlatformClock } from './clock.ts';
@@ -37,7 +38,12 @@ export class HttpClient extends ApiClient {
     return this.#clock.nowMs();
   }
 
-  protected async fetchJson({ method, path, body }: EncodedRequest): Promise<unknown> {
+  protected async fetchJson(request: EncodedRequest): Promise<unknown> {
+    const { status, body } = await withRetryAfter(() => this.#sendOnce(request));
+    return resultOf(this.#origin, status, body);
+  }
+
+  async #sendOnce({ method, path, body }: EncodedRequest): Promise<ResponseHead & { readonly body: string }> {
     const origin = this.#origin;
     const limit = {
       step: `the request ${method} ${path} to ${origin}`,
@@ -54,7 +60,7 @@ export class HttpClient extends ApiClient {
       }),
     );
     this.#clock.observe(response.headers.date);
-    return resultOf(origin, response.statusCode!, await text(response));
+    return { status: response.statusCode!, retryAfter: response.headers['retry-after'], body: await text(response) };
   }
 }
 

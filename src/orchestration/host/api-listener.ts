@@ -8,6 +8,7 @@ import type { Server } from 'node:http';
 import { createServer, type Socket } from 'node:net';
 import { networkInterfaces } from 'node:os';
 import type { FastifyInstance } from 'fastify';
+import { noteNewConnection } from '../../base/concurrency/own-turn.ts';
 import { isAnyAddress, isLoopback, LOOPBACK, plainAddress } from '../../base/net/addresses.ts';
 import { StrataError } from '../../base/errors.ts';
 import { listen } from '../../base/net/rpc.ts';
@@ -79,6 +80,7 @@ function acceptTls(server: Server, tls: TlsServer): () => void {
   };
   server.on('connection', (socket: Socket) => {
     const drop = (): void => void socket.destroy();
+    noteNewConnection();
     sockets.add(socket);
     socket.once('close', () => sockets.delete(socket));
     socket.on('error', drop);

@@ -20,6 +20,9 @@
 #include "privileges.h"
 
 #define PREFIX "strata-question/"
+/* the file that the view compute_nodes reads, and the request to refresh it: {"kind":"nodes"} */
+#define NODES_FILE "../compute-nodes.json"
+#define NODES_QUESTION "7b226b696e64223a226e6f646573227d"
 /*
  * how often the wait for the platform's response checks for a cancel, because a signal can arrive just before the wait
  * begins
@@ -45,8 +48,9 @@ void question_load(void)
 
 bool question_is(const char *path)
 {
-	return address.sun_path[0] != '\0' && path != NULL && strncmp(path, PREFIX, sizeof PREFIX - 1) == 0 &&
-	       &ProcessInterrupts != NULL && !script_is_confined();
+	if (address.sun_path[0] == '\0' || path == NULL || &ProcessInterrupts == NULL)
+		return false;
+	return strcmp(path, NODES_FILE) == 0 || (strncmp(path, PREFIX, sizeof PREFIX - 1) == 0 && !script_is_confined());
 }
 
 static void leave(void)
@@ -96,9 +100,22 @@ static bool receive(void)
 	}
 }
 
+/* If the refresh fails, this opens the previous list. Without one, ENOENT would make the view look empty. */
+static FILE *open_nodes(void)
+{
+	bool is_answered = ask(NODES_QUESTION) && receive();
+	leave();
+	FILE *list = real.fopen(NODES_FILE, "r");
+	if (list == NULL && errno == ENOENT && is_answered)
+		errno = EAGAIN;
+	return list;
+}
+
 FILE *question_open(const char *path)
 {
 	leave();
+	if (strcmp(path, NODES_FILE) == 0)
+		return open_nodes();
 	FILE *answer = ask(path + sizeof PREFIX - 1) && receive() ? fdopen(waiting.answer, "r") : NULL;
 	if (answer != NULL)
 		waiting.answer = -1;

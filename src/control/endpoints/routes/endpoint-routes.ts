@@ -94,9 +94,10 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
     return change;
   });
-  serve(api, 'POST /projects/:project/endpoints/:endpoint/start', (request) =>
-    changed(endpoints.lifecycle.start(request.params.project, request.params.endpoint)),
-  );
+  serve(api, 'POST /projects/:project/endpoints/:endpoint/start', async ({ params }) => {
+    await endpoints.lifecycle.awaitTurn(endpoints.records.get(params.project, params.endpoint));
+    return changed(endpoints.lifecycle.start(params.project, params.endpoint));
+  });
   serve(api, 'POST /projects/:project/endpoints/:endpoint/suspend', (request) =>
     changed(endpoints.lifecycle.suspend(request.params.project, request.params.endpoint)),
   );

@@ -1,0 +1,43 @@
+/**
+ * Queues API requests, so that a burst of them delays neither commits nor other kinds of request. Each combination of
+ * a caller and a route has its own queue and its own slots. The queues share the event loop's time (own-turn.ts).
+ */
+import type { FastifyInstance } from 'fastify';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
+import { histograms } from '../../base/metrics.ts';
+import { QueueLimit } from './queue-limit.ts';
+import { Slots } from './slots.ts';
+
+export const SLOTS_PER_QUEUE = 16;
+
+const waits = histograms('strata_request_wait_duration_seconds', 'Time that API requests were queued').of();
+
+/** Call it before adding the hook that authorizes requests, so that a key that is revoked meanwhile is rejected. */
+export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requests')): void {
+  const queues = new Map<string, Slots>();
+  let waitingCount = 0;
+  api.addHook('onRequest', (request, reply, done) => {
+    const name = `${request.method} ${request.routeOptions.url} ${request.headers.authorization}`;
+    const slots = queues.get(name) ?? new Slots(SLOTS_PER_QUEUE);
+    if (slots.isFull) limit.assertRoom(waitingCount);
+    queues.set(name, slots);
+    const closed = new AbortController();
+    const ended = new Promise((resolve) => reply.raw.once('close', resolve).once('finish', resolve));
+    const sinceMs = performance.now();
+    const counted = slots.isFull ? 1 : 0;
+    waitingCount += counted;
+    void ended.then(() => closed.abort('closed'));
+    const handle = async (): Promise<void> => {
+      waitingCount -= counted;
+      await sharedTurn(name);
+      if (closed.signal.aborted) return;
+      waits.observe((performance.now() - sinceMs) / 1000);
+      done();
+      await ended;
+    };
+    void slots
+      .run(name, handle, closed.signal)
+      .catch(() => (waitingCount -= counted)) // The client has left the queue, and needs no response.
+      .then(() => slots.isIdle && queues.get(name) === slots && queues.delete(name));
+  });
+}
