@@ -59,6 +59,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'client',
     'v2',
     '.',
+    'jobs',
     'access',
     'shards',
     'upgrade',

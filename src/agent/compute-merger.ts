@@ -1,4 +1,5 @@
 /** Diff, merge and schema copy between the computes of this host. */
+import { interruptible } from '../api/jobs/job.ts';
 import type { ComputeMerger, EndpointMerge, SchemaComparison } from '../api/agent.ts';
 import type { ClusterCatalog, ComputeSpec } from '../api/control.ts';
 import type {
@@ -18,7 +19,7 @@ import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { userPrivileges } from '../merge/core/user-privileges.ts';
 import { isCommitted } from '../postgres/joint-commit.ts';
 import type { LocalComputes } from './computes.ts';
-import { endLostMerge, type MergeProgress } from './merging/lost-merge.ts';
+import { endLostMerge, interruptMerge, type MergeProgress } from './merging/lost-merge.ts';
 import type { SentCluster } from './merging/merge-service.ts';
 import type { MergeWorkers } from './merging/merge-workers.ts';
 import { readFindings, sent } from './merging/sent-comparison.ts';
@@ -69,7 +70,7 @@ export class LocalComputeMerger implements ComputeMerger {
   async mergeRows(
     endpointId: string,
     merges: readonly EndpointMerge[],
-    end: MergeEnd,
+    { signal, ...end }: MergeEnd,
   ): Promise<readonly MergeOutcome[]> {
     const databases = merges.map(async ({ baseEndpointId, theirEndpointId, ...merge }) => {
       const [base, theirs] = await Promise.all([baseEndpointId, theirEndpointId].map((id) => this.#compared(id)));
@@ -77,13 +78,19 @@ export class LocalComputeMerger implements ComputeMerger {
     });
     const [ours, all] = await Promise.all([this.#compared(endpointId), Promise.all(databases)]);
     const progress: MergeProgress = { pids: [] };
+    let isCommitting = false;
     const willCommit: MergeEnd['willCommit'] = async (...commit) => {
+      signal?.throwIfAborted();
+      isCommitting = true;
       await end.willCommit(...commit);
       progress.commit = commit;
     };
     const onSession = (pid: number): void => void progress.pids.push(pid);
     try {
-      return await this.#workers.use((worker) => worker.mergeRows(ours, all, { ...end, willCommit }, onSession));
+      const merged = this.#workers.use((worker) => worker.mergeRows(ours, all, { ...end, willCommit }, onSession));
+      const stop = () =>
+        isCommitting || withAdminSession(ours.address, 'template1', (admin) => interruptMerge(admin, progress));
+      return await interruptible(signal, merged, stop);
     } catch (error) {
       if (!(error instanceof WorkerLost)) throw error;
       const target = this.#computes.requireWriter(endpointId);

@@ -1,5 +1,6 @@
 /** The API's view of database imports from a server or a dump. orchestration/admin/database-imports.ts runs them. */
 import type { Readable } from 'node:stream';
+import type { JobRunner } from './jobs/job.ts';
 
 export interface DatabaseImportStatus {
   readonly id: string;
@@ -49,7 +50,7 @@ export interface DatabaseImportAdmin {
    * Starts an import. Throws `bad-request` for an invalid connection string, and `conflict` if too many imports are in
    * progress.
    */
-  begin(request: DatabaseImportRequest): DatabaseImportStatus;
+  begin(request: DatabaseImportRequest, jobs: JobRunner): DatabaseImportStatus;
   /**
    * Receives one part of a dump file of `size` bytes. The import begins after the last part. Throws `conflict` if the
    * part is out of order.

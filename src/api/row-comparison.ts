@@ -410,6 +410,8 @@ export interface OtherShards {
 }
 
 export interface MergeEnd {
+  /** Rolls the merge back, unless `willCommit` has been called. */
+  readonly signal?: AbortSignal | undefined;
   /** Present if the target is a sharded branch. Only its schema is merged then. */
   readonly shards?: OtherShards | undefined;
   /** If true, the merge is rolled back instead of committed. */

@@ -80,3 +80,7 @@ export function formatBytes(bytes: number): string {
 export function quoteForShell(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`;
 }
+
+export function formatProgress(progress: { readonly doneBytes: number; readonly totalBytes: number }): string {
+  return `${formatBytes(progress.doneBytes)} of ${formatBytes(progress.totalBytes)}`;
+}

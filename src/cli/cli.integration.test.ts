@@ -547,7 +547,7 @@ test('the operations command lists operations with their status', async () => {
   await terminal.ok('projects', 'create');
   await terminal.ok('branches', 'create', '--name', 'dev');
   const table = await terminal.ok('operations');
-  assert.match(table, /^STARTED +ACTION +BRANCH +STATUS +DURATION +ERROR\n.* create branch +dev +finished /m);
+  assert.match(table, /^STARTED +ACTION +BRANCH +STATUS +DURATION +ID +ERROR\n.* create branch +dev +finished /m);
   const [only, ...others] = await terminal.json<{ action: string }[]>('operations', '--limit', '1');
   assert.ok(only!.action.length > 0 && others.length === 0);
   await terminal.fails(2, ['--limit', '"0"'], 'operations', '--limit', '0');

@@ -33,6 +33,7 @@ import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';
 import { ScheduledJobs } from './scheduled-jobs.ts';
+import { recoverJobs } from './job-recovery.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
@@ -58,19 +59,10 @@ import { fillBranchVersions } from './metadata/branch-versions.ts';
 import { IS_SHARD } from './metadata/conditions.ts';
 import { db, lit } from './metadata/query.ts';
 import { currentLayout } from './metadata/shard-layouts.ts';
-import type { BranchRow, EndpointRow, OperationRow, RoleRow, Metadata } from './metadata/metadata.ts';
+import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
 import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
-
-/**
- * The error for an import that a platform stop interrupted. Such an import is not resumed, because its source directory
- * may have changed and its client has disconnected.
- */
-const IMPORT_ABANDONED = new StrataError(
-  'unavailable',
-  'the platform stopped before the import finished, and the import was rolled back: run it again',
-);
 
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
@@ -160,6 +152,7 @@ export class Control implements WakeService {
       'deletion of expired branches': () => deleteExpired(context, this.deletedBranches),
       'saving of audit counts': () => context.audit.save(),
       'deletion of expired audit entries': () => context.audit.deleteExpired(),
+      'deletion of expired operations': () => context.operations.deleteExpired(),
       'upkeep of merge requests': () => this.mergeRequests.look(),
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
@@ -185,26 +178,11 @@ export class Control implements WakeService {
     return control;
   }
 
-  /**
-   * Recovers the operations that a crash interrupted. Creations are finished before this resolves, except that imports
-   * are abandoned. Deletions continue in the background. A compute start is abandoned, and the next connection retries
-   * it.
-   */
+  /** Recovers the jobs that a crash interrupted, and resumes deletions in the background. */
   async recover(): Promise<void> {
     const { metadata, operations, log } = this.context;
-    this.masks.endInterrupted();
-    const unfinished = operations.unfinished();
-    if (unfinished.length > 0) log.info({ count: unfinished.length }, 'resuming unfinished operations');
     this.endpoints.lifecycle.reconcile();
-    for (const operation of unfinished) if (!isCreation(operation)) this.#closeInterrupted(operation);
-    for (const operation of unfinished) {
-      if (!isCreation(operation)) continue;
-      // Resume the interrupted creation of a branch or project. If it fails again, the partly created branch or project
-      // is removed. The error is only logged, so that the platform still starts.
-      await this.#resumeCreation(operation).catch((error: unknown) =>
-        log.error({ err: error, operation: operation.id }, 'could not resume an interrupted create operation'),
-      );
-    }
+    await recoverJobs(this);
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
@@ -451,49 +429,6 @@ export class Control implements WakeService {
     return this.connectionUri(endpoint, database.login_role, database.name);
   }
 
-  #closeInterrupted(operation: OperationRow): void {
-    const { operations } = this.context;
-    switch (operation.action) {
-      case 'start_compute':
-        operations.fail(
-          operation.id,
-          'the platform stopped before the compute had started; the next connection starts it',
-        );
-        break;
-      case 'apply_schema_from_branch':
-        operations.fail(
-          operation.id,
-          'the platform stopped during the merge, which was applied either completely or not at all: merge again',
-        );
-        break;
-      // Mark an interrupted suspend as finished, because `reconcile` has already set endpoints without a running
-      // compute to idle. If the suspend was part of deleting the endpoint, that deletion is resumed separately.
-      case 'suspend_compute':
-      // An interrupted reconfiguration needs no recovery: the new settings are already stored, and the compute's next
-      // start applies them.
-      case 'apply_config':
-      // Mark the operation of an interrupted branch deletion as finished, without doing its work here. A new operation
-      // resumes the deletion.
-      case 'delete_timeline':
-        operations.finish(operation.id);
-        break;
-      case 'create_timeline':
-      case 'import_data':
-      case 'create_branch':
-        break;
-    }
-  }
-
-  async #resumeCreation({ id, action, branch_id: branchId }: OperationRow): Promise<void> {
-    const restore = this.restores.underWay(branchId!);
-    if (restore !== undefined) return this.restores.finish(id, restore);
-    if (this.schemaBranches.isUnderWay(branchId!)) {
-      // Creating a schema-only branch starts computes and can be slow, so crash recovery does not wait for it.
-      return this.context.operations.inBackground('schema copy', this.schemaBranches.finish(id, branchId!, true));
-    }
-    await this.branches.finishCreate(id, branchId!, action === 'import_data' ? IMPORT_ABANDONED : undefined);
-  }
-
   /**
    * Removes projects whose import was unfinished. The importing client lost its connection when the platform stopped.
    */
@@ -537,8 +472,4 @@ export class Control implements WakeService {
       );
     }
   }
-}
-
-function isCreation(operation: OperationRow): boolean {
-  return ['create_timeline', 'import_data', 'create_branch'].includes(operation.action);
 }

@@ -8,6 +8,7 @@
  * also existed before the listing. An unresponsive service is reported as a finding, and the other checks still run.
  */
 import { hostname } from 'node:os';
+import { traitsOf } from '../api/jobs/job-kinds.ts';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
 import { lostWalAdvice } from '../api/wal-status.ts';
@@ -230,16 +231,15 @@ function examineSizes({ endpoints }: DoctorParts): readonly Finding[] {
 }
 
 function examineOperations(parts: DoctorParts, access: Access | undefined): readonly Finding[] {
-  const { metadata, now } = parts.context;
+  const { now } = parts.context;
   const since = ({ created_at }: OperationRow): number => Math.round((now() - created_at) / 60_000);
   return parts.context.operations
     .unfinished()
-    .filter(({ action, created_at }) => action !== 'import_data' && created_at < now() - GRACE_PERIOD_MS)
-    .filter(({ id, branch_id: branchId }) => metadata.byId('masked_branches', branchId)?.operation_id !== id)
+    .filter((row) => traitsOf(row).isShort && row.created_at < now() - GRACE_PERIOD_MS)
     .map((row) => ({
       about: `operation ${row.id}`,
       problem:
-        `${row.action} has been ${row.status} for ${since(row)} minutes` +
+        `${row.kind ?? row.action} has been ${row.status} for ${since(row)} minutes` +
         (row.error === null || access?.seesErrorsOf(row.project_id, row.branch_id) === false ? '' : `: ${row.error}`),
       next_step: 'see logs/platform.log for the cause; restarting the platform resumes the operation',
       is_mended: false,

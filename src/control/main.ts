@@ -4,6 +4,7 @@
  */
 import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
+import type { JobRunner } from '../api/jobs/job.ts';
 import type { Agent } from '../api/agent.ts';
 import type { BackupAdmin, HoldShards } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
@@ -155,6 +156,10 @@ export class ControlRole {
     this.#consumption.start();
     this.#history?.start();
     this.#isReady = true;
+  }
+
+  get jobs(): JobRunner {
+    return this.#control.operations;
   }
 
   readonly holdShards: HoldShards = (homeTimelineId, work) => this.#control.shards.holding(homeTimelineId, work);

@@ -6,6 +6,7 @@
  */
 import { isIP } from 'node:net';
 import type { FastifyInstance } from 'fastify';
+import type { JobRunner } from '../api/jobs/job.ts';
 import { type AgentConfig, type LocalAgent, startAgent } from '../agent/main.ts';
 import type { WakeService } from '../api/wake.ts';
 import { readRebuiltLogs } from '../api/files/rebuilt-wal.ts';
@@ -137,7 +138,7 @@ async function bringUp(
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
 
-  const backups = createBackups(foundation, { storage, store, holdShards: control.holdShards });
+  const backups = createBackups(foundation, control.jobs, { storage, store, holdShards: control.holdShards });
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: host.directory.path, log: host.log });
   const { children, safekeepers } = services;
@@ -317,6 +318,7 @@ function controlConfig(
 
 function createBackups(
   foundation: Foundation,
+  jobs: JobRunner,
   parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
 ): Backups {
   const { metadata, settings, objectStoreUrl, version } = foundation;
@@ -324,6 +326,7 @@ function createBackups(
   const { pageserver } = foundation.services;
   const dataDirectory = directory.path;
   return new Backups({
+    jobs,
     source: backupSource({ ...parts, metadata, dataDirectory, pageserver }),
     platform: settings.get('object-store-id')!,
     local: { dataDirectory, objectStoreUrl },

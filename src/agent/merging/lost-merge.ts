@@ -26,6 +26,11 @@ const SESSIONS = `FROM pg_stat_get_activity(NULL) WHERE pid = ANY ($1) AND usesy
 const POLL_MS = 20;
 const POLLS_MAX = 1000;
 
+/** Ends the sessions of a merge that has no permission to commit. */
+export async function interruptMerge(admin: Client, { pids }: MergeProgress): Promise<void> {
+  await admin.query(`SELECT pg_terminate_backend(pid) ${SESSIONS}`, [pids]);
+}
+
 /**
  * Cleans up after a merge whose worker process was lost. Returns the merge's outcomes if it had committed, and
  * otherwise undefined. `open` connects to a database of the merge's target as the superuser.

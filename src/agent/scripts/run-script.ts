@@ -85,6 +85,7 @@ class ScriptRun {
   readonly #digests: string[] = [];
   /** The number of the script's statement that was sent last. */
   #number: number;
+  #hasApplied = false;
 
   constructor(client: Client, admin: Client, job: ScriptJob, options: RunOptions) {
     this.#client = client;
@@ -120,6 +121,7 @@ class ScriptRun {
     const { journal } = this.#options;
     const statements = this.#job.statements.slice(step.first - 1, step.last);
     if (step.kind === 'standalone') {
+      this.#hasApplied = true;
       await journal?.willApply(step, undefined);
       await this.#send(statements[0]!);
       await this.#admin.query(FLUSH);
@@ -130,6 +132,7 @@ class ScriptRun {
       for (const each of statements) await this.#send(each);
       const xid = await this.#checkResult();
       await this.#admin.query(FLUSH);
+      this.#hasApplied = true;
       await journal?.willApply(step, xid);
       await (commit === undefined ? this.#sendOwn('COMMIT') : this.#send(commit));
     }
@@ -179,7 +182,8 @@ class ScriptRun {
     const { id, lockTimeoutMs } = this.#job;
     for (;;) {
       await sleep(WATCH_INTERVAL_MS, undefined, { signal });
-      const values = [loginOf(id), lockTimeoutMs + WATCH_INTERVAL_MS, this.#options.signal?.aborted === true];
+      const cancelled = this.#options.signal ?? (this.#hasApplied ? undefined : this.#options.journal?.signal);
+      const values = [loginOf(id), lockTimeoutMs + WATCH_INTERVAL_MS, cancelled?.aborted === true];
       if ((await this.#admin.query(END_WAITING, values)).rowCount !== 0) return true;
     }
   }

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
+import { pauseForTest } from '../../base/process/test-pause.ts';
 import type { CatalogChange } from '../../api/control.ts';
 import type { Declaration, ShardSpec, ShardState } from '../../api/shards/layout.ts';
 import type { ComputeShards, Drain, ReferenceCopies, ShardSteps, ShardUsage } from '../../api/shards/service.ts';
@@ -15,7 +16,6 @@ import { firstFreeNumber } from '../../sharding/database/sequences.ts';
 import type { AnyCompute, LocalComputes } from '../computes.ts';
 import { commitChange, flushCommits, prepareChange, prepared } from './commits.ts';
 import { LockWaits } from './lock-waits.ts';
-import { pauseForTest } from './pauses.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
 const DRAIN_POLL_MS = 1;

@@ -37,6 +37,8 @@ export interface ScriptJob {
 
 /** The script waits for each call, and stops if it rejects. */
 export interface ScriptJournal {
+  /** Ends the script's session, unless a step has already been allowed to apply. */
+  readonly signal?: AbortSignal;
   /** Called before a transaction commits, with its durable ID, and before a standalone statement starts. */
   readonly willApply: (step: ScriptStep, xid: string | undefined) => Promise<void>;
   readonly didApply: (step: ScriptStep) => Promise<void>;

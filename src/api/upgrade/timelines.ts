@@ -2,6 +2,7 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface UpgradeRequest {
+  readonly signal?: AbortSignal;
   /** The Postgres major version to upgrade to. */
   readonly pgVersion: number;
   /**

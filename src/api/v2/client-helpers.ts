@@ -46,3 +46,13 @@ export function describeBranch(
 ): string | undefined {
   return id === undefined ? undefined : (names.get(id) ?? label ?? `deleted or internal branch ${id}`);
 }
+
+export function isRunning({ status }: Operation): boolean {
+  return status === 'scheduling' || status === 'running' || status === 'cancelling';
+}
+
+/** Returns an operation's status, with the step and progress of a running job. */
+export function describeStatus({ status, step, progress }: Operation): string {
+  const details = [step, progress].filter(Boolean).join(': ');
+  return details === '' ? status : `${status} (${details})`;
+}

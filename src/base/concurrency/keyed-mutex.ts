@@ -5,8 +5,24 @@
 export class KeyedMutex {
   readonly #tails = new Map<string, Promise<unknown>>();
 
-  /** Runs `work` once all earlier work with this key has finished, whether it succeeded or failed. */
-  run<T>(key: string, work: () => Promise<T>): Promise<T> {
+  /**
+   * Runs `work` once all earlier work with this key has finished, whether it succeeded or failed. `signal` ends only
+   * the wait.
+   */
+  run<T>(key: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    if (signal === undefined) return this.#enqueue(key, work);
+    return new Promise((resolve, reject) => {
+      const leave = () => reject(signal.reason as Error);
+      signal.addEventListener('abort', leave);
+      this.#enqueue(key, () => {
+        signal.removeEventListener('abort', leave);
+        signal.throwIfAborted();
+        return work();
+      }).then(resolve, reject);
+    });
+  }
+
+  #enqueue<T>(key: string, work: () => Promise<T>): Promise<T> {
     const before = this.#tails.get(key) ?? Promise.resolve();
     const result = before.then(work, work);
     const tail = result

@@ -5,6 +5,8 @@
  * Passwords are never passed as program arguments, which other users of the machine can read. main.ts removes a
  * password in this process's own arguments from the process title as soon as it is read.
  */
+import { clientJobs } from '../../api/client/client-jobs.ts';
+import type { Job } from '../../api/jobs/job.ts';
 import { withClient } from '../projects/connect.ts';
 import { type CliContext, openPlatform } from '../client/context.ts';
 import { openFileSource } from '../../pg-tools/restore/file-source.ts';
@@ -43,7 +45,8 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
   process.on('SIGTERM', onSignal);
   try {
     const target = await openTarget(context, platform, options, source);
-    try {
+    const load = async (job?: Job): Promise<void> => {
+      job?.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
       await assertEmpty(target, options);
       const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
       const database = await openDatabase(source, target);
@@ -54,6 +57,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
         database.encoding,
         options.roles,
         interrupted.signal,
+        job,
       );
       await roles?.finish();
       await database.finish();
@@ -74,9 +78,14 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
         bytes,
         durationMs: context.now() - startedMs,
       });
-    } catch (error) {
-      throw await cleanUpFailedImport(platform, options, target, error);
-    }
+    };
+    const work = (job?: Job) =>
+      load(job).catch(async (error: unknown) => {
+        throw await cleanUpFailedImport(platform, options, target, error);
+      });
+    // The platform sets this variable when it runs the command for an operation of its own.
+    if (context.environment['STRATA_OPERATION'] !== undefined) await work();
+    else await clientJobs(platform.api).perform('dump_import', { branchId: target.branchId }, work);
   } finally {
     process.off('SIGINT', onSignal);
     process.off('SIGTERM', onSignal);
@@ -96,9 +105,12 @@ async function copy(
   encoding: string,
   keepsOwners: boolean,
   signal: AbortSignal,
+  job: Job | undefined,
 ): Promise<{ restored: Restored; bytes: number }> {
   const print = throttledPrinter<Progress>(context, (at, elapsedMs) => progressLine(source, at, elapsedMs));
   let progress: Progress = { bytes: 0, table: '', tableCount: 0 };
+  const startedMs = context.now();
+  if (job !== undefined) job.progress = () => progressLine(source, progress, context.now() - startedMs);
   const advance = (by: Partial<Progress>): void => print((progress = { ...progress, ...by }));
   const script = async function* (): AsyncGenerator<Buffer> {
     for await (const chunk of source.script(encoding)) {

@@ -3,6 +3,7 @@ import { createWriteStream } from 'node:fs';
 import { buffer } from 'node:stream/consumers';
 import { pipeline } from 'node:stream/promises';
 import { gunzipSync } from 'node:zlib';
+import { clientJobs } from '../../api/client/client-jobs.ts';
 import type { BackupApi, BackupJob } from '../../api/cluster/backups.ts';
 import { OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -19,9 +20,13 @@ const TIMEOUT_MS = 10 * 60_000;
 
 export async function pullBackup(api: BackupApi, directory: string): Promise<BackupJob> {
   const { platform, strata_version: strataVersion } = await api.request('POST /backup_source/keys');
-  const backups = new Backups({ source: remoteSource(api), platform, strataVersion });
+  const backups = new Backups({ jobs: clientJobs(api), source: remoteSource(api), platform, strataVersion });
   const { id } = await backups.begin(directory);
-  return { status: async () => backupResponse(backups.get(id)), cancel: () => backups.cancel(id) };
+  const status = async () => {
+    if (backups.get(id).state !== 'running') await backups.ended();
+    return backupResponse(backups.get(id));
+  };
+  return { status, cancel: () => backups.cancel(id) };
 }
 
 function remoteSource(api: BackupApi): BackupSource {

@@ -1,5 +1,5 @@
 /** The Operations page: a live list of a project's recent operations. */
-import { describeBranch } from '../../api/v2/client-helpers.ts';
+import { describeBranch, describeStatus } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useApi } from '../api.ts';
 import { formatAgo, formatDuration, formatMoment } from '../format.ts';
@@ -34,10 +34,10 @@ export function OperationsPage({ project }: { readonly project: Project }) {
           <tbody>
             {data.operations.map((operation) => (
               <tr key={operation.id}>
-                <td>{operation.action.replaceAll('_', ' ')}</td>
+                <td>{(operation.kind ?? operation.action).replaceAll('_', ' ')}</td>
                 <td>{describeBranch(operation, names) ?? '–'}</td>
                 <td class={operation.status === 'failed' ? 'bad' : ''}>
-                  {operation.status}
+                  {describeStatus(operation)}
                   {operation.error !== undefined && `: ${operation.error}`}
                 </td>
                 <td title={formatMoment(Date.parse(operation.created_at))}>

@@ -108,6 +108,7 @@ export function entityOf(request: FastifyRequest, answer: Fields = {}): Entity {
   }
   for (const kind of ['role', 'database']) note(`${kind}_name`, parameters[kind] ?? fieldsIn(answer[kind])['name']);
   note('project_id', fieldsIn(answer['branch'] ?? answer['endpoint'] ?? answer['follow'])['project_id']);
+  for (const field of ['project_id', 'branch_id']) note(field, fieldsIn(answer['operation'])[field] || undefined);
   if (request.routeOptions.config.action === 'keys.manage' && typeof answer['id'] === 'number') {
     note('api_key_id', String(answer['id']));
     note('api_key_name', answer['name']);

@@ -13,6 +13,7 @@
  * Deletion hides the rows, stops the computes, removes the timeline, and then deletes the rows. A restart resumes an
  * interrupted deletion. A timeline with child timelines is removed together with its last child.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { Principal } from '../../api/access/policy.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/branches.ts';
@@ -35,6 +36,7 @@ import { BranchPoints, type PointInHistory, type PointOptions } from './branch-p
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
+import type { OperationOutcome } from '../core/operations.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from './disjoint-sequences.ts';
@@ -42,7 +44,7 @@ import { newBranchId } from '../core/ids.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
-import type { BranchRow, EndpointRow, ImportRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import { uncopiedError } from '../metadata/follows.ts';
 import { TemporaryBranches } from './temporary-branches.ts';
@@ -91,9 +93,9 @@ const runningRestoreOf = prepared((branchId: Parameter<string>) =>
   db.selectFrom('restores').select('backup_id').where('branch_id', '=', branchId).where('restored_at', 'is', null),
 );
 
-const importOf = prepared((branchId: Parameter<string>) =>
-  db.selectFrom('imports').selectAll().where('branch_id', '=', branchId),
-);
+interface OwnCreation extends OperationOutcome<Lsn> {
+  create(job: Job, timeline: { tenantId: string; timelineId: string; pgVersion: number }): Promise<Lsn>;
+}
 
 export class Branches {
   readonly #context: ControlContext;
@@ -344,34 +346,25 @@ export class Branches {
 
   /**
    * Creates the branch's timeline in storage, and marks the create operation as finished. On failure, removes the
-   * branch, and also the project if this is its first branch. If the caller passes an error as `giveUp`, nothing is
-   * created and the operation fails with that error.
+   * branch, and also the project if this is its first branch. An import passes its own way to `create` the timeline.
    */
-  finishCreate(operationId: string, branchId: string, giveUp?: StrataError): Promise<Lsn> {
+  finishCreate(operationId: string, branchId: string, own?: OwnCreation): Promise<Lsn> {
     const { metadata, operations, storage, now } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
     const project = metadata.byId('projects', branch.project_id)!;
-    const imported = metadata.get(importOf(branchId));
     const timeline = { tenantId: project.tenant_id, timelineId: branch.timeline_id, pgVersion: branch.pg_version };
-    const work = async (): Promise<Lsn> => {
-      if (giveUp !== undefined) throw giveUp;
+    const work = async (job: Job): Promise<Lsn> => {
+      job.signal.throwIfAborted();
       if (branch.is_default === 1) {
         await storage.setRetention(project.tenant_id, project.history_retention_seconds);
       }
-      if (imported !== undefined)
-        return storage.importTimeline({ ...timeline, dataDirectory: imported.data_directory });
+      if (own !== undefined) return own.create(job, timeline);
       const ancestor = { timelineId: branch.ancestor_timeline_id, lsn: branch.ancestor_lsn };
       await storage.createTimeline({ ...timeline, ancestor });
       await this.shardCopies.createTimelines(branch);
+      job.signal.throwIfAborted();
       return branch.ancestor_lsn;
     };
-    const noteImport = (importState: ImportRow['state'], error: string | null) =>
-      metadata.run(
-        db
-          .updateTable('imports')
-          .set({ state: importState, error, updated_at: now() })
-          .where('branch_id', '=', branchId),
-      );
     return operations.run(operationId, work, {
       onFinished: (lsn) => {
         const at = now();
@@ -382,10 +375,10 @@ export class Branches {
           updated_at: at,
         });
         this.shardCopies.setReady(branch);
-        if (imported !== undefined) noteImport('starting', null);
+        own?.onFinished?.(lsn);
       },
       onFailed: (error) => {
-        if (imported !== undefined) noteImport('failed', error.message);
+        own?.onFailed?.(error);
         // Storage may have created the timeline despite the error, so delete the branch in the normal way, which also
         // removes its timeline.
         if (branch.is_default === 1) metadata.update('projects', project.id, { deleted_at: now() });

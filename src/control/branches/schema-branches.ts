@@ -12,6 +12,7 @@
  *
  * If step 3 fails, both branches are removed.
  */
+import { interruptible, type Job } from '../../api/jobs/job.ts';
 import type { ClusterCatalog, ComputeSpec } from '../../api/control.ts';
 import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
@@ -99,7 +100,7 @@ export class SchemaBranches {
         for (const each of [originalId, id]) this.#catalog.isolate(each, 'all', () => false);
       }
       const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
-      return { endpoints, operationId: operations.begin('create_branch', { projectId: project.id, branchId: id }) };
+      return { endpoints, operationId: operations.begin('schema_copy', { projectId: project.id, branchId: id }) };
     });
     await this.finish(begun.operationId, id, false);
     return {
@@ -107,12 +108,6 @@ export class SchemaBranches {
       endpoints: begun.endpoints,
       operationIds: [begun.operationId],
     };
-  }
-
-  /** Returns true for a schema-only branch that is still being created. */
-  isUnderWay(branchId: string): boolean {
-    const branch = this.#context.metadata.byId('branches', branchId);
-    return branch?.init_source === 'schema-only' && branch.state === 'init';
   }
 
   /**
@@ -124,7 +119,7 @@ export class SchemaBranches {
     const row = () => metadata.byId('branches', branchId)!;
     const original = metadata.get(heldBy('schema_source', branchId))!;
     const project = metadata.byId('projects', original.project_id)!;
-    await operations.run(operationId, () => this.copy(project, row(), original, isAgain), {
+    await operations.run(operationId, (job) => this.copy(job, project, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
         const at = now();
         const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
@@ -166,7 +161,13 @@ export class SchemaBranches {
   }
 
   /** Creates the timeline of `branch`, and copies the schema of the internal branch `original` into it. */
-  async copy(project: ProjectRow, branch: BranchRow, original: BranchRow, isAgain: boolean): Promise<SchemaCopy> {
+  async copy(
+    job: Job,
+    project: ProjectRow,
+    branch: BranchRow,
+    original: BranchRow,
+    isAgain: boolean,
+  ): Promise<SchemaCopy> {
     const { metadata, storage, computes, merger } = this.#context;
     const { tenant_id: tenantId } = project;
     const { pg_version: pgVersion } = original;
@@ -197,10 +198,15 @@ export class SchemaBranches {
       // From a restricted branch, also copy the history tables of migration tools. Developers can get only a
       // schema-only copy of such a branch, so their migrations must work on it.
       const copy = () => merger.copySchema(from, { ...to, timelineId }, false, original.restricted === 1);
-      const catalog = await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, copy)));
+      await job.step('copy');
+      const copied = wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, copy)));
+      const catalog = await interruptible(job.signal, copied, () =>
+        Promise.all(specs.map(({ endpointId }) => computes.kill(endpointId, false))),
+      );
       return { catalog, endLsn: await storage.headLsn(timelineId) };
     } finally {
       await forget();
+      job.signal.throwIfAborted();
     }
   }
 }

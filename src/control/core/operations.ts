@@ -1,14 +1,16 @@
 /**
- * An operation is a change outside the metadata database, such as creating a timeline or starting a compute. Its
- * durable row is written before the change begins and closed afterwards. After a crash, `recover` in control.ts repeats
- * or abandons the open operations.
+ * An operation is the durable record of a job: a change outside the metadata database, such as a compute start or an
+ * upgrade. Its row is written before the work begins and closed afterwards. After a crash, job-recovery.ts repeats or
+ * abandons the open operations. Steps and progress are only in memory.
  *
  * `begin` writes the row, in the same transaction as the metadata that the change concerns. `run` does the work, and
- * then marks the row `finished` or `failed` in the same transaction as the resulting metadata updates.
- *
- * The work must be idempotent, because it is repeated after a crash that precedes the closing of the row.
+ * then marks the row `finished` or `failed` in the same transaction as the resulting metadata updates. `perform` does
+ * both, for a job that writes no metadata beforehand.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Job, JobCancelled, type JobRefs, type JobRunner } from '../../api/jobs/job.ts';
+import { JOB_KINDS, type JobKind, type OperationAction, traitsOf } from '../../api/jobs/job-kinds.ts';
+import { isPausable, pauseForTest } from '../../base/process/test-pause.ts';
 import { StrataError, errorTable, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
@@ -16,16 +18,16 @@ import { IS_UNFINISHED } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { newOperationId } from './ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from './pagination.ts';
-import type { OperationAction, OperationRow, Metadata } from '../metadata/metadata.ts';
+import type { OperationRow, Metadata } from '../metadata/metadata.ts';
 
 const CLOSE_DEADLINE_MS = 10_000;
 const RETRY_DELAYS_MS = [100, 300, 1000, 3000, 10_000];
+const HOUR_MS = 3_600_000;
+const RETENTION_MS = 30 * 24 * HOUR_MS;
+const DELETE_BATCH_SIZE = 1000;
 
-export interface OperationRefs {
-  readonly projectId: string;
-  readonly branchId?: string;
-  readonly endpointId?: string;
-}
+/** The `project_id` of the operations of the whole platform. */
+export const NO_PROJECT = '';
 
 export interface OperationOutcome<T> {
   /** Called on success, in the transaction that marks the operation `finished`. */
@@ -36,12 +38,14 @@ export interface OperationOutcome<T> {
   readonly retry?: boolean;
 }
 
-export class Operations {
+export class Operations implements JobRunner {
   readonly #metadata: Metadata;
   readonly #now: () => number;
   readonly #log: Logger;
   readonly #inFlight = new Set<Promise<unknown>>();
   readonly #stopping = new AbortController();
+  readonly #jobs = new Map<string, Job>();
+  #nextDeletionAtMs = 0;
 
   constructor(metadata: Metadata, now: () => number, log: Logger) {
     this.#metadata = metadata;
@@ -50,18 +54,36 @@ export class Operations {
   }
 
   /** Inserts the operation's row. Call it in the transaction that records the change in the metadata. */
-  begin(action: OperationAction, refs: OperationRefs, status: 'running' | 'finished' = 'running'): string {
+  begin(kind: JobKind, refs: JobRefs, status: 'running' | 'finished' = 'running'): string {
+    return this.#insert(kind, JOB_KINDS[kind].action, refs, status);
+  }
+
+  async perform<T>(
+    kind: JobKind,
+    refs: JobRefs,
+    work: (job: Job) => Promise<T>,
+    outcome?: OperationOutcome<T>,
+  ): Promise<T> {
+    // An earlier release recovers this action by only marking it as failed. Under `create_branch`, it would create the
+    // branch again, and remove it after an error.
+    return this.run(this.#insert(kind, 'apply_schema_from_branch', refs, 'running'), work, outcome);
+  }
+
+  #insert(kind: JobKind, action: OperationAction, refs: JobRefs, status: OperationRow['status']): string {
     const now = this.#now();
     const id = newOperationId();
     const branch = this.#metadata.byId('branches', refs.branchId ?? null);
     this.#metadata.insert('operations', {
       id,
-      project_id: refs.projectId,
+      project_id: refs.projectId ?? NO_PROJECT,
       branch_id: refs.branchId ?? null,
       branch_label: branch === undefined ? null : labelOf(this.#metadata, branch),
       endpoint_id: refs.endpointId ?? null,
+      kind,
       action,
       status,
+      cancelled_at: null,
+      committed_at: null,
       error: null,
       failures_count: 0,
       retry_at: null,
@@ -72,13 +94,18 @@ export class Operations {
   }
 
   /** Runs the work and closes the operation's row. Rejects with the work's error, converted to a `StrataError`. */
-  async run<T>(id: string, work: () => Promise<T>, outcome: OperationOutcome<T> = {}): Promise<T> {
+  async run<T>(id: string, work: (job: Job) => Promise<T>, outcome: OperationOutcome<T> = {}): Promise<T> {
+    const job = this.job(id);
     for (let attempt = 0; ; attempt++) {
       let result: T;
       try {
-        result = await work();
+        if (isPausable) await this.#pause(id, 'start');
+        result = await work(job);
+        job.isCommitted = true;
+        if (isPausable) await this.#pause(id, 'end');
       } catch (thrown) {
-        const error = toStrataError(thrown);
+        // Interrupted work fails with arbitrary errors, such as a lost connection.
+        const error = toStrataError(thrown instanceof JobCancelled ? thrown : (job.signal.reason ?? thrown));
         const delayMs = outcome.retry && errorTable[error.code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
         if (delayMs !== undefined) {
           if (await this.#waitToRetry(id, error, delayMs)) continue;
@@ -100,12 +127,59 @@ export class Operations {
     }
   }
 
+  /** Returns the job of an unfinished operation. */
+  job(id: string): Job {
+    const job =
+      this.#jobs.get(id) ??
+      new Job(id, {
+        onCancel: () => this.#metadata.update('operations', id, { cancelled_at: this.#now() }),
+        onCommit: () => this.#metadata.update('operations', id, { committed_at: this.#now() }),
+        onStep: (step) => {
+          this.#log.info({ operation: id, step }, 'an operation began a step');
+          return isPausable ? this.#pause(id, step) : undefined;
+        },
+      });
+    this.#jobs.set(id, job);
+    return job;
+  }
+
+  running(id: string): Job | undefined {
+    return this.#jobs.get(id);
+  }
+
+  /** Returns why the operation cannot be cancelled now, or undefined if it can. */
+  cancelObstacle(row: OperationRow): string | undefined {
+    const job = this.running(row.id);
+    if (job === undefined && row.status !== 'running') return 'it has already ended';
+    if (traitsOf(row).right === undefined) return `${row.kind ?? row.action} cannot be interrupted; wait until it ends`;
+    return job?.isCommitted ? 'it is past its point of no return; wait until it ends' : undefined;
+  }
+
+  /** Deletes one batch of expired operations. It reads only the oldest rows, in the order of the primary key. */
+  deleteExpired(): void {
+    const nowMs = this.#now();
+    if (nowMs < this.#nextDeletionAtMs) return;
+    const oldest = db.selectFrom('operations').select('sequence').orderBy('sequence').limit(lit(DELETE_BATCH_SIZE));
+    const expired = db
+      .selectFrom('operations')
+      .select('sequence')
+      .where('sequence', 'in', oldest)
+      .where('updated_at', '<', nowMs - RETENTION_MS)
+      .where((eb) => eb.not(IS_UNFINISHED));
+    const count = this.#metadata.has(expired)
+      ? this.#metadata.run(db.deleteFrom('operations').where('sequence', 'in', expired))
+      : 0;
+    if (count < DELETE_BATCH_SIZE / 2) this.#nextDeletionAtMs = nowMs + HOUR_MS;
+  }
+
   /**
    * Registers background work that no caller awaits. If the work fails, its error is logged. `idle()` waits for all
    * such work.
    */
   inBackground(what: string, work: Promise<unknown>): void {
-    const logged = work.catch((error: unknown) => this.#log.error({ err: error }, `${what} failed`));
+    const logged = work.catch((error: unknown) => {
+      if (!(error instanceof JobCancelled)) this.#log.error({ err: error }, `${what} failed`);
+    });
     const tracked: Promise<unknown> = logged.finally(() => this.#inFlight.delete(tracked));
     this.#inFlight.add(tracked);
   }
@@ -125,6 +199,7 @@ export class Operations {
   }
 
   finish(id: string): void {
+    this.#jobs.delete(id);
     this.#metadata.update('operations', id, {
       status: 'finished',
       error: null,
@@ -134,6 +209,7 @@ export class Operations {
   }
 
   fail(id: string, message: string): void {
+    this.#jobs.delete(id);
     this.#metadata.run(
       countFailure(id).set({ status: 'failed', error: message, retry_at: null, updated_at: this.#now() }),
     );
@@ -169,6 +245,10 @@ export class Operations {
     );
     const last = items.at(-1);
     return { items, ...(last === undefined ? {} : { cursor: encodeCursor([last.sequence]) }) };
+  }
+
+  #pause(id: string, step: string): Promise<void> {
+    return pauseForTest(`${this.#metadata.byId('operations', id)?.kind}:${step}`);
   }
 
   async #waitToRetry(id: string, error: StrataError, delayMs: number): Promise<boolean> {

@@ -5,10 +5,14 @@
  * Requests only change rows, so a crash or failover at any point loses nothing: the next control plane reconciles.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { interruptible, type Job } from '../../api/jobs/job.ts';
 import type { Leftover } from '../../api/v2/follow/follows.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ServerIdentity } from '../../follow/source/source-objects.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
+import { lastFollowOf } from '../metadata/follows.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { FollowedSource, FollowRecords } from './follow-records.ts';
 import { FollowRun, type RunParts } from './follow-run.ts';
 import { describeLeftover, LeftoverSlots } from './leftover-slots.ts';
@@ -28,9 +32,14 @@ export interface SourceChange {
   readonly hasSlot: boolean;
 }
 
+interface ReconcilerParts extends RunParts {
+  readonly branches: Branches;
+  readonly deletedProjects: DeletedProjects;
+}
+
 export class FollowReconciler {
   readonly leftovers: LeftoverSlots;
-  readonly #parts: RunParts;
+  readonly #parts: ReconcilerParts;
   readonly #records: FollowRecords;
   readonly #runs = new Map<string, FollowRun>();
   /** The IDs of the follows whose engine a request has stopped, and that must not start again yet. */
@@ -44,7 +53,7 @@ export class FollowReconciler {
   readonly #outsideRequests = AsyncLocalStorage.snapshot();
   #isClosed = false;
 
-  constructor(parts: RunParts, records: FollowRecords) {
+  constructor(parts: ReconcilerParts, records: FollowRecords) {
     this.#parts = parts;
     this.#records = records;
     this.leftovers = new LeftoverSlots(parts.context, records);
@@ -89,6 +98,17 @@ export class FollowReconciler {
     await Promise.all(rows.map((row) => this.#release(row)));
     this.reconcile();
     return this.leftovers.ofProject(projectId).map(describeLeftover);
+  }
+
+  /** Stops an incomplete copy. Removes its project, and returns true, if that has no other branch. */
+  cancelCopy(projectId: string): boolean {
+    const { context, branches, deletedProjects } = this.#parts;
+    const row = lastFollowOf(context.metadata, projectId);
+    if (row?.copied_at !== null) return false;
+    this.#records.stop(row.id, 'cancelled', 'the copy was cancelled');
+    const isEmpty = branches.kept(projectId).length === 1;
+    if (isEmpty) deletedProjects.remove(projectId);
+    return isEmpty;
   }
 
   /** Makes the follow use another connection string. Resolves to what is left on the previous server. */
@@ -148,7 +168,9 @@ export class FollowReconciler {
     const run = this.#outsideRequests(() => {
       const watch = this.#watches.get(row.id) ?? new SlotWatch(row.id, this.#records, this.leftovers);
       this.#watches.set(row.id, watch);
-      return new FollowRun(this.#parts, this.#records, row, watch);
+      const started = new FollowRun(this.#parts, this.#records, row, watch);
+      if (row.copied_at === null) this.#recordCopy(row, started);
+      return started;
     });
     this.#runs.set(row.id, run);
     const afterRun = run.done.then(() => {
@@ -156,6 +178,26 @@ export class FollowReconciler {
       if (!this.#isClosed && this.#records.find(row.id)?.stopped_at !== null) this.reconcile();
     });
     afterRun.catch((error: unknown) => this.#parts.context.log.error({ err: error }, 'could not release a source'));
+  }
+
+  #recordCopy({ id, project_id: projectId, branch_id: branchId }: FollowRow, run: FollowRun): void {
+    const work = async (job: Job): Promise<void> => {
+      const stop = (): void => {
+        this.#records.stop(id, 'cancelled', 'the copy was cancelled');
+        this.reconcile();
+      };
+      try {
+        await interruptible(job.signal, run.copying(job), stop);
+      } finally {
+        if (job.signal.aborted) {
+          await this.settle(projectId);
+          // A request may have started a new copy meanwhile.
+          if (this.#records.find(id)?.ended_at === null) this.cancelCopy(projectId);
+        }
+      }
+    };
+    // The run logs its own failures.
+    this.#parts.context.operations.perform('follow_copy', { projectId, branchId }, work).catch(() => {});
   }
 
   /**

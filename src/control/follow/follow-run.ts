@@ -4,6 +4,7 @@
  * The logical engine writes through a temporary endpoint, which no client can reach. Clients get a hot standby.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import type { Job } from '../../api/jobs/job.ts';
 import {
   COPY_JOBS_DEFAULT,
   type CutoverOptions,
@@ -18,7 +19,7 @@ import {
 } from '../../api/follow/follower.ts';
 import type { RecordedSource } from '../../api/follow/source-state.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import { formatBytes } from '../../base/format.ts';
+import { formatBytes, formatProgress } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
@@ -56,6 +57,8 @@ export class FollowRun {
   #interrupting = new AbortController();
   readonly #retries: Retries;
   readonly #watch: SlotWatch;
+  /** The job of the first copy. */
+  #copy: { readonly job: Job; readonly end: () => void } | undefined;
   /** The specification of the attempt in progress. */
   #spec: FollowSpec | undefined;
   #epochCheckedAtMs = 0;
@@ -75,6 +78,19 @@ export class FollowRun {
   stop(): Promise<void> {
     this.#stopping.abort(new StrataError('unavailable', 'following was stopped'));
     return this.done;
+  }
+
+  /** Reports the first copy as `job`. Resolves when the copy is complete, and rejects if the engine stops first. */
+  async copying(job: Job): Promise<void> {
+    const copied = new Promise<void>((end) => (this.#copy = { job, end }));
+    await job.step('copy');
+    job.progress = () =>
+      this.failure ? `retrying: ${this.failure.message}` : this.progress?.copy && formatProgress(this.progress.copy);
+    await Promise.race([copied, this.done]);
+    if (job.isCommitted) return;
+    const reason =
+      this.#records.find(this.#row.id)?.stop_message ?? 'the copy was interrupted: see "strata follow status"';
+    throw new StrataError('unavailable', reason);
   }
 
   /** Verifies the branch for a cutover. The engine keeps running. */
@@ -245,13 +261,16 @@ export class FollowRun {
     // now, because a new child branch inherits that list.
     await this.#parts.endpoints.catalogSync.look(branchId);
     const lsn = given ?? (await storage.headLsn(timelineId));
+    await this.#copy?.job.step('record');
     this.#stopping.signal.throwIfAborted();
     const at = now();
     metadata.transaction(() => {
+      this.#copy?.job.commit();
       this.#records.update(id, { copied_lsn: lsn, copied_at: at });
       const ready = { state: 'ready', ancestor_lsn: lsn, state_changed_at: at, updated_at: at } as const;
       if (method === 'physical') metadata.update('branches', branchId, ready);
     });
+    this.#copy?.end();
     this.failure = undefined;
     this.#retries.recovered();
   }

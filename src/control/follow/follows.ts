@@ -3,6 +3,7 @@
  * a new project whose default branch only the source writes. follow-reconciler.ts does the work that the rows describe.
  */
 import { AsyncResource } from 'node:async_hooks';
+import type { Job } from '../../api/jobs/job.ts';
 import type { CutoverOptions, CutoverResult, SummarizeCopy } from '../../api/follow/follower.ts';
 import type {
   ExclusionNames,
@@ -195,21 +196,29 @@ export class Follows {
         throw new StrataError('conflict', `cannot cut over, because following has stopped: ${reason}`);
       }
       if (row.copied_at === null) throw uncopiedError(branch);
-      if (row.method === 'physical') await checkContents(run, acceptedNotes);
-      const withCopy: CutoverOptions['withCopy'] = (lsn, use) => this.#withCopy(branch, lsn, use);
-      const checkNotes = (notes: readonly string[]): void => {
-        run.cutoverNotes = notes;
-        assertAccepted(notes, acceptedNotes);
-      };
-      const result = await run.cutover(
-        { ...options, ...(row.method === 'physical' && { withCopy, checkNotes }) },
-        // The engine reports from another process, so its calls arrive outside this request's context.
-        AsyncResource.bind(reportProgress),
-        signal,
-      );
-      assertAccepted(result.notes, acceptedNotes);
-      signal.throwIfAborted();
-      return { ...result, left: await this.#endByCutover(row, branch) };
+      return this.#parts.context.operations.perform('cutover', { projectId, branchId: branch.id }, async (job) => {
+        await job.step('verify');
+        if (row.method === 'physical') await checkContents(run, acceptedNotes);
+        const withCopy: CutoverOptions['withCopy'] = (lsn, use) => this.#withCopy(branch, lsn, use);
+        const checkNotes = (notes: readonly string[]): void => {
+          run.cutoverNotes = notes;
+          assertAccepted(notes, acceptedNotes);
+        };
+        const result = await run.cutover(
+          { ...options, ...(row.method === 'physical' && { withCopy, checkNotes }) },
+          // The engine reports from another process, so its calls arrive outside this request's context.
+          AsyncResource.bind((text: string) => {
+            job.progress = () => text;
+            reportProgress(text);
+          }),
+          AbortSignal.any([signal, job.signal]),
+        );
+        assertAccepted(result.notes, acceptedNotes);
+        signal.throwIfAborted();
+        await job.step('switch');
+        await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job));
+        return { ...result, left: await this.reconciler.settle(projectId) };
+      });
     });
   }
 
@@ -228,34 +237,28 @@ export class Follows {
    * cancelled instead.
    */
   unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
-    const { branches, deletedProjects } = this.#parts;
     return this.#exclusively(projectId, 'unfollow', async (row, branch) => {
       const isUncopied = await this.#withEngineStopped(row, branch, async () => {
         if (this.records.find(row.id)!.copied_at !== null) {
-          await this.#makeWritable(row, branch, false);
+          await this.#makeWritable(row, branch);
           return false;
         }
         this.records.stop(row.id, 'cancelled', 'the copy was cancelled');
         return true;
       });
-      const isProjectDeleted = isUncopied && branches.kept(projectId).length === 1;
-      if (isProjectDeleted) deletedProjects.remove(projectId);
+      const isProjectDeleted = isUncopied && this.reconciler.cancelCopy(projectId);
       return { left: await this.reconciler.settle(projectId), isProjectDeleted };
     });
   }
 
-  async #endByCutover(row: FollowRow, branch: BranchRow): Promise<Leftover[]> {
-    await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, true));
-    return this.reconciler.settle(row.project_id);
-  }
-
   /** The branch's endpoint keeps its ID and address, so its connection string stays valid. */
-  #makeWritable(row: FollowRow, branch: BranchRow, isCutover: boolean): Promise<void> {
+  #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job): Promise<void> {
     const { context, endpoints } = this.#parts;
     const { metadata, storage, now } = context;
     const change = (): void => {
+      cutover?.commit();
       this.records.end(row.id);
-      if (isCutover) this.records.update(row.id, { stop_reason: CUT_OVER });
+      if (cutover !== undefined) this.records.update(row.id, { stop_reason: CUT_OVER });
       metadata.update('branches', branch.id, {
         follow_method: null,
         copies_subscriptions: 1,

@@ -12,6 +12,7 @@
  *
  * A failure before step 5 removes the backup and leaves the branch unchanged.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { RestoreOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
@@ -38,6 +39,7 @@ export interface RestoredBranch {
 }
 
 export interface ReplacementSteps {
+  readonly job: Job;
   readonly backupName: string | undefined;
   /**
    * A check that runs before the branch's data is replaced, while the branch is stopped and storage has all of its
@@ -108,7 +110,7 @@ export class Restores {
         shared_until_us: sharedUntilUs,
         restored_at: null,
       });
-      return operations.begin('create_branch', { projectId: project.id, branchId: id });
+      return operations.begin('restore', { projectId: project.id, branchId: id });
     });
     await this.finish(operationId, this.underWay(id)!);
     return {
@@ -127,7 +129,9 @@ export class Restores {
     const { metadata, storage } = this.#context;
     const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
     const sharedUntilUs = await this.#sharedUntilUs(branch, point);
+    await steps.job.step('switch');
     const exchange = (): void => {
+      steps.job.commit();
       this.exchangeHidden(branch, staged.id, steps.backupName, sharedUntilUs);
       steps.onReplaced();
     };
@@ -187,7 +191,7 @@ export class Restores {
     const row = (id: string) => metadata.byId('branches', id)!;
     const backup = row(restore.backup_id);
     const project = metadata.byId('projects', backup.project_id)!;
-    const work = async (): Promise<void> => {
+    const work = async (job: Job): Promise<void> => {
       await storage.createTimeline({
         tenantId: project.tenant_id,
         timelineId: backup.timeline_id,
@@ -195,6 +199,7 @@ export class Restores {
         ancestor: { timelineId: backup.ancestor_timeline_id, lsn: backup.ancestor_lsn },
       });
       await this.#branches.shardCopies.createTimelines(backup);
+      await job.step('switch');
       const { branch_id: branchId } = restore;
       await this.#endpoints.catalogSync.restoreStopped(
         [row(branchId)],
@@ -205,6 +210,7 @@ export class Restores {
         // the swap ran later, in `onFinished`, a client could wake the branch before it.
         () =>
           metadata.transaction(() => {
+            job.commit();
             this.#branches.shardCopies.setReady(backup);
             this.#exchange(row(branchId), row(backup.id));
             operations.finish(operationId);

@@ -40,34 +40,37 @@ export async function resetSchema(
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
   branches.shardLocks.rejectBusy(branch);
-  await Promise.all([source, branch].map(({ id }) => endpoints.catalogSync.look(id)));
-  const { lsn } = await branches.points.find(source, {});
-  using scope = branches.temporary.scope('schema_reset');
-  const original = await branches.createAt({ timelineId: source.timeline_id, lsn }, scope.reserve());
-  const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
-  const { id, timeline_id: timelineId } = metadata.transaction(() => {
-    const current = branches.refuseReplaced(branch);
-    const columns = { pg_version: original.pg_version, copies_subscriptions: 0, catalog_is_seen: 1 };
-    const staged = scope.insert(current, columns);
-    if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
-      for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);
-    }
-    return staged;
+  return operations.perform('schema_reset', { projectId, branchId: branch.id }, async (job) => {
+    await Promise.all([source, branch].map(({ id }) => endpoints.catalogSync.look(id)));
+    const { lsn } = await branches.points.find(source, {});
+    using scope = branches.temporary.scope('schema_reset');
+    const original = await branches.createAt({ timelineId: source.timeline_id, lsn }, scope.reserve());
+    const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
+    const { id, timeline_id: timelineId } = metadata.transaction(() => {
+      const current = branches.refuseReplaced(branch);
+      const columns = { pg_version: original.pg_version, copies_subscriptions: 0, catalog_is_seen: 1 };
+      const staged = scope.insert(current, columns);
+      if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
+        for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);
+      }
+      return staged;
+    });
+    await schemaBranches.copy(job, projects.get(projectId), row(id), row(original.id), false);
+    await storage.endWrites(timelineId);
+    metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
+    await job.step('switch');
+    const exchange = (): void => {
+      job.commit();
+      branches.shardLocks.rejectBusy(branch);
+      restores.exchangeHidden(branch, id, backupName, 0);
+      metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
+      metadata.update('operations', job.id, { branch_id: id });
+    };
+    await endpoints.catalogSync.restoreStopped(
+      [branches.refuseReplaced(branch)],
+      () => branches.shardCopies.endWrites(branch),
+      () => metadata.transaction(exchange),
+    );
+    return { branch: row(branch.id), backup: row(id), operationIds: [job.id] };
   });
-  await schemaBranches.copy(projects.get(projectId), row(id), row(original.id), false);
-  await storage.endWrites(timelineId);
-  metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
-  const operationIds: string[] = [];
-  const exchange = (): void => {
-    branches.shardLocks.rejectBusy(branch);
-    restores.exchangeHidden(branch, id, backupName, 0);
-    metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
-    operationIds.push(operations.begin('create_branch', { projectId, branchId: id }, 'finished'));
-  };
-  await endpoints.catalogSync.restoreStopped(
-    [branches.refuseReplaced(branch)],
-    () => branches.shardCopies.endWrites(branch),
-    () => metadata.transaction(exchange),
-  );
-  return { branch: row(branch.id), backup: row(id), operationIds };
 }

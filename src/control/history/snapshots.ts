@@ -124,7 +124,7 @@ export class Snapshots {
       metadata.insert('branches', row);
       this.#catalog.inherit(id, branch, point);
       shardCopies.insert(id, point.cut);
-      return operations.begin('create_branch', { projectId, branchId: id });
+      return operations.begin('snapshot', { projectId, branchId: id });
     });
     await this.#branches.finishCreate(operationId, id);
     return { snapshot: this.#row(id), operationIds: [operationId] };
@@ -211,7 +211,7 @@ export class Snapshots {
       }
       const endpoint = this.#endpoints.records.insert(project, id, {});
       this.#branches.shardCopies.insert(id, this.#branches.shardCuts.ofSnapshot(snapshot));
-      return { endpoint, operationId: operations.begin('create_branch', { projectId: project.id, branchId: id }) };
+      return { endpoint, operationId: operations.begin('snapshot_restore', { projectId: project.id, branchId: id }) };
     });
     await this.#branches.finishCreate(begun.operationId, id);
     const operationIds = [begun.operationId, ...(isFinal ? await this.finalize(project, id, undefined) : [])];
@@ -240,29 +240,31 @@ export class Snapshots {
     rejectManaged(replaced, 'restore');
     this.#branches.refuseNameInUse(project.id, name);
     for (const each of [restored, replaced]) this.#branches.shardLocks.rejectBusy(each);
-    let operationId = '';
-    await this.#endpoints.catalogSync.restoreStopped(
-      [replaced, restored],
-      // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
-      // safekeepers any WAL that exists only in those directories.
-      async () => {
-        for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
-      },
-      () =>
-        metadata.transaction(() => {
-          const pair = both();
-          this.#branches.refuseNameInUse(project.id, name);
-          const oldName = name ?? backupName(this.#context, pair.replaced);
-          this.#exchange(project, pair.restored, pair.replaced, oldName);
-          updateProjectVersion(metadata, branchId);
-          operationId = operations.begin('apply_config', { projectId: project.id, branchId }, 'finished');
-        }),
-    );
-    this.#context.log.info(
-      { branchId, replaced: replaced.id },
-      'finalized a snapshot restore: the restored branch replaced its target',
-    );
-    return [operationId];
+    return operations.perform('finalize_restore', { projectId: project.id, branchId }, async (job) => {
+      await job.step('switch');
+      await this.#endpoints.catalogSync.restoreStopped(
+        [replaced, restored],
+        // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
+        // safekeepers any WAL that exists only in those directories.
+        async () => {
+          for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
+        },
+        () =>
+          metadata.transaction(() => {
+            job.commit();
+            const pair = both();
+            this.#branches.refuseNameInUse(project.id, name);
+            const oldName = name ?? backupName(this.#context, pair.replaced);
+            this.#exchange(project, pair.restored, pair.replaced, oldName);
+            updateProjectVersion(metadata, branchId);
+          }),
+      );
+      this.#context.log.info(
+        { branchId, replaced: replaced.id },
+        'finalized a snapshot restore: the restored branch replaced its target',
+      );
+      return [job.id];
+    });
   }
 
   schedule(projectId: string, branchId: string): readonly ScheduleItem[] {

@@ -9,7 +9,7 @@ const ALLOWED_METHODS = new Set(['DELETE', 'PATCH']);
  * Routes whose path ends in one of these segments are allowed on a full disk, whatever their HTTP method. A backup, for
  * example, is safe because it writes to another disk. An endpoint start checks the disk itself.
  */
-const ALLOWED_ACTIONS = /\/(api_keys|backups|collect|doctor|links|set_as_default|start|suspend)$/;
+const ALLOWED_ACTIONS = /\/(api_keys|backups|cancel|collect|doctor|links|set_as_default|start|suspend)$/;
 
 /** Returns true if the request is a change that is allowed while the disk is full. */
 export function isAllowedOnFullDisk(request: FastifyRequest): boolean {

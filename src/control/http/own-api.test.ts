@@ -150,6 +150,11 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   for (const each of ['/users', '/users/bob/passwords', `${project}/members`]) await api.ok(200, 'GET', each);
   for (const each of [`${project}/members/bob`, '/users/bob']) await api.ok(200, 'DELETE', each);
   await api.ok(200, 'GET', '/api_keys/1/passwords');
+  const recorded = (await api.ok(201, 'POST', '/operations', { kind: 'backup' }))['operation'] as Json;
+  const job = `/operations/${String(recorded['id'])}`;
+  for (const each of ['/operations', job, `${job}/heartbeat`]) await api.ok(200, 'GET', each);
+  await api.ok(202, 'POST', `${job}/cancel`);
+  await api.ok(200, 'POST', `${job}/end`, {});
   await api.ok(201, 'POST', '/console/links');
   const login = await api.server.inject({ method: 'POST', url: '/console/login', payload: { host: 'laptop' } });
   await api.ok(200, 'GET', `/logins/${String(login.json<Json>()['user_code'])}`);

@@ -3,6 +3,7 @@
  * on a timeline that starts from the template and so shares no page or WAL with the source. The two branches swap
  * timelines only when the copy is complete.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -12,6 +13,7 @@ export interface FullCopy {
   readonly branch: BranchRow;
   readonly state: SourceState;
   readonly job: MaskJob;
+  readonly running: Job;
   readonly watcher: MaskWatcher;
   /** Called in the transaction that gives the branch its new timeline. */
   readonly onCopied: (outcome: MaskOutcome) => void;
@@ -29,8 +31,11 @@ export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<Mask
     for (const { id } of [original, row]) catalog.isolate(id, 'all', () => false);
     return row;
   });
+  await copy.running.step('copy');
   const outcome = await fill(parts, original, staged, copy);
+  await copy.running.step('switch');
   const adopt = () => {
+    copy.running.commit();
     const isFirst = branches.get(branch.project_id, branch.id).state === 'init';
     metadata.update('branches', branch.id, { state: 'ready' });
     swapTimelines(parts, branch, staged.id, 0);

@@ -5,6 +5,7 @@
  * records the new source LSN ends that range. If the refresh fails or is interrupted between the two, the branch gets a
  * new timeline that starts before the refresh.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { CopyNeeded, MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
@@ -22,6 +23,7 @@ export interface IncrementalRefresh {
   readonly base: BranchPoint;
   readonly state: SourceState;
   readonly job: MaskJob;
+  readonly running: Job;
   readonly watcher: MaskWatcher;
   /** Called in the transaction that makes the new state visible. No state before `firstLsn` has its changes. */
   readonly onRefreshed: (outcome: MaskOutcome, firstLsn: number) => void;
@@ -63,7 +65,7 @@ export async function rollBack(parts: MaskParts, branch: BranchRow): Promise<voi
 
 async function apply(
   { context: { metadata, storage, masker }, endpoints }: MaskParts,
-  { branch, job, watcher, onRefreshed }: IncrementalRefresh,
+  { branch, job, running, watcher, onRefreshed }: IncrementalRefresh,
   endpointId: string,
   sides: ComparedBranches['sides'],
 ): Promise<MaskOutcome | CopyNeeded> {
@@ -75,11 +77,14 @@ async function apply(
       metadata.run(obsolete.where((eb) => eb('to_lsn', '<', oldestLsn).or('from_lsn', '=', fromLsn)));
       metadata.insert('masked_refreshes', { timeline_id: timelineId, from_lsn: fromLsn, to_lsn: null });
     });
+  await running.step('copy');
   const outcome = await masker.refresh(endpointId, { ...job, ...sides, willCommit }, watcher);
   if ('needsCopy' in outcome) return outcome;
   // End the range at the last commit, because that is the LSN to which a later time resolves.
   const toLsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
+  await running.step('switch');
   metadata.transaction(() => {
+    running.commit();
     const unfinished = db.updateTable('masked_refreshes').where('timeline_id', '=', timelineId);
     metadata.run(unfinished.where('to_lsn', 'is', null).set({ to_lsn: toLsn }));
     onRefreshed(outcome, fromLsn + 1);

@@ -7,11 +7,12 @@
  * data that they produced, and child branches do not change.
  */
 import { randomBytes } from 'node:crypto';
-import type { MaskOutcome, MaskProgress, MaskWatcher } from '../../api/masker/masker.ts';
+import { type Job, JobCancelled } from '../../api/jobs/job.ts';
+import type { MaskOutcome, MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
+import { StrataError } from '../../base/errors.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
@@ -21,8 +22,7 @@ import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
-import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
+import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
@@ -64,7 +64,7 @@ export interface RefreshOptions {
   readonly rules?: ((state: SourceState) => Promise<MaskRules>) | undefined;
   readonly isFull?: boolean | undefined;
   readonly acceptsReplaced?: boolean | undefined;
-  readonly onProgress?: ((progress: MaskProgress) => void) | undefined;
+  readonly onProgress?: ((text: string) => void) | undefined;
 }
 
 export interface Refreshed {
@@ -76,8 +76,8 @@ export class MaskedBranches {
   readonly #parts: MaskParts;
   /** Serializes the refreshes of each branch. */
   readonly #locks = new KeyedMutex();
-  /** Cancels the running refreshes, by branch ID. */
-  readonly #running = new Map<string, AbortController>();
+  /** The running refreshes, by branch ID. */
+  readonly #running = new Map<string, Job>();
   #scheduledCount = 0;
   #isClosed = false;
 
@@ -148,19 +148,20 @@ export class MaskedBranches {
     });
   }
 
-  /**
-   * Ends the refresh operations that a crash interrupted. The periodic `look()` then rolls back what they committed,
-   * and repeats them.
-   */
-  endInterrupted(): void {
-    const { metadata, operations, now } = this.#parts.context;
-    const interrupted = db.selectFrom('masked_branches').selectAll().where('operation_id', 'is not', null);
-    for (const { id, operation_id: operationId } of metadata.all(interrupted)) {
-      metadata.transaction(() => {
-        operations.fail(operationId!, INTERRUPTED);
-        updateMask(metadata, id, { operation_id: null, ended_at: now(), error: INTERRUPTED });
-      });
-    }
+  /** Ends a refresh that a crash interrupted. The periodic `look()` rolls back what it wrote, and repeats it. */
+  endInterrupted({
+    id,
+    branch_id: branchId,
+    committed_at: committedAt,
+    cancelled_at: cancelledAt,
+  }: OperationRow): void {
+    const { metadata, operations } = this.#parts.context;
+    const error = cancelledAt === null ? new Error(INTERRUPTED) : (operations.job(id).signal.reason as Error);
+    metadata.transaction(() => {
+      if (committedAt === null) operations.fail(id, error.message);
+      else operations.finish(id);
+      this.#end(branchId!, committedAt === null ? error : undefined);
+    });
   }
 
   /** Starts the refreshes that are due or were interrupted, and cancels those of deleted branches. */
@@ -168,7 +169,7 @@ export class MaskedBranches {
     const { metadata, operations, now } = this.#parts.context;
     const all = maskedBranches(metadata);
     for (const [id, running] of this.#running) {
-      if (!all.some(({ branch }) => branch.id === id)) running.abort(new StrataError('conflict', 'it was deleted'));
+      if (!all.some(({ branch }) => branch.id === id)) running.cancel(new StrataError('conflict', 'it was deleted'));
     }
     for (const { branch, mask } of all.toSorted((a, b) => (a.mask.started_at ?? 0) - (b.mask.started_at ?? 0))) {
       if (this.#locks.isBusy(branch.id) || this.#isClosed) continue;
@@ -191,7 +192,7 @@ export class MaskedBranches {
   /** Cancels the running refreshes. The next start of the platform repeats them. */
   close(): void {
     this.#isClosed = true;
-    for (const running of this.#running.values()) running.abort(new StrataError('unavailable', INTERRUPTED));
+    for (const running of this.#running.values()) running.cancel(new StrataError('unavailable', INTERRUPTED));
   }
 
   async #run(masked: Masked, options: RefreshOptions): Promise<Refreshed> {
@@ -199,39 +200,48 @@ export class MaskedBranches {
     const { metadata, operations, now } = context;
     const { id, project_id: projectId, state } = masked.branch;
     const operationId = metadata.transaction(() => {
-      const action = state === 'init' ? 'create_branch' : 'apply_schema_from_branch';
-      const begun = operations.begin(action, { projectId, branchId: id });
+      const begun = operations.begin(state === 'init' ? 'mask_copy' : 'mask_refresh', { projectId, branchId: id });
       updateMask(metadata, id, { operation_id: begun, started_at: now() });
       return begun;
     });
-    const running = new AbortController();
-    this.#running.set(id, running);
-    const end = (error: string | null) => updateMask(metadata, id, { operation_id: null, ended_at: now(), error });
-    const work = async () => {
-      const run = await this.#bringUpToDate(masked, options, {
-        signal: running.signal,
-        onProgress: options.onProgress,
+    this.#running.set(id, operations.job(operationId));
+    const work = async (running: Job) => {
+      const run = await this.#bringUpToDate(masked, options, running).catch(async (error: unknown) => {
+        // If the rollback fails too, the periodic `look()` retries it.
+        if (!this.#isClosed) await rollBack(this.#parts, masked.branch).catch(() => {});
+        throw error;
       });
       // Start the new copy once, so that it has its own passwords before a client or a child branch needs them.
       if (run.method === 'copy') await endpoints.catalogSync.refreshOrWake(metadata.byId('branches', id)!);
       return run;
     };
-    try {
-      const run = await operations.run(operationId, work, {
-        onFinished: () => end(null),
-        onFailed: (error) => end(this.#isClosed ? INTERRUPTED : error.message),
-      });
-      return { run, operationId };
-    } catch (error) {
-      // If the rollback fails too, the periodic `look()` retries it.
-      if (!this.#isClosed) await rollBack(this.#parts, masked.branch).catch(() => {});
-      throw toStrataError(error);
-    } finally {
-      this.#running.delete(id);
-    }
+    const run = operations.run(operationId, work, {
+      onFinished: () => this.#end(id),
+      onFailed: (error) => this.#end(id, error),
+    });
+    return { run: await run.finally(() => this.#running.delete(id)), operationId };
   }
 
-  async #bringUpToDate(masked: Masked, options: RefreshOptions, watcher: MaskWatcher): Promise<MaskRun> {
+  /** Cancelling keeps the previous status, or removes a new branch. Neon's API creates its branch separately. */
+  #end(id: string, failure?: Error): void {
+    const { metadata, now } = this.#parts.context;
+    const branch = metadata.byId('branches', id);
+    let error = failure === undefined ? null : this.#isClosed ? INTERRUPTED : failure.message;
+    if (failure instanceof JobCancelled && branch?.deleted_at === null) {
+      const before = metadata.byId('masked_branches', id)!.error;
+      if (branch.state !== 'init') error = before === INTERRUPTED ? null : before;
+      else if (metadata.byId('masking_rules', id)!.neon_rules === null) this.#parts.branches.remove(branch);
+    }
+    updateMask(metadata, id, { operation_id: null, ended_at: now(), error });
+  }
+
+  async #bringUpToDate(masked: Masked, options: RefreshOptions, running: Job): Promise<MaskRun> {
+    const onProgress = ({ database, step, rowCount }: MaskProgress): void => {
+      const text = `masking database ${database} (${step}), ${rowCount.toLocaleString('en')} rows so far`;
+      running.progress = () => text;
+      options.onProgress?.(text);
+    };
+    const watcher = { signal: running.signal, onProgress };
     const parts = this.#parts;
     const { context, endpoints } = parts;
     const { metadata, storage } = context;
@@ -272,7 +282,7 @@ export class MaskedBranches {
         const isWritable = endpoints.records.writerOf(branch.id) !== undefined;
         if (isWritable) metadata.update('branches', branch.id, { init_source: 'anonymized' });
       };
-      return runOf('copy', await copyInFull(parts, { branch, state, job, watcher, onCopied }));
+      return runOf('copy', await copyInFull(parts, { branch, state, job, running, watcher, onCopied }));
     }
 
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
@@ -288,11 +298,19 @@ export class MaskedBranches {
       record(job);
       return runOf('none');
     } else {
-      const outcome = await applyChanges(parts, { branch, base, state, job, watcher, onRefreshed: recordWritten });
+      const outcome = await applyChanges(parts, {
+        branch,
+        base,
+        state,
+        job,
+        running,
+        watcher,
+        onRefreshed: recordWritten,
+      });
       if (!('needsCopy' in outcome)) return runOf('changes', outcome);
       reason = outcome.needsCopy;
     }
-    const copied = await copyInFull(parts, { branch, state, job, watcher, onCopied: recordWritten });
+    const copied = await copyInFull(parts, { branch, state, job, running, watcher, onCopied: recordWritten });
     return { ...runOf('copy', copied), copy_reason: reason };
   }
 }

@@ -2,6 +2,7 @@
  * Merges the changes that a source branch made since the merge base into a target branch. Also previews and undoes
  * merges.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { CommitPoint, MergeConflictKind, MergeEnd, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -79,11 +80,13 @@ export async function mergeBranch(
   const { settle, resolver = '' } = options;
   if (settle !== undefined) resolveConflicts(parts.context.metadata, pair, resolver, settle);
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
-  const { operations } = parts.context;
-  const operationId = operations.begin('apply_schema_from_branch', { projectId, branchId: pair.branch.id });
+  const { operations, metadata } = parts.context;
+  const isSwitch = options.undo === true ? undoableFastForward(metadata, pair) !== undefined : options.fast_forward;
+  const operationId = operations.begin(isSwitch ? 'fast_forward' : 'merge', { projectId, branchId: pair.branch.id });
   // Serialize a project's merges. A merge that overlapped another, even in the opposite direction, would apply the same
   // changes again.
-  const work = () => parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), options));
+  const work = (job: Job) =>
+    parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), { ...options, job }), job.signal);
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, conflictMessage(merged));
   };
@@ -143,7 +146,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
   const hasShards = hasShardHistory(parts.context.metadata, pair.branch.timeline_id);
   const mayFastForward = !isUndo && !hasShards && options.pick === undefined && options.isReviewed !== true;
-  const isPossible = async () => mayFastForward && wakes.together(() => canFastForward(parts, pair));
+  const isPossible = async () =>
+    mayFastForward && !options.job?.signal.aborted && wakes.together(() => canFastForward(parts, pair));
   const merged = await (isPreview ? merge : mergePreserving)(parts, pair, options).catch(async (error: unknown) => {
     throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
   });
@@ -198,7 +202,7 @@ async function merge(
 ): Promise<BranchMerge> {
   const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
-  const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval } = options;
+  const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval, job } = options;
   const copied = options.standIn ?? branch;
   const isSharded = currentLayout(metadata, copied) !== undefined;
   const { names, isOneOfSeveral } = await mergedDatabases(parts, { source, branch: copied }, options);
@@ -278,12 +282,17 @@ async function merge(
     const end: MergeEnd = {
       isPreview,
       maxWaitMs: options.max_wait_ms,
+      signal: job?.signal,
       willCommit: async (xid, all, commitsLsn) => {
         await verify(all);
         refuseRestored(parts, pair);
+        metadata.transaction(() => {
+          job?.commit();
+          noteStarted(metadata, xid, { ...record(all), commitsLsn });
+        });
         willCommit?.();
         startedXid = xid;
-        noteStarted(metadata, xid, { ...record(all), commitsLsn });
+        await job?.step('commit');
       },
     };
     const runOn = ({ written, endpointId }: Target, some: typeof merges, its: MergeEnd) =>
@@ -297,8 +306,10 @@ async function merge(
       return rehearsed;
     };
     const triesAnySchema = end.maxWaitMs !== undefined || isSharded;
+    await job?.step('merge');
     const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, triesAnySchema, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {
+      if (job?.isCommitted) await job.step('record');
       const commits = outcomes.flatMap(({ xid, commit }) => (commit ? [[xid!, commit] as const] : []));
       metadata.transaction(() => {
         if (startedXid !== undefined) forgetStarted(metadata, branch, startedXid);

@@ -8,6 +8,7 @@
  * A failure or crash before step 4 leaves only the internal branch, which is removed. Unlike a restore, a fast-forward
  * is not resumed.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { BranchPoint, CatalogSpec, ClusterRole } from '../../api/control.ts';
 import type { Counterparts } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -26,6 +27,7 @@ import {
 import type { MergeParts } from './merge-parts.ts';
 
 export interface Switch {
+  readonly job: Job;
   readonly backupName: string | undefined;
   /**
    * True if the roles in the data that replaces the branch's may keep their passwords. Set for the undo of a
@@ -67,6 +69,7 @@ export async function switchContents(
   if (comesFromSeparateBranch(parts, replacement)) {
     metadata.transaction(() => parts.catalog.isolate(staged.id, 'all', () => false));
   }
+  await options.job.step('copy');
   const { counterparts, idsAhead } = await prepare(parts, replacement, inspection, staged, options);
   const writer = endpoints.records.writerOf(staged.id)!;
   await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
@@ -77,6 +80,7 @@ export async function switchContents(
   // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
   await refuseWritten(parts, branch, inspection.head);
   return await restores.replace(branch, staged, {
+    job: options.job,
     backupName: options.backupName,
     check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
     onReplaced: () => {

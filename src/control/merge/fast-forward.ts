@@ -4,7 +4,6 @@
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { MergeWarning } from '../../api/row-comparison.ts';
-import type { MergeOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type FastForward, markUndone, type MergedPair, recordFastForward } from '../branches/merge-records.ts';
@@ -13,7 +12,7 @@ import { hasTransactionEnded, inspect, type Inspection, pointOf, type Replacemen
 import { type PreparedTimeline, switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
 import { findBase, lastRetained } from './merge-base.ts';
 import { headOf, isIn, MergeGraph } from './merge-graph.ts';
-import type { BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
+import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merge-parts.ts';
 import { rejectStalePreview } from './stale-preview.ts';
 import { quoteForShell } from '../../base/format.ts';
 
@@ -36,7 +35,7 @@ interface Plan extends Replacement {
   record(inspection: Inspection, prepared: PreparedTimeline): void;
 }
 
-export async function fastForward(parts: MergeParts, pair: MergedPair, options: MergeOptions): Promise<BranchMerge> {
+export async function fastForward(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   refuseOptions(options, 'a fast-forward');
   const plan = await planOf(parts, pair);
   return (await nothingToMerge(parts, pair, plan)) ?? replace(parts, pair, plan, options);
@@ -55,7 +54,7 @@ export async function undoFastForward(
   parts: MergeParts,
   pair: MergedPair,
   { sequence, previous, end }: FastForward,
-  options: MergeOptions,
+  options: MergeTerms,
 ): Promise<BranchMerge> {
   refuseOptions(options, 'the undo of a fast-forward');
   const { context } = parts;
@@ -85,7 +84,7 @@ export async function undoFastForward(
   return replace(parts, pair, plan, options);
 }
 
-function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: MergeOptions, what: string): void {
+function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: MergeTerms, what: string): void {
   if (database !== undefined || pick !== undefined) {
     throw new StrataError(
       'bad-request',
@@ -138,7 +137,7 @@ async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): 
   return { databases, sourceLsn: contents.lsn, lsn: await storage.headLsn(pair.branch.timeline_id) };
 }
 
-async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options: MergeOptions): Promise<BranchMerge> {
+async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options: MergeTerms): Promise<BranchMerge> {
   const { branch, contents, refusal } = plan;
   const { preserve_under_name: backupName } = options;
   parts.branches.refuseNameInUse(branch.project_id, backupName);
@@ -154,6 +153,7 @@ async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options:
     if (options.preview === true) return { ...lsns, databases, fastForward: { notes } };
     try {
       const backup = await switchContents(parts, plan, inspection, {
+        job: options.job!,
         backupName,
         trustsPasswords: plan.isUndo,
         record: (prepared) => plan.record(inspection, prepared),

@@ -1,4 +1,5 @@
 /** The dependencies and result types that merges and fast-forwards share. */
+import type { Job } from '../../api/jobs/job.ts';
 import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
@@ -29,6 +30,8 @@ export interface MergeTerms extends MergeOptions {
   /** For a preview that only searches a script for masked values (`RowlessTerms.script`). */
   readonly script?: string;
   readonly approval?: Approval;
+  /** Absent for a preview. */
+  readonly job?: Job;
 }
 
 /**

@@ -53,7 +53,6 @@ export type LeftoverSlotRow = Row<'leftover_slots'>;
 export type AttachmentRow = Row<'attachments'>;
 export type NodeRow = Row<'nodes'>;
 
-export type OperationAction = OperationRow['action'];
 export type OperationStatus = OperationRow['status'];
 
 type TableWithId = { [Table in keyof Tables]: 'id' extends keyof Tables[Table] ? Table : never }[keyof Tables];

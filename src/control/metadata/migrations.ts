@@ -721,4 +721,10 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX branches_init_source ON branches (init_source);
   CREATE INDEX branches_scheduled ON branches (deleted_at) WHERE backup_schedule <> '[]';
   `,
+  // This migration adds the kind of each operation's job, its cancellation and its point of no return.
+  `
+  ALTER TABLE operations ADD COLUMN kind TEXT;
+  ALTER TABLE operations ADD COLUMN cancelled_at INTEGER;
+  ALTER TABLE operations ADD COLUMN committed_at INTEGER;
+  `,
 ];

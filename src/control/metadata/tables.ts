@@ -5,6 +5,7 @@
  * Only identity columns are `Generated`: an insert must name every other column, even one that has a default.
  */
 import type { Generated } from 'kysely';
+import type { JobKind, OperationAction } from '../../api/jobs/job-kinds.ts';
 import type { ApiKeyScope, ProjectRole } from '../../api/access/policy.ts';
 import type { NodeRole } from '../../api/cluster-options.ts';
 import type { FollowMethod } from '../../api/follow/follower.ts';
@@ -471,7 +472,14 @@ interface OperationsTable {
   /** The display name of the operation's branch when the operation began. Null in operations of earlier releases. */
   readonly branch_label: string | null;
   readonly endpoint_id: string | null;
+  /** Null in operations of releases before 0.9.0. */
+  readonly kind: JobKind | null;
+  /** Selects the recovery in a release that does not know the kind. */
   readonly action: OperationAction;
+  /** When a cancellation was requested. A cancelled operation is stored as `failed`. */
+  readonly cancelled_at: number | null;
+  /** When the job passed its point of no return. */
+  readonly committed_at: number | null;
   readonly status: OperationStatus;
   readonly error: string | null;
   readonly failures_count: number;
@@ -620,17 +628,6 @@ interface SeenPasswordsTable {
   readonly project_id: string;
   readonly scram_verifier: string;
 }
-
-type OperationAction =
-  | 'create_timeline'
-  | 'import_data'
-  | 'create_branch'
-  | 'delete_timeline'
-  | 'start_compute'
-  | 'suspend_compute'
-  | 'apply_config'
-  /** Merges are recorded under this operation type, because it is the closest one that Neon's clients know. */
-  | 'apply_schema_from_branch';
 
 type OperationStatus = 'scheduling' | 'running' | 'finished' | 'failed';
 

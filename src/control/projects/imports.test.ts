@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setImmediate as turn } from 'node:timers/promises';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { StrataError } from '../../base/errors.ts';
 import { TEMPLATE_LSN, World } from '../../../test/harness/fake-world.ts';
@@ -73,6 +74,7 @@ test('a restart abandons an import that is reading files, and resumes one starti
   // import.
   world.storage.importTimeline = () => new Promise(() => {});
   const reading = await world.control.imports.begin(DIRECTORY);
+  await turn();
   world.storage.importTimeline = importTimeline;
   await world.restart();
   await world.control.operations.idle();
@@ -92,10 +94,21 @@ test('a restart abandons an import that is reading files, and resumes one starti
 
 test('a running import can be cancelled, but a finished one cannot', async () => {
   await using world = new World();
-  const { row } = await world.control.imports.begin(DIRECTORY);
-  await world.control.imports.cancel(row.id);
+  const { imports, operations, projects } = world.control;
+  const finished = await imports.begin(DIRECTORY);
+  await operations.idle();
+  const [started, read] = [Promise.withResolvers<void>(), Promise.withResolvers<number>()];
+  world.storage.importTimeline = () => {
+    started.resolve();
+    return read.promise;
+  };
+  const { row } = await imports.begin(DIRECTORY);
+  await started.promise;
+  imports.cancel(row.id);
   assert.deepEqual(world.storage.cancelled, [row.timeline_id]);
-  await world.control.operations.idle();
-  await assert.rejects(world.control.imports.cancel(row.id), { code: 'conflict' });
-  await assert.rejects(world.control.imports.cancel('none'), { code: 'not-found' });
+  read.resolve(TEMPLATE_LSN);
+  await operations.idle();
+  assert.deepEqual([imports.get(row.id).error, projects.has(row.project_id)], ['the import was cancelled', false]);
+  assert.throws(() => imports.cancel(finished.row.id), { code: 'conflict' });
+  assert.throws(() => imports.cancel('none'), { code: 'not-found' });
 });

@@ -10,6 +10,8 @@
  * The import's row lasts as long as the project, because a branch from before the adoption must be adopted too. A
  * failed import's row is retained for a day, so that the client can read the error.
  */
+import { interruptible, JobCancelled } from '../../api/jobs/job.ts';
+import { formatProgress } from '../../base/format.ts';
 import type { ImportProgress } from '../../api/pageserver.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -21,7 +23,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
 import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
 import type { Projects } from './projects.ts';
-import type { BranchRow, EndpointRow, ImportRow, ProjectRow } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 
 export interface BegunImport {
   readonly row: ImportRow;
@@ -32,6 +34,8 @@ export interface BegunImport {
 }
 
 const FAILED_RETENTION_MS = 24 * 3_600_000;
+const PROGRESS_INTERVAL_MS = 1000;
+const ABANDONED = 'the platform stopped before the import finished, and the import was rolled back: run it again';
 
 export class Imports {
   readonly #context: ControlContext;
@@ -81,7 +85,7 @@ export class Imports {
         ...(options.name === undefined ? {} : { name: options.name }),
         ...(options.role_name === undefined ? {} : { branch: { role_name: options.role_name } }),
       },
-      'import_data',
+      'directory_import',
       undefined,
       ({ branch, ownerName }) =>
         metadata.insert('imports', {
@@ -100,7 +104,7 @@ export class Imports {
         }),
     );
     const { operationId, branch, endpoint } = inserted;
-    const work = this.#branches.finishCreate(operationId, branch.id).then(() => this.#adopt(id));
+    const work = this.#read(operationId, this.get(id)).then(() => this.#adopt(id));
     operations.inBackground(`import ${id}`, work);
     return {
       row: this.get(id),
@@ -115,7 +119,8 @@ export class Imports {
    * Makes a running import fail and removes its data. Throws `conflict` once all data has been read; the project can
    * then be deleted instead.
    */
-  async cancel(id: string): Promise<ImportRow> {
+  cancel(id: string): ImportRow {
+    const { operations } = this.#context;
     const row = this.get(id);
     if (row.state === 'starting' || row.state === 'finished') {
       throw new StrataError(
@@ -124,14 +129,45 @@ export class Imports {
           `delete project ${row.project_id} if you do not need it`,
       );
     }
-    if (row.state === 'importing') await this.#context.storage.cancelImport(row.timeline_id);
-    return this.get(id);
+    const reading = operations
+      .unfinished()
+      .find((each) => each.kind === 'directory_import' && each.branch_id === row.branch_id);
+    if (reading !== undefined) operations.job(reading.id).cancel(new JobCancelled('the import was cancelled'));
+    return row;
   }
 
-  /**
-   * After a platform restart, retries the first compute start of each import whose data directory was fully read.
-   * `Control.recover` handles the imports that were still reading.
-   */
+  /** An interrupted import is not resumed, because its directory may have changed and its client has disconnected. */
+  abandon({ id, branch_id: branchId }: OperationRow): Promise<unknown> {
+    const { metadata, operations } = this.#context;
+    operations.job(id).cancel(new StrataError('unavailable', ABANDONED));
+    return this.#read(id, metadata.get(db.selectFrom('imports').selectAll().where('branch_id', '=', branchId))!);
+  }
+
+  #read(operationId: string, row: ImportRow): Promise<unknown> {
+    const { storage } = this.#context;
+    return this.#branches.finishCreate(operationId, row.branch_id, {
+      create: async (job, timeline) => {
+        await job.step('copy');
+        const poll = () => this.progress(row).then((read) => (job.progress = () => read && formatProgress(read)));
+        const timer = setInterval(() => void poll().catch(() => {}), PROGRESS_INTERVAL_MS).unref();
+        const read = storage
+          .importTimeline({ ...timeline, dataDirectory: row.data_directory })
+          .finally(() => clearInterval(timer));
+        const lsn = await interruptible(job.signal, read, () => storage.cancelImport(row.timeline_id));
+        job.signal.throwIfAborted();
+        return lsn;
+      },
+      onFinished: () => this.#setState(row.id, 'starting', null),
+      onFailed: (error) => this.#setState(row.id, 'failed', error.message),
+    });
+  }
+
+  #setState(id: string, state: ImportRow['state'], error: string | null): void {
+    const { metadata, now } = this.#context;
+    metadata.run(db.updateTable('imports').set({ state, error, updated_at: now() }).where('id', '=', id));
+  }
+
+  /** After a restart, retries the first compute start of each import whose data directory was fully read. */
   resume(): void {
     const { metadata, operations, now } = this.#context;
     metadata.run(
@@ -148,7 +184,6 @@ export class Imports {
 
   /** Runs the compute's first start, which adopts the cluster. adoption-notes.ts stores the resulting report. */
   async #adopt(id: string): Promise<void> {
-    const { metadata, now } = this.#context;
     const row = this.get(id);
     const { records, lifecycle } = this.#endpoints;
     const [endpoint] = records.ofBranch(row.branch_id);
@@ -161,10 +196,7 @@ export class Imports {
       // is not at fault. After a shutdown, `resume` retries the start. After a lack of memory, it is retried here.
       if (lifecycle.isClosed) return;
       if (code === 'out-of-memory') return this.#adopt(id);
-      const reason = `the cluster was read, but could not be started: ${message}`;
-      metadata.run(
-        db.updateTable('imports').set({ state: 'failed', error: reason, updated_at: now() }).where('id', '=', id),
-      );
+      this.#setState(id, 'failed', `the cluster was read, but could not be started: ${message}`);
       // Remove the project of the failed import, unless `keep` is set. If a user has deleted the project meanwhile, do
       // not remove it, so that it can still be recovered.
       if (row.keep === 0 && this.#projects.has(row.project_id)) {

@@ -6,6 +6,7 @@
  * is as cheap to create as a branch. Its compute starts at once, and creates the role and the database. The first
  * branch of an imported project (imports.ts) has no ancestor.
  */
+import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
@@ -25,7 +26,7 @@ import { newBranchId, newProjectId, newTenantId, newTimelineId } from '../core/i
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import { matchesSearch } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
-import type { BranchRow, EndpointRow, OperationAction, ProjectRow } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, ProjectRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 const DEFAULT_BRANCH_NAME = 'main';
@@ -193,7 +194,7 @@ export class Projects {
    */
   async insertWith(
     options: ProjectCreateOptions & { readonly pg_version: number },
-    action: OperationAction,
+    kind: JobKind,
     ancestor: BranchPoint | undefined,
     also: (inserted: InsertedProject & { readonly ownerName: string }) => void,
   ): Promise<InsertedProject> {
@@ -202,7 +203,7 @@ export class Projects {
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
     return this.#context.metadata.transaction(() => {
-      const inserted = this.#insert(options, options.pg_version, role, action, ancestor);
+      const inserted = this.#insert(options, options.pg_version, role, kind, ancestor);
       also({ ...inserted, ownerName: role.name });
       return inserted;
     });
@@ -216,7 +217,7 @@ export class Projects {
     options: ProjectCreateOptions,
     pgVersion: number,
     role: NewRole,
-    action: OperationAction,
+    kind: JobKind,
     ancestor: BranchPoint | undefined,
   ): InsertedProject {
     const { metadata, operations, now } = this.#context;
@@ -263,7 +264,7 @@ export class Projects {
       // Mark the branch's roles and databases in the metadata as current, so that they need not be read back from
       // Postgres. The compute's first start creates them from the metadata, and nothing can change them before that.
       catalog_is_seen: 1,
-      copies_subscriptions: action === 'import_data' ? 1 : 0,
+      copies_subscriptions: kind === 'directory_import' ? 1 : 0,
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
       created_at: createdAt,
     });
@@ -271,7 +272,7 @@ export class Projects {
     metadata.insert('branches', branch);
     this.#catalog.insertRole(branch, role);
     const endpoint = this.#endpoints.records.insert(project, branchId, {});
-    return { project, branch, endpoint, operationId: operations.begin(action, { projectId, branchId }) };
+    return { project, branch, endpoint, operationId: operations.begin(kind, { projectId, branchId }) };
   }
 
   update(projectId: string, options: ProjectUpdateOptions): ProjectRow {

@@ -3,6 +3,7 @@
  * Strata knows. Billing figures that Strata does not measure are 0. A limit that Strata does not enforce is reported as
  * the largest value that clients accept.
  */
+import { traitsOf } from '../../api/jobs/job-kinds.ts';
 import { INSTALLATION_USER_ID } from '../../api/access/policy.ts';
 import type { ImportProgress, ObjectStoreStatus, TimelineSizes } from '../../api/pageserver.ts';
 import type { SizeInForce } from '../../api/settings/compute-sizes.ts';
@@ -246,6 +247,13 @@ export function database(row: ListedDatabase): Database {
   };
 }
 
+const AFTER_CANCEL = {
+  scheduling: 'cancelling',
+  running: 'cancelling',
+  finished: 'finished',
+  failed: 'cancelled',
+} as const;
+
 export function operation(row: OperationRow): Operation {
   return {
     id: row.id,
@@ -253,8 +261,9 @@ export function operation(row: OperationRow): Operation {
     ...(row.branch_id === null ? {} : { branch_id: row.branch_id }),
     ...(row.branch_label === null ? {} : { branch_label: row.branch_label }),
     ...(row.endpoint_id === null ? {} : { endpoint_id: row.endpoint_id }),
-    action: row.action,
-    status: row.status,
+    action: traitsOf(row).action,
+    ...(row.kind === null ? {} : { kind: row.kind }),
+    status: row.cancelled_at === null ? row.status : AFTER_CANCEL[row.status],
     ...(row.error === null ? {} : { error: row.error }),
     failures_count: row.failures_count,
     ...optionalTime('retry_at', row.retry_at),

@@ -106,7 +106,7 @@ export class ShardMonitor {
    * Deletes, in batches, the rows that a shard's running primary does not own. Other work on the branch can run between
    * batches. Resolves to false if the compute has stopped, or is no longer in the layout.
    */
-  async clean(home: BranchRow, shard: BranchRow, writerId: string): Promise<boolean> {
+  async clean(home: BranchRow, shard: BranchRow, writerId: string, signal?: AbortSignal): Promise<boolean> {
     const { context, endpoints } = this.#parts;
     let assignedVersion: number | undefined;
     const batch = async ({ version }: Layout): Promise<boolean> => {
@@ -117,7 +117,7 @@ export class ShardMonitor {
       await this.#endMove(writerId, version);
       return context.computeShards.run(writerId, version, 'clean');
     };
-    while (!endpoints.lifecycle.isClosed) {
+    while (!endpoints.lifecycle.isClosed && !signal?.aborted) {
       const isClean = await this.#step(home, shard, (layout) =>
         context.computes.running(writerId) === undefined ? Promise.resolve(undefined) : batch(layout),
       );

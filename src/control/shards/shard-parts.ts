@@ -1,4 +1,5 @@
 /** The dependencies and the common steps of the shard operations. */
+import type { Job } from '../../api/jobs/job.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -18,6 +19,10 @@ export interface ShardParts {
 export interface ShardedBranch {
   readonly home: BranchRow;
   readonly layout: Layout;
+}
+
+export interface ShardJob extends ShardedBranch {
+  readonly job: Job;
 }
 
 /** A shard whose primary compute is running and is being kept from suspending. */

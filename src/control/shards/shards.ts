@@ -1,4 +1,5 @@
 /** The operations on the shards of a branch (docs/internals/sharding.md). A branch runs one operation at a time. */
+import type { Job } from '../../api/jobs/job.ts';
 import type { Declaration } from '../../api/shards/layout.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -12,7 +13,7 @@ import {
   changeableBranch,
   runningEndpoints,
   shardedBranch,
-  type ShardedBranch,
+  type ShardJob,
   type ShardParts,
   tryAssign,
   withAwakeShard,
@@ -63,16 +64,19 @@ export class Shards {
   /** Wakes each shard, and deletes the rows that it does not own. */
   async cleanUp(projectId: string, branchId: string): Promise<void> {
     const { home, layout } = shardedBranch(this.#parts, projectId, branchId);
-    await forEachLimited(layout.shards, CLEANUP_CONCURRENCY, (shard) =>
-      withAwakeShard(
-        this.#parts,
-        branchOfShard(this.#parts.context.metadata, home, shard),
-        async ({ branch, endpointId }) => {
-          if (await this.monitor.clean(home, branch, endpointId)) return;
-          throw new StrataError('unavailable', `shard ${shard.name} stopped during its cleanup: try again`);
-        },
-      ),
-    );
+    const work = ({ signal }: Job) =>
+      forEachLimited(layout.shards, CLEANUP_CONCURRENCY, (shard) =>
+        withAwakeShard(
+          this.#parts,
+          branchOfShard(this.#parts.context.metadata, home, shard),
+          async ({ branch, endpointId }) => {
+            if (await this.monitor.clean(home, branch, endpointId, signal)) return;
+            throw new StrataError('unavailable', `shard ${shard.name} stopped during its cleanup: try again`);
+          },
+          signal,
+        ),
+      );
+    await this.#parts.context.operations.perform('shard_cleanup', { projectId, branchId }, work);
   }
 
   /**
@@ -116,11 +120,11 @@ export class Shards {
     projectId: string,
     branchId: string,
     kind: 'split' | 'undo',
-    change: (sharded: ShardedBranch) => Promise<Switched>,
+    change: (sharded: ShardJob) => Promise<Switched>,
   ): Promise<LayoutChange> {
     const startedMs = performance.now();
-    const { pauseMs } = await this.#operation(projectId, branchId, kind, () =>
-      change(shardedBranch(this.#parts, projectId, branchId)).catch((error: unknown) => {
+    const { pauseMs } = await this.#operation(projectId, branchId, kind, (_, job) =>
+      change({ ...shardedBranch(this.#parts, projectId, branchId), job }).catch((error: unknown) => {
         changes.of(kind, 'failed').value++;
         throw error;
       }),
@@ -135,11 +139,13 @@ export class Shards {
   async #operation<T>(
     projectId: string,
     branchId: string,
-    name: string,
-    work: (home: BranchRow) => Promise<T>,
+    name: 'init' | 'remove' | 'split' | 'undo',
+    work: (home: BranchRow, job: Job) => Promise<T>,
   ): Promise<T> {
     const read = () => changeableBranch(this.#parts, projectId, branchId);
     rejectManaged(read(), 'shard');
-    return this.#parts.branches.shardLocks.operation(read().id, name, () => work(read()));
+    return this.#parts.branches.shardLocks.operation(read().id, name, () =>
+      this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId }, (job) => work(read(), job)),
+    );
   }
 }

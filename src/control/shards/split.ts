@@ -26,7 +26,7 @@ import {
   type AwakeShard,
   indexOfShard,
   rejectReplaced,
-  type ShardedBranch,
+  type ShardJob,
   type ShardParts,
   tryAssign,
   withAwakeShard,
@@ -45,7 +45,7 @@ const START_TIMEOUT_MS = 10_000;
  */
 const PAUSE_MAX_MS = 50_000;
 
-interface Split extends ShardedBranch {
+interface Split extends ShardJob {
   readonly index: number;
   /** The first bucket that moves to the new shard. */
   readonly middle: number;
@@ -54,7 +54,7 @@ interface Split extends ShardedBranch {
 
 export async function splitShard(
   parts: ShardParts,
-  sharded: ShardedBranch,
+  sharded: ShardJob,
   name: string,
   timeoutMs: number,
 ): Promise<Switched> {
@@ -68,6 +68,7 @@ export async function splitShard(
     const split = { ...sharded, index, middle, source };
     let added: BranchRow | undefined;
     const attempt = async (): Promise<Switched | Blocked> => {
+      await sharded.job.step('drain');
       const row = (added ??= insertShard(parts, split));
       const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
       // Open transactions blocked this attempt to split, so the source shard will accept writes again. A new shard that
@@ -88,7 +89,7 @@ export async function splitShard(
   });
 }
 
-function rejectUnsplittable({ home, layout }: ShardedBranch, { name, first, end }: Shard): void {
+function rejectUnsplittable({ home, layout }: ShardJob, { name, first, end }: Shard): void {
   if (end - first < 2) {
     throw new StrataError('conflict', `shard ${name} has only bucket ${first}: give it a larger compute instead`);
   }
@@ -140,7 +141,9 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
     const readers = await drain(false);
     if (readers.length > 0) return { blockers: readers };
+    await split.job.step('switch');
     metadata.transaction(() => {
+      split.job.commit();
       rejectReplaced(parts, home);
       source.rejectRestarted();
       const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1 };
@@ -157,6 +160,7 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   const endpointId = records.writerOf(added.id)?.id;
   const isProgressing = (): boolean => endpointId !== undefined && lifecycle.wakes.isStarting(endpointId);
   const patience = AbortSignal.any([
+    split.job.signal,
     timeLimitSignal({ ...limit, limitMs: START_TIMEOUT_MS, isProgressing }),
     timeLimitSignal({ ...limit, limitMs: PAUSE_MAX_MS }),
   ]);

@@ -16,7 +16,7 @@ import {
   indexOfShard,
   rejectReplaced,
   runningEndpoints,
-  type ShardedBranch,
+  type ShardJob,
   type ShardParts,
   tryAssign,
   withAwakeShard,
@@ -24,7 +24,7 @@ import {
 
 const READ_POLL_MS = 20;
 
-interface Move extends ShardedBranch {
+interface Move extends ShardJob {
   /** The position of the source shard in the layout. */
   readonly index: number;
   readonly source: AwakeShard;
@@ -33,7 +33,7 @@ interface Move extends ShardedBranch {
 
 export async function undoShard(
   parts: ShardParts,
-  sharded: ShardedBranch,
+  sharded: ShardJob,
   name: string,
   timeoutMs: number,
 ): Promise<Switched> {
@@ -71,11 +71,13 @@ async function moveRows(
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
+  await move.job.step('copy');
   // Copy the rows, using the snapshot that `beginMove` took on the source shard. No layout must be sent to that shard
   // (`assign`) during the copy, because that would release the snapshot. Afterwards `assign` is harmless, because the
   // shard continues to record row changes.
   await catchUp(parts, move, token);
   const switched = await untilSwitched(parts, source, limit, async () => {
+    await move.job.step('drain');
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
     // have to wait for that.
     await storage.headLsn(target.branch.timeline_id);
@@ -144,7 +146,9 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   // serve their buckets without them. When it starts again, it has those rows.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
   await Promise.all(replicas.map(({ id }) => endpoints.lifecycle.suspendIf(id, () => Promise.resolve(true))));
+  await move.job.step('switch');
   metadata.transaction(() => {
+    move.job.commit();
     rejectInterrupted(parts, move);
     const shards = layout.shards.toSpliced(index - 1, 2, { ...layout.shards[index - 1]!, end });
     insertLayout(metadata, nextLayout(layout, now(), { shards, sinceUs }));
@@ -157,7 +161,8 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   return { pauseMs };
 }
 
-function rejectInterrupted(parts: ShardParts, { home, source, target }: Move): void {
+function rejectInterrupted(parts: ShardParts, { home, source, target, job }: Move): void {
+  job.signal.throwIfAborted();
   if (parts.endpoints.lifecycle.isClosed) throw new StrataError('unavailable', 'the platform is stopping');
   rejectReplaced(parts, home);
   source.rejectRestarted();

@@ -5,6 +5,7 @@
  * With pg_upgrade, its timeline branches from that point. With dump and restore, it starts from the new version's
  * template, and has no ancestor in the project. Either way, a compute has run on it before it is used.
  */
+import { interruptible, type Job } from '../../api/jobs/job.ts';
 import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { recordTransfer } from '../access/lineage.ts';
@@ -68,24 +69,31 @@ export class UpgradedCopies implements Disposable {
   }
 
   /** Tries the major upgrade on the schema alone, without rows, to find errors while the branch is still running. */
-  async rehearse(point: BranchPoint): Promise<void> {
+  async rehearse(job: Job, point: BranchPoint): Promise<void> {
     const { to: pgVersion, method } = this.#upgrade;
-    this.#logStep('rehearse');
-    if (method === 'dump') await this.#dump(point, this.#insert(point), false);
-    else await this.#parts.context.storage.upgrades!.check({ pgVersion, ancestor: point });
+    await job.step('rehearse');
+    if (method === 'dump') await this.#dump(job, point, this.#insert(point), false);
+    else await this.#parts.context.storage.upgrades!.check({ pgVersion, ancestor: point, signal: job.signal });
   }
 
-  async create(point: BranchPoint): Promise<UpgradedCopy> {
+  async create(job: Job, point: BranchPoint): Promise<UpgradedCopy> {
     const { metadata, storage, computes, computeAdmin } = this.#parts.context;
     const { from, method } = this.#upgrade;
     const copy = this.#insert(point);
     const spec = this.#specOf(copy);
     const { tenantId, timelineId, pgVersion } = spec;
-    this.#logStep('copy');
+    await job.step('copy');
     let notes: readonly string[] = [];
-    if (method === 'dump') await this.#dump(point, copy, true);
-    else ({ notes } = await storage.upgrades!.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point }));
-    this.#logStep('finish');
+    if (method === 'dump') await this.#dump(job, point, copy, true);
+    else
+      ({ notes } = await storage.upgrades!.createTimeline({
+        tenantId,
+        timelineId,
+        pgVersion,
+        ancestor: point,
+        signal: job.signal,
+      }));
+    await job.step('finish');
     await this.#withCompute(spec, async () => {
       await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
       await computes.suspend(spec.endpointId);
@@ -96,7 +104,7 @@ export class UpgradedCopies implements Disposable {
     // upgrade.
     const lsn = await storage.lastCommitLsn(timelineId, await storage.headLsn(timelineId));
     metadata.update('branches', copy.id, { upgraded_lsn: lsn, ...(method === 'dump' && { ancestor_lsn: lsn }) });
-    this.#logStep('switch');
+    await job.step('switch');
     return { id: copy.id, notes };
   }
 
@@ -113,7 +121,7 @@ export class UpgradedCopies implements Disposable {
     return row;
   }
 
-  async #dump(point: BranchPoint, copy: BranchRow, withData: boolean): Promise<void> {
+  async #dump(job: Job, point: BranchPoint, copy: BranchRow, withData: boolean): Promise<void> {
     const { storage, merger, computes } = this.#parts.context;
     const { wakes } = this.#parts.endpoints.lifecycle;
     const to = this.#specOf(copy);
@@ -121,7 +129,12 @@ export class UpgradedCopies implements Disposable {
     const ancestor = await storage.ensureTemplate(pgVersion);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
     try {
-      await this.#withSource(point, (from) => wakes.withMemory(to, () => merger.copySchema(from, to, withData)));
+      await this.#withSource(point, (from) => {
+        const copied = wakes.withMemory(to, () => merger.copySchema(from, to, withData));
+        return interruptible(job.signal, copied, () =>
+          Promise.all([from, to].map(({ endpointId }) => computes.kill(endpointId, false))),
+        );
+      });
       await storage.endWrites(timelineId);
     } finally {
       await computes.kill(to.endpointId, true);
@@ -159,10 +172,5 @@ export class UpgradedCopies implements Disposable {
   #specOf(hidden: BranchRow): ComputeSpec {
     const project = this.#parts.context.metadata.byId('projects', hidden.project_id)!;
     return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);
-  }
-
-  #logStep(step: string): void {
-    const { branch, ...upgrade } = this.#upgrade;
-    this.#parts.context.log.info({ branchId: branch.id, ...upgrade, step }, 'major upgrade');
   }
 }

@@ -9,6 +9,7 @@
  * For a new branch, nothing is stopped, and step 4 makes the internal branch visible. A failure or crash before step 4
  * changes nothing, and nothing is resumed.
  */
+import type { Job } from '../../api/jobs/job.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -54,24 +55,24 @@ export class Upgrades {
   }
 
   async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
-    const { branches } = this.#parts;
+    const { branches, context } = this.#parts;
     rejectManaged(branch, 'upgrade');
     const upgrade = this.#ofHead(branch, options);
     branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
     if (this.#running.has(branch.id))
       throw new StrataError('locked', `branch ${branch.name} is already being upgraded`);
     this.#running.add(branch.id);
-    try {
+    const work = async (job: Job) => {
       using copies = new UpgradedCopies(this.#parts, upgrade);
       const warnings = await this.#inspect(upgrade, copies);
-      await copies.rehearse(await this.#headOf(branch));
-      const { id, notes, operationId } = await this.#switch(upgrade, copies, options.preserve_under_name);
+      await copies.rehearse(job, await this.#headOf(branch));
+      const { id, notes } = await this.#switch(job, upgrade, copies, options.preserve_under_name);
       const [upgraded, backup] = [branches.get(branch.project_id, branch.id), branches.get(branch.project_id, id)];
-      const report = reportOf(upgrade, warnings, [...notes, ...(await this.#analyze(upgraded))]);
-      return { branch: upgraded, backup, operationIds: [operationId], upgrade: report };
-    } finally {
-      this.#running.delete(branch.id);
-    }
+      const report = reportOf(upgrade, warnings, [...notes, ...(await this.#analyze(job, upgraded))]);
+      return { branch: upgraded, backup, operationIds: [job.id], upgrade: report };
+    };
+    const refs = { projectId: branch.project_id, branchId: branch.id };
+    return context.operations.perform('upgrade', refs, work).finally(() => this.#running.delete(branch.id));
   }
 
   /**
@@ -107,45 +108,49 @@ export class Upgrades {
     const expiry = expiryAt(options.expires_at, now());
     await endpoints.catalogSync.look(parent.id);
 
-    using copies = new UpgradedCopies(this.#parts, upgrade);
-    const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
-    // Check the source for obstacles to the upgrade. With dump and restore, `create` does this itself.
-    if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
-    const { id, notes } = await copies.create(source);
-    const created = metadata.transaction(() => {
-      const { expires_at, ttl_seconds } = expiry ?? branches.get(project.id, parent.id);
-      branches.refuseReplaced(parent);
-      branches.refuseNameInUse(project.id, options.name);
-      metadata.update('branches', id, {
-        name: options.name ?? id,
-        state: 'ready',
-        ...ORDINARY,
-        parent_lsn: point.lsn,
-        parent_timestamp_us: point.timestampUs ?? null,
-        ...protectionOf(metadata, options),
-        copies_subscriptions: 0,
-        disabled_subscriptions: endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
-        annotation: JSON.stringify(options.annotation ?? {}),
-        expires_at,
-        ttl_seconds,
-        ...ownerOf(options.owner ?? parent),
+    return operations.perform('upgraded_copy', { projectId: project.id, branchId: parent.id }, async (job) => {
+      using copies = new UpgradedCopies(this.#parts, upgrade);
+      const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
+      // Check the source for obstacles to the upgrade. With dump and restore, `create` does this itself.
+      if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
+      const { id, notes } = await copies.create(job, source);
+      const created = metadata.transaction(() => {
+        job.commit();
+        metadata.update('operations', job.id, { branch_id: id, branch_label: options.name ?? id });
+        const { expires_at, ttl_seconds } = expiry ?? branches.get(project.id, parent.id);
+        branches.refuseReplaced(parent);
+        branches.refuseNameInUse(project.id, options.name);
+        metadata.update('branches', id, {
+          name: options.name ?? id,
+          state: 'ready',
+          ...ORDINARY,
+          parent_lsn: point.lsn,
+          parent_timestamp_us: point.timestampUs ?? null,
+          ...protectionOf(metadata, options),
+          copies_subscriptions: 0,
+          disabled_subscriptions: endpoints.records.subscriptionsOf(parent.id),
+          ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
+          annotation: JSON.stringify(options.annotation ?? {}),
+          expires_at,
+          ttl_seconds,
+          ...ownerOf(options.owner ?? parent),
+        });
+        assertWithinSandbox(metadata, branches.get(project.id, id));
+        catalog.inherit(id, parent, point);
+        if (upgrade.method === 'dump') metadata.update('branches', id, { isolated_lsn: 0 });
+        return {
+          branch: assertMayExpire(metadata, branches.get(project.id, id)),
+          endpoints: endpointOptions.map((each) => endpoints.records.insert(project, id, each)),
+          operationIds: [job.id],
+        };
       });
-      assertWithinSandbox(metadata, branches.get(project.id, id));
-      catalog.inherit(id, parent, point);
-      if (upgrade.method === 'dump') metadata.update('branches', id, { isolated_lsn: 0 });
+      const analyzed = await this.#analyze(job, created.branch);
       return {
-        branch: assertMayExpire(metadata, branches.get(project.id, id)),
-        endpoints: endpointOptions.map((each) => endpoints.records.insert(project, id, each)),
-        operationIds: [operations.begin('create_branch', { projectId: project.id, branchId: id }, 'finished')],
+        ...created,
+        branch: branches.get(project.id, id),
+        upgrade: reportOf(upgrade, warningsOf(upgrade), [...copies.roleWarnings, ...notes, ...analyzed]),
       };
     });
-    const analyzed = await this.#analyze(created.branch);
-    return {
-      ...created,
-      branch: branches.get(project.id, id),
-      upgrade: reportOf(upgrade, warningsOf(upgrade), [...copies.roleWarnings, ...notes, ...analyzed]),
-    };
   }
 
   #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions): Upgrade {
@@ -179,29 +184,31 @@ export class Upgrades {
    * the old data, and becomes the backup branch.
    */
   async #switch(
+    job: Job,
     upgrade: Upgrade,
     copies: UpgradedCopies,
     backupName: string | undefined,
-  ): Promise<UpgradedCopy & { readonly operationId: string }> {
+  ): Promise<UpgradedCopy> {
     const { context, branches, endpoints, restores } = this.#parts;
-    const { metadata, storage, operations, now } = context;
+    const { metadata, storage, now } = context;
     const { branch, to, method } = upgrade;
     const rejectChanged = (): BranchRow => {
       const current = branches.refuseReplaced(branch);
       if (current.timeline_id !== branch.timeline_id) throw rejection(upgrade, 'it was restored meanwhile; try again');
       return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
     };
-    let [head, copy, operationId]: [BranchPoint?, UpgradedCopy?, string?] = [];
+    let [head, copy]: [BranchPoint?, UpgradedCopy?] = [];
     // `prepare` runs once the branch's computes have stopped. It must be idempotent: if an endpoint is created
     // meanwhile, that endpoint is stopped too and `prepare` runs again.
     const prepare = async (): Promise<void> => {
       await storage.endWrites(branch.timeline_id);
       head ??= await this.#headOf(branch);
-      copy ??= await copies.create(head);
+      copy ??= await copies.create(job, head);
       if ((await this.#headOf(branch)).lsn === head.lsn) return;
       throw rejection(upgrade, 'a new endpoint wrote to it meanwhile; try again');
     };
     const exchange = (): void => {
+      job.commit();
       const before = rejectChanged();
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
       // The last argument is the time up to which the upgraded branch and its backup branch have the same history. It
@@ -213,14 +220,16 @@ export class Upgrades {
         inherited_secrets: before.inherited_secrets,
         isolated_lsn: method === 'dump' ? 0 : before.isolated_lsn,
       });
-      operationId = operations.begin('create_branch', { projectId: branch.project_id, branchId: copy!.id }, 'finished');
+      metadata.update('operations', job.id, { branch_id: copy!.id });
     };
+    job.signal.throwIfAborted();
     await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, () => metadata.transaction(exchange));
-    return { ...copy!, operationId: operationId! };
+    return copy!;
   }
 
   /** Runs ANALYZE on the upgraded branch. The upgrade is already complete, so a failure only produces a note. */
-  async #analyze(branch: BranchRow): Promise<readonly string[]> {
+  async #analyze(job: Job, branch: BranchRow): Promise<readonly string[]> {
+    await job.step('analyze');
     const { context, endpoints } = this.#parts;
     return endpoints.lifecycle
       .withAwakeCompute(branch, ({ id }) => context.computeAdmin.analyzeMissing(id))

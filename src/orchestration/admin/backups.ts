@@ -2,10 +2,11 @@
  * Runs the backups that the API requests, one at a time and in the background. See backup-run.ts and
  * backup-directory.ts.
  */
-import { randomUUID } from 'node:crypto';
 import { existsSync, realpathSync } from 'node:fs';
 import { dirname, join, relative, resolve, sep } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import { type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
+import { formatProgress } from '../../base/format.ts';
 import type { BackupAdmin, BackupStatus } from '../../api/backups.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -14,6 +15,7 @@ import { BackupRun } from './backup-run.ts';
 import type { BackupSource } from './backup-source.ts';
 
 export interface BackupsOptions {
+  readonly jobs: JobRunner<'backup'>;
   readonly source: BackupSource;
   /** ID of the platform's object store. */
   readonly platform: string;
@@ -25,80 +27,86 @@ export interface BackupsOptions {
   readonly log?: Logger;
 }
 
-interface Running {
-  readonly run: BackupRun;
-  readonly cancelled: AbortController;
-  readonly done: Promise<void>;
-}
-
 export class Backups implements BackupAdmin {
   readonly #options: BackupsOptions;
-  #latest: BackupStatus | undefined;
-  #running: Running | undefined;
-  #isBeginning = false;
+  #latest: { status: BackupStatus; readonly job: Job; readonly run: BackupRun } | undefined;
+  #running: Promise<unknown> | undefined;
 
   constructor(options: BackupsOptions) {
     this.#options = options;
   }
 
   async begin(directory: string): Promise<BackupStatus> {
-    const { platform, strataVersion, log } = this.#options;
+    const { platform, strataVersion, source, jobs } = this.#options;
     const path = resolve(directory);
-    if (this.#isBeginning || this.#running !== undefined) {
+    if (this.#running !== undefined) {
       throw new StrataError(
         'conflict',
-        `a backup to ${this.#latest?.directory ?? path} is in progress: wait for it to finish`,
+        `a backup to ${this.#latest?.status.directory ?? path} is in progress: wait for it to finish`,
       );
     }
-    this.#isBeginning = true;
-    try {
-      this.#assertApart(path);
+    this.#assertApart(path);
+    const begun = Promise.withResolvers<BackupStatus>();
+    const work = async (job: Job): Promise<void> => {
       const startedAtMs = Date.now();
       const file: BackupFile = { version: 1, platform, strataVersion, startedAtMs };
       const target = await BackupDirectory.open(path, file);
-      this.#latest = { id: randomUUID(), directory: path, state: 'running', startedAtMs, doneBytes: 0, totalBytes: 0 };
-      const cancelled = new AbortController();
-      const run = new BackupRun(this.#options.source, target, cancelled.signal);
-      const done = this.#make(run, target, file).finally(() => (this.#running = undefined));
-      this.#running = { run, cancelled, done };
-      log?.info({ directory: path }, 'backup started');
-      return this.#latest;
-    } finally {
-      this.#isBeginning = false;
-    }
+      const run = new BackupRun(source, target, job.signal);
+      this.#latest = {
+        job,
+        run,
+        status: { id: job.id, directory: path, state: 'running', startedAtMs, ...run.progress },
+      };
+      begun.resolve(this.#latest.status);
+      await this.#make(target, file);
+    };
+    this.#running = jobs
+      .perform('backup', {}, work)
+      .finally(() => (this.#running = undefined))
+      .catch(begun.reject);
+    return begun.promise;
   }
 
   get(id: string): BackupStatus {
-    const status = this.#latest;
-    if (status?.id !== id) {
+    if (this.#latest?.job.id !== id) {
       throw new StrataError(
         'not-found',
         `backup ${id} is not known: the platform has restarted, or has run another backup since`,
       );
     }
-    return this.#running === undefined ? status : { ...status, ...this.#running.run.progress };
+    return { ...this.#latest.status, ...this.#latest.run.progress };
   }
 
   async cancel(id: string): Promise<BackupStatus> {
     this.get(id);
-    await this.close('the backup was cancelled');
+    await this.close(new JobCancelled('the backup was cancelled'));
     return this.get(id);
   }
 
-  /** Cancels the running backup, if any, and waits for it to stop. */
-  async close(reason = 'the platform was stopped'): Promise<void> {
-    this.#running?.cancelled.abort(new StrataError('unavailable', reason));
-    await this.#running?.done;
+  /** Resolves when the outcome of the running backup, if any, is recorded. */
+  async ended(): Promise<void> {
+    await this.#running;
   }
 
-  /** Runs a backup and records its outcome. Never rejects. */
-  async #make(run: BackupRun, target: BackupDirectory, file: BackupFile): Promise<void> {
+  /** Cancels the running backup, if any, and waits for it to stop. */
+  async close(reason = new StrataError('unavailable', 'the platform was stopped')): Promise<void> {
+    if (this.#latest?.status.state === 'running') this.#latest.job.cancel(reason);
+    await this.#running;
+  }
+
+  async #make(target: BackupDirectory, file: BackupFile): Promise<void> {
     const { log } = this.#options;
-    let end: Partial<BackupStatus>;
+    const { job, run, status } = this.#latest!;
+    let end: Partial<BackupStatus> = {};
     try {
+      log?.info({ directory: target.path }, 'backup started');
+      await job.step('copy');
+      job.progress = () => formatProgress(run.progress);
       const content = await run.run();
+      await job.step('switch');
       const finishedAtMs = Date.now();
       target.commit({ ...file, finishedAtMs });
+      job.commit();
       end = { state: 'finished', finishedAtMs, ...content };
       // Only log a failure to delete the older backup's layers, because the new backup is already complete.
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
@@ -107,9 +115,11 @@ export class Backups implements BackupAdmin {
       const failure = explainDiskFull(error, target.path);
       end = { state: 'failed', finishedAtMs: Date.now(), error: failure.message };
       log?.error({ directory: target.path, err: error }, 'backup failed');
+      throw failure;
+    } finally {
+      target.close();
+      this.#latest!.status = { ...status, ...end };
     }
-    target.close();
-    this.#latest = { ...this.#latest!, ...run.progress, ...end };
   }
 
   /**

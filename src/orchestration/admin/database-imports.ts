@@ -3,14 +3,16 @@
  * a hanging source cannot affect the platform. That command reads the source and creates the project, and removes the
  * project if it fails or is cancelled.
  */
-import { type ChildProcess, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
+import { once } from 'node:events';
 import { createWriteStream, mkdirSync, rmSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { text } from 'node:stream/consumers';
+import { interruptible, type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
 import type {
   DatabaseImportAdmin,
   DatabaseImportRequest,
@@ -39,7 +41,8 @@ interface Import {
   readonly target: ImportTarget | undefined;
   readonly folder: string;
   isReceiving: boolean;
-  child?: ChildProcess;
+  readonly uploaded: PromiseWithResolvers<void>;
+  job?: Job;
   done?: Promise<void>;
 }
 
@@ -71,7 +74,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     return Array.from(this.#imports.values(), ({ status }) => status).reverse();
   }
 
-  begin({ name, target, connectionString }: DatabaseImportRequest): DatabaseImportStatus {
+  begin({ name, target, connectionString }: DatabaseImportRequest, jobs: JobRunner): DatabaseImportStatus {
     if (connectionString !== undefined && !looksLikeConnectionString(connectionString)) {
       throw new StrataError(
         'bad-request',
@@ -93,12 +96,22 @@ export class DatabaseImports implements DatabaseImportAdmin {
     mkdirSync(directory, { recursive: true, mode: 0o700 });
     const into = target === undefined ? {} : { projectId: target.projectId, branchId: target.branchId };
     const status = { id, name, state, startedAtMs: Date.now(), ...into } as const;
-    const made: Import = { status, target, folder: directory, isReceiving: false };
+    const made: Import = { status, target, folder: directory, isReceiving: false, uploaded: Promise.withResolvers() };
     this.#imports.set(id, made);
     for (const each of [...this.#imports.values()].slice(0, -REMEMBERED_MAX)) {
       if (!isUnderway(each.status)) this.#imports.delete(each.status.id);
     }
-    if (connectionString !== undefined) this.#start(made, '-', connectionString);
+    made.done = jobs
+      .perform('dump_import', into, (job) => this.#run(made, job, connectionString))
+      .catch((error: unknown) => {
+        const { message } = toStrataError(error);
+        this.#options.log.warn({ import: id, reason: message }, 'could not import a database');
+        return { state: 'failed', error: message } as const;
+      })
+      .then((outcome) => {
+        rmSync(directory, { recursive: true, force: true });
+        this.#changed(made, { ...outcome, progress: undefined, finishedAtMs: Date.now() });
+      });
     this.#changed(made, {});
     return made.status;
   }
@@ -129,7 +142,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const received = statSync(path).size;
     if (received >= size) {
       this.#changed(found, { state: 'running', progress: undefined });
-      this.#start(found, path, '');
+      found.uploaded.resolve();
     } else {
       this.#changed(found, { progress: `${formatBytes(received)} of ${formatBytes(size)} received` });
     }
@@ -138,9 +151,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
 
   async cancel(id: string): Promise<DatabaseImportStatus> {
     const found = this.#get(id);
-    if (found.status.state === 'receiving') this.#end(found, { state: 'failed', error: 'it was cancelled' });
-    else if (found.status.state !== 'running') this.#imports.delete(id);
-    found.child?.kill('SIGTERM');
+    if (isUnderway(found.status)) found.job?.cancel(new JobCancelled('it was cancelled'));
+    else this.#imports.delete(id);
     await found.done;
     this.#changed(found, {});
     return found.status;
@@ -166,8 +178,17 @@ export class DatabaseImports implements DatabaseImportAdmin {
     );
   }
 
-  #start(started: Import, from: string, input: string): void {
-    const { dataDirectory, apiEnvironment, log } = this.#options;
+  async #run(started: Import, job: Job, input: string | undefined): Promise<Partial<DatabaseImportStatus>> {
+    const { dataDirectory, apiEnvironment } = this.#options;
+    started.job = job;
+    if (input === undefined) {
+      await job.step('upload');
+      job.progress = () => started.status.progress;
+      await interruptible(job.signal, started.uploaded.promise, started.uploaded.resolve);
+    }
+    await job.step('restore');
+    job.progress = () => started.status.progress;
+    const from = input === undefined ? join(started.folder, 'dump') : '-';
     const platform = apiEnvironment === undefined ? ['--data-dir', dataDirectory] : [];
     const { name } = started.status;
     const [, script = ''] = process.argv;
@@ -175,47 +196,34 @@ export class DatabaseImports implements DatabaseImportAdmin {
     // Hide the PG* variables and ~/.pgpass, so that an API caller cannot use the credentials of the platform's user.
     const child = spawn(process.execPath, [...process.execArgv, script, ...command, ...platform, '--output', 'json'], {
       cwd: started.folder,
-      env: { ...withoutPgVariables(process.env), ...apiEnvironment?.(), HOME: started.folder },
+      env: {
+        ...withoutPgVariables(process.env),
+        ...apiEnvironment?.(),
+        HOME: started.folder,
+        STRATA_OPERATION: job.id,
+      },
     });
     // Ignore errors in writing to the import process: it has exited, and reports its own error.
     child.stdin.on('error', () => {});
     child.stdin.end(input);
-    started.child = child;
     let lastLine = '';
     createInterface({ input: child.stderr }).on('line', (line) => {
       lastLine = line;
       if (!line.startsWith('{')) this.#changed(started, { progress: line });
     });
-    const exited = new Promise<number | null>((resolve, reject) => {
-      child.once('error', reject);
-      child.once('close', (code, signal) => {
-        if (signal === null) return resolve(code);
-        // The import command installs its SIGTERM handler before it creates anything. If SIGTERM killed the command,
-        // it therefore left nothing to clean up.
-        const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
-        return reject(new StrataError('unavailable', `the import was terminated (${signal}): ${left}`));
-      });
-    });
-    started.done = Promise.all([exited, text(child.stdout)])
-      .then(([code, output]) => {
-        if (code !== 0) throw new StrataError('unavailable', messageIn(lastLine));
-        const report = JSON.parse(output) as Report;
-        const notRestored = report.not_restored.map(
-          (each) => `not restored: ${each.kind} ${each.name}: ${each.message}`,
-        );
-        const notes = [...notRestored, ...report.notes].slice(0, NOTES_MAX);
-        this.#end(started, { state: 'finished', projectId: report.project_id, notes });
-      })
-      .catch((error: unknown) => {
-        const { message } = toStrataError(error);
-        log.warn({ import: started.status.id, reason: message }, 'could not import a database');
-        this.#end(started, { state: 'failed', error: message });
-      });
-  }
-
-  #end(ended: Import, outcome: Partial<DatabaseImportStatus>): void {
-    rmSync(ended.folder, { recursive: true, force: true });
-    this.#changed(ended, { ...outcome, progress: undefined, finishedAtMs: Date.now() });
+    const ended = Promise.all([text(child.stdout), once(child, 'close')]);
+    const [output] = await interruptible(job.signal, ended, () => child.killed || child.kill('SIGTERM'));
+    const { exitCode, signalCode: signal } = child;
+    if (exitCode !== 0) {
+      // The import command installs its SIGTERM handler before it creates anything.
+      const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
+      const message = signal === null ? messageIn(lastLine) : `the import was terminated (${signal}): ${left}`;
+      throw job.signal.aborted ? new JobCancelled(message) : new StrataError('unavailable', message);
+    }
+    const report = JSON.parse(output) as Report;
+    const notRestored = report.not_restored.map((each) => `not restored: ${each.kind} ${each.name}: ${each.message}`);
+    const notes = [...notRestored, ...report.notes].slice(0, NOTES_MAX);
+    return { state: 'finished', projectId: report.project_id, notes };
   }
 
   #changed(changed: Import, change: Partial<DatabaseImportStatus>): void {

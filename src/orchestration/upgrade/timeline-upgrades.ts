@@ -140,9 +140,10 @@ export class LocalUpgrades implements TimelineUpgrades {
     return report;
   }
 
-  async #prepare({ ancestor, pgVersion }: UpgradeRequest, from: number, cleanup: Cleanup): Promise<PgUpgradeOptions> {
+  async #prepare(request: UpgradeRequest, from: number, cleanup: Cleanup): Promise<PgUpgradeOptions> {
     const { pageserver, shim, runDir, user, adminPassword, sharedMemoryDir, log } = this.#options;
-    const { signal } = this.#closing;
+    const { ancestor, pgVersion, signal: cancelled = this.#closing.signal } = request;
+    const signal = AbortSignal.any([this.#closing.signal, cancelled]);
     const lease = await LsnLease.take(pageserver, ancestor.timelineId, ancestor.lsn, { signal, log, kind: 'export' });
     cleanup.add(() => lease.release());
     const [old, target] = await Promise.all([this.#programs(from), this.#programs(pgVersion)]);

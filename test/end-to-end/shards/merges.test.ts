@@ -18,7 +18,7 @@ const directory = mkdtempSync(join(tmpdir(), 'strata-pause-'));
 const pauseFile = join(directory, 'steps');
 
 before(async () => {
-  twins = await TwinProjects.start({ STRATA_TEST_SHARD_PAUSE: pauseFile });
+  twins = await TwinProjects.start({ STRATA_TEST_PAUSE: pauseFile });
   await twins.createTables();
   await twins.run(
     'main',

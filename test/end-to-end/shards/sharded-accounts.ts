@@ -20,7 +20,7 @@ export class ShardedAccounts {
   readonly #pauseFile = join(this.#directory, 'steps');
 
   async start(): Promise<void> {
-    this.platform = await TestPlatform.start({ env: { STRATA_TEST_SHARD_PAUSE: this.#pauseFile } });
+    this.platform = await TestPlatform.start({ env: { STRATA_TEST_PAUSE: this.#pauseFile } });
     await this.platform.psql(LEDGER_SCHEMA);
     const { projects } = await this.api<{ projects: { id: string }[] }>('GET', '/projects');
     this.projectPath = `/projects/${projects[0]!.id}`;
@@ -66,7 +66,7 @@ export class ShardedAccounts {
 
   /**
    * Requests the shard layout change `action`, and runs `disturb` while the change is paused at the last of `steps`
-   * (see agent/shards/pauses.ts). Returns the API's response, with status 0 if none arrived.
+   * (see base/process/test-pause.ts). Returns the API's response, with status 0 if none arrived.
    */
   changeWithPause(action: string, steps: string, disturb: () => Promise<unknown>): Promise<Response> {
     return this.postWithPause(`${this.#path}/${action}`, { timeout_ms: 120_000 }, steps, disturb);

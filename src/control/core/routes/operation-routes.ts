@@ -1,5 +1,8 @@
 /** API routes for operations. */
 import type { FastifyInstance } from 'fastify';
+import { JobCancelled } from '../../../api/jobs/job.ts';
+import type { Operation } from '../../../api/v2/operations.ts';
+import { JOB_KINDS, traitsOf } from '../../../api/jobs/job-kinds.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import type { Control } from '../../control.ts';
@@ -7,15 +10,62 @@ import { serve } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { OperationRow } from '../../metadata/metadata.ts';
 import { pageOf } from '../../routes/answers.ts';
+import { NO_PROJECT } from '../operations.ts';
 
 const OPERATIONS_LIMIT = { default: 1000, max: 1000 };
+const PLATFORM_OPERATIONS_MAX = 100;
+const CLIENT_TIMEOUT_MS = 60_000;
 
 export function registerOperations(api: FastifyInstance, control: Control): void {
   const { projects, operations, context } = control;
-  const shown = (row: OperationRow, access: Access) => {
-    const isHidden = row.error !== null && !access.seesErrorsOf(row.project_id, row.branch_id);
-    return shapes.operation(isHidden ? { ...row, error: HIDDEN_ERROR } : row);
+  const { metadata } = context;
+  const isVisible = ({ project_id: projectId, branch_id: branchId }: OperationRow, access: Access): boolean =>
+    access.mayOnProject(projectId === NO_PROJECT ? 'platform.read' : 'project.read', projectId) &&
+    (access.sees(branchId) || metadata.byId('branches', branchId) === undefined);
+  const find = (id: string, access: Access): OperationRow => {
+    const row = metadata.byId('operations', id);
+    if (row !== undefined && isVisible(row, access)) return row;
+    throw new StrataError('not-found', `operation ${id} does not exist`);
   };
+  const mayCancel = (row: OperationRow, access: Access): boolean => {
+    const branch = metadata.byId('branches', row.branch_id);
+    return branch === undefined ? access.isUnlimited : access.may(traitsOf(row).right ?? 'branch.manage', branch);
+  };
+  /** Progress can name tables and quote errors, so it is hidden like an error. */
+  const shown = (row: OperationRow, access: Access): Operation => {
+    const isHidden = () => !access.seesErrorsOf(row.project_id, row.branch_id);
+    const stored = shapes.operation(row.error !== null && isHidden() ? { ...row, error: HIDDEN_ERROR } : row);
+    const job = operations.running(row.id);
+    if (job === undefined) return stored;
+    const cancellable = operations.cancelObstacle(row) === undefined && mayCancel(row, access);
+    return { ...stored, step: job.currentStep, progress: isHidden() ? undefined : job.progress?.(), cancellable };
+  };
+
+  registerClientJobs(api, control, (id, access) => shown(find(id, access), access));
+
+  serve(api, 'GET /operations', ({ access }) => {
+    const ofPlatform = operations.list(NO_PROJECT, { limit: PLATFORM_OPERATIONS_MAX }).items;
+    const rows = [...operations.unfinished(), ...ofPlatform.filter(({ status }) => status !== 'running')].filter(
+      (row) => access.sees(row.branch_id) && isVisible(row, access),
+    );
+    return { operations: rows.sort((a, b) => b.sequence - a.sequence).map((row) => shown(row, access)) };
+  });
+
+  serve(api, 'GET /operations/:operation', ({ params, access }) => ({
+    operation: shown(find(params.operation, access), access),
+  }));
+
+  serve(api, 'POST /operations/:operation/cancel', ({ params, access }) => {
+    const row = find(params.operation, access);
+    if (!mayCancel(row, access)) {
+      const next = `that requires the right ${traitsOf(row).right ?? 'branch.manage'} on its branch; ask an admin`;
+      throw new StrataError('forbidden', `you may not cancel operation ${row.id}: ${next}`);
+    }
+    const obstacle = operations.cancelObstacle(row);
+    if (obstacle !== undefined) throw new StrataError('conflict', `cannot cancel operation ${row.id}: ${obstacle}`);
+    operations.job(row.id).cancel();
+    return { operation: shown(find(row.id, access), access) };
+  });
 
   serve(api, 'GET /projects/:project/operations', (request) => {
     const page = operations.list(projects.get(request.params.project).id, pageOf(request.query, OPERATIONS_LIMIT));
@@ -29,8 +79,56 @@ export function registerOperations(api: FastifyInstance, control: Control): void
 
   serve(api, 'GET /projects/:project/operations/:operation', ({ params, access }) => {
     const row = operations.get(projects.get(params.project).id, params.operation);
-    const isSeen = access.sees(row.branch_id) || context.metadata.byId('branches', row.branch_id) === undefined;
-    if (isSeen) return { operation: shown(row, access) };
+    if (isVisible(row, access)) return { operation: shown(row, access) };
     throw new StrataError('not-found', `operation ${row.id} does not exist in project ${row.project_id}`);
+  });
+}
+
+/** Serves api/client/client-jobs.ts. Only the key that began a job can report on it. */
+function registerClientJobs(
+  api: FastifyInstance,
+  { context: { metadata, operations } }: Control,
+  show: (id: string, access: Access) => Operation,
+): void {
+  const clients = new Map<string, { keyId: number; timer: NodeJS.Timeout; end(error?: string): Promise<void> }>();
+  const clientOf = (id: string, access: Access) => {
+    const client = clients.get(id);
+    if (client?.keyId === access.key.id) return client;
+    throw new StrataError('not-found', `operation ${id} is not a running job of this API key`);
+  };
+
+  serve(api, 'POST /operations', async ({ body: { kind, branch_id: branchId }, access }) => {
+    const branch = metadata.byId('branches', branchId ?? null);
+    if (branchId === undefined) access.require('platform.manage');
+    else if (branch === undefined || !access.may(JOB_KINDS[kind].right, branch))
+      throw new StrataError('not-found', `branch ${branchId} does not exist, or you may not manage it`);
+    const [begun, ended] = [Promise.withResolvers<string>(), Promise.withResolvers<string | undefined>()];
+    const done: Promise<void> = operations
+      .perform(kind, { projectId: branch?.project_id, branchId }, async ({ id, signal }) => {
+        const end = (error?: string) =>
+          Promise.resolve(error)
+            .then(ended.resolve)
+            .then(() => done);
+        const timer = setTimeout(ended.resolve, CLIENT_TIMEOUT_MS, 'its command no longer reports').unref();
+        clients.set(id, { keyId: access.key.id, timer, end });
+        begun.resolve(id);
+        const error = await ended.promise;
+        clearTimeout(timer);
+        clients.delete(id);
+        if (error !== undefined) throw signal.aborted ? new JobCancelled(error) : new Error(error);
+      })
+      .catch(begun.reject);
+    return { operation: show(await begun.promise, access) };
+  });
+
+  serve(api, 'GET /operations/:operation/heartbeat', ({ params: { operation: id }, query, access }) => {
+    clientOf(id, access).timer.refresh();
+    operations.job(id).progress = () => query.progress;
+    return { operation: show(id, access) };
+  });
+
+  serve(api, 'POST /operations/:operation/end', async ({ params: { operation: id }, body, access }) => {
+    await clientOf(id, access).end(body.error);
+    return { operation: show(id, access) };
   });
 }

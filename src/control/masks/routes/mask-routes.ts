@@ -4,7 +4,6 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 import type { FastifyInstance } from 'fastify';
-import type { MaskProgress } from '../../../api/masker/masker.ts';
 import { parseRules } from '../../../api/masks/rules-document.ts';
 import { ownTurn } from '../../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
@@ -152,11 +151,11 @@ function registerPurge(api: FastifyInstance, control: Control): void {
 }
 
 /** Returns a callback that passes the progress of a slow copy on to the client of the current request. */
-function progressReporter(): (progress: MaskProgress) => void {
+function progressReporter(): (text: string) => void {
   let reportedMs = performance.now();
-  return AsyncLocalStorage.bind(({ database, step, rowCount }: MaskProgress) => {
+  return AsyncLocalStorage.bind((text: string) => {
     if (performance.now() - reportedMs < PROGRESS_INTERVAL_MS) return;
     reportedMs = performance.now();
-    reportProgress(`masking database ${database} (${step}), ${rowCount.toLocaleString('en')} rows so far`);
+    reportProgress(text);
   });
 }

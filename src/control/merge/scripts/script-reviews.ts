@@ -3,6 +3,7 @@
  * runs only the script, in the steps of the rehearsal. It is void if the script, the source or the target's schema has
  * changed since. The target's rows may change.
  */
+import type { Job } from '../../../api/jobs/job.ts';
 import type { ScriptStep } from '../../../api/scripts/script-runner.ts';
 import type { ApprovalOptions, ReviewOptions } from '../../../api/v2/merges.ts';
 import { DEFAULT_LOCK_TIMEOUT_MS } from '../../../api/v2/rehearsal/scripts.ts';
@@ -99,8 +100,8 @@ export async function approveScript(
     const reason = await findVoidReason(parts, request, review);
     if (reason !== undefined) throw new StrataError('conflict', `${reason}, so nothing ran: review the request again`);
     if (review.isFollowed) return markApproved(metadata, request, review.steps, now());
-    operationId = operations.begin('apply_schema_from_branch', { projectId, branchId });
-    await operations.run(operationId, () => run(parts, request, review, options));
+    operationId = operations.begin('merge_script', { projectId, branchId });
+    await operations.run(operationId, (running) => run(parts, running, request, review, options));
   };
   try {
     await parts.mergeRequests.whileMerging(request, by, () => parts.merges.run(projectId, apply));
@@ -114,7 +115,13 @@ export async function approveScript(
   return { ...review, operationId };
 }
 
-async function run(parts: ReviewParts, request: MergeRequestRow, review: ScriptReview, options: ApprovalOptions) {
+async function run(
+  parts: ReviewParts,
+  running: Job,
+  request: MergeRequestRow,
+  review: ScriptReview,
+  options: ApprovalOptions,
+) {
   const { context, branches, projects, endpoints } = parts;
   const { metadata, storage, computeAdmin, now } = context;
   const { branch } = pairOf(parts, request);
@@ -130,6 +137,7 @@ async function run(parts: ReviewParts, request: MergeRequestRow, review: ScriptR
   };
   try {
     const { failure } = await endpoints.lifecycle.withAwakeCompute(branch, async ({ id: endpointId }) => {
+      await running.step('run');
       const start = partialRunOf(request) ?? { startedAtMs: now(), beforeLsn: await storage.headLsn(timelineId) };
       rejectRestored();
       updateRun(metadata, request.id, {
@@ -137,15 +145,24 @@ async function run(parts: ReviewParts, request: MergeRequestRow, review: ScriptR
         ...{ appliedCount: review.skippedCount, pending: undefined, failure: undefined },
       });
       return computeAdmin.runScript(endpointId, job, {
+        signal: running.signal,
         willApply: async ({ last }, xid) => {
           if (!mayHaveChanged) rejectRestored();
+          if (!running.isCommitted) running.commit();
           mayHaveChanged = true;
           updateRun(metadata, request.id, { pending: { last, xid } });
+          await running.step('commit');
         },
-        didApply: async ({ last }) => updateRun(metadata, request.id, { pending: undefined, appliedCount: last }),
+        didApply: async ({ last }) => {
+          await running.step('record');
+          updateRun(metadata, request.id, { pending: undefined, appliedCount: last });
+          await running.step('run');
+          running.progress = () => `${last} of ${job.statements.length} statements`;
+        },
       });
     });
     if (failure === undefined) return finishIfApplied(parts, request.id);
+    running.signal.throwIfAborted();
     const { number, message, sqlState } = failure;
     updateRun(metadata, request.id, { failure: { number, message } });
     const how = sqlState === LOCK_NOT_AVAILABLE ? 'reached the lock timeout' : 'failed';

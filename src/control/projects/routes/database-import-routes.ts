@@ -33,7 +33,7 @@ class Part {
 
 export function registerDatabaseImports(
   api: FastifyInstance,
-  { branches }: Control,
+  { branches, operations }: Control,
   imports: DatabaseImportAdmin,
 ): void {
   serve(api, 'GET /database_imports', ({ access }) => ({
@@ -62,7 +62,7 @@ export function registerDatabaseImports(
         'the import has no target: specify name for a new project, or project_id and branch_id for an existing branch',
       );
     }
-    return { import: shown(imports.begin({ name, target: into?.target, connectionString })) };
+    return { import: shown(imports.begin({ name, target: into?.target, connectionString }, operations)) };
   });
 
   serve(api, 'DELETE /database_imports/:import', async ({ params }) => ({

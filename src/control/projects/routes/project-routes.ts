@@ -69,7 +69,7 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
   });
 
   serve(api, 'DELETE /imports/:import', async (request) => ({
-    import: shapes.dataImport(await imports.cancel(request.params.import)),
+    import: shapes.dataImport(imports.cancel(request.params.import)),
   }));
 
   serve(api, 'GET /imports/:import', async (request) => {

@@ -1,0 +1,183 @@
+/**
+ * Pauses each kind of job at each of its steps. There, the job is cancelled. It is then started again, and the whole
+ * platform is killed at the same step. Without STRATA_TEST_ALL, only a sample runs.
+ */
+import assert from 'node:assert/strict';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import { JOB_KINDS, type JobKind, type JobTraits } from '../../../src/api/jobs/job-kinds.ts';
+import { isRunning } from '../../../src/api/v2/client-helpers.ts';
+import type { Operation } from '../../../src/api/v2/operations.ts';
+import { unlessAll } from '../../extent.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { dumpOf, type Point, SCENARIOS, SCHEMA, Stage, type Trial } from './job-scenarios.ts';
+
+const SAMPLE = ['restore:switch', 'merge:record', 'shard_split:switch', 'backup:switch'];
+const TIMEOUT_MS = 90_000;
+
+const directory = mkdtempSync(join(tmpdir(), 'strata-jobs-'));
+const pauseFile = join(directory, 'pause');
+let platform: TestPlatform;
+
+before(async () => {
+  platform = await TestPlatform.start({ args: ['--pg-version', '17'], env: { STRATA_TEST_PAUSE: pauseFile } });
+  await platform.psql(SCHEMA);
+});
+after(async () => {
+  rmSync(directory, { recursive: true });
+  await platform.destroy();
+});
+
+for (const [kind, { steps = [], right }] of Object.entries(JOB_KINDS) as [JobKind, JobTraits][]) {
+  const scenario = SCENARIOS[kind];
+  const points = ['start', ...steps, 'end'] as Point[];
+  for (const [index, point] of points.entries()) {
+    // A restore closes its operation in the transaction of its switch.
+    if (kind === 'restore' && point === 'end') continue;
+    const skip = !SAMPLE.includes(`${kind}:${point}`) && unlessAll;
+    test(`${kind} survives a cancellation and a crash at "${point}"`, { skip }, async () => {
+      await using stage = await createStage(`${kind}-${point}`);
+      const trial = await scenario.prepare(stage);
+      await settled();
+      const known = await storedBranches(stage);
+      const assertUndone = async (): Promise<void> => {
+        assert.equal(await trial.isDone(), false);
+        await settled();
+        assert.deepEqual(
+          (await storedBranches(stage)).filter((each) => !known.includes(each)),
+          [],
+        );
+      };
+
+      let { id, cancellable, request } = await pauseAt(trial, kind, point);
+      assert.equal(cancellable, right !== undefined && index < points.indexOf(scenario.committedFrom ?? 'end'));
+      if (cancellable) {
+        const cancelled = platform.cli(['operations', 'cancel', id]);
+        await waitUntil(async () => (await statusOf(id)) !== 'running', 'the cancellation has arrived');
+        rmSync(pauseFile);
+        await Promise.all([cancelled, request, settled()]);
+        assert.equal((await statusOf(id)) ?? 'cancelled', 'cancelled');
+        await assertUndone();
+        ({ id, request } = await pauseAt(trial, kind, point));
+      } else {
+        const reason = right === undefined ? /cannot be interrupted/ : /past its point of no return/;
+        await assert.rejects(platform.cli(['operations', 'cancel', id]), reason);
+      }
+
+      await platform.killEverything();
+      rmSync(pauseFile);
+      await request;
+      await platform.start();
+      await settled();
+      if (scenario.isNeverDone || index < points.indexOf(scenario.doneFrom)) {
+        assert.equal((await statusOf(id)) ?? 'failed', 'failed');
+        await assertUndone();
+      } else {
+        // An interrupted refresh is repeated only after its rollback.
+        await waitUntil(() => trial.isDone(), 'the job has taken effect', kind === 'mask_refresh' ? TIMEOUT_MS : 0);
+      }
+      await settled();
+      const { stdout } = await platform.cli(['doctor']).catch((error: { stdout: string }) => error);
+      assert.match(stdout, /no problems found/);
+    });
+  }
+}
+
+test('a restore that was cancelled just before a crash is not resumed', async () => {
+  await using stage = await createStage('cancelled');
+  const trial = await SCENARIOS.restore.prepare(stage);
+  const { id } = await pauseAt(trial, 'restore', 'switch');
+  await stage.api('POST', `/operations/${id}/cancel`);
+  assert.match((await platform.cli(['operations', '--project', 'first'])).stdout, /restore .* cancelling \(switch\)/);
+  await platform.killEverything();
+  rmSync(pauseFile);
+  await platform.start();
+  assert.deepEqual([await statusOf(id), await trial.isDone()], ['cancelled', false]);
+});
+
+for (const kind of ['merge', 'merge_script', 'upgrade'] as const) {
+  test(`cancelling interrupts a statement of ${kind}`, { skip: kind !== 'merge' && unlessAll }, async () => {
+    await using stage = await createStage(`${kind}-busy`);
+    const slowFrom = `CREATE OR REPLACE FUNCTION slow() RETURNS bool LANGUAGE sql AS $$ SELECT pg_sleep(CASE WHEN
+      EXISTS (SELECT FROM pg_locks WHERE objid = 4711) OR version() ~ 'SQL 18' THEN 600 ELSE 0 END) IS NOT NULL $$`;
+    await stage.sql(`${slowFrom}; ALTER TABLE items ADD CHECK (slow())`);
+    const trial = await SCENARIOS[kind].prepare(stage);
+    const client = await platform.connect(await stage.url());
+    stage.defer(() => client.end());
+    await client.query('SELECT pg_advisory_lock(4711)');
+    const roles = async () => (await client.query('SELECT rolname FROM pg_roles ORDER BY 1')).rows as unknown[];
+    const known = await roles();
+    const rejected = assert.rejects(trial.run(), /was cancelled/);
+    const isBusy = async () =>
+      kind === 'upgrade'
+        ? platform.descendants().some(({ command }) => command.endsWith(' COPY'))
+        : (await admin.query(`SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = 'stratadb'`))
+            .rowCount !== 0;
+    const { endpoints } = await stage.onBranch<{ endpoints: { id: string }[] }>('GET', 'endpoints');
+    const admin = await platform.connectAdmin(endpoints[0]!.id);
+    stage.defer(() => admin.end());
+    await waitUntil(isBusy, 'the statement runs', TIMEOUT_MS);
+    await platform.cli(['operations', 'cancel', (await running()).find((each) => each.kind === kind)!.id]);
+    await rejected;
+    assert.equal(await trial.isDone(), false);
+    if (kind !== 'upgrade') assert.deepEqual(await roles(), known);
+  });
+}
+
+test('an import that a command runs shows its progress, and cancelling it removes the new project', async () => {
+  await using stage = await createStage('command');
+  writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
+  const rejected = assert.rejects(
+    platform.cli(['import', '--from', stage.file, '--name', stage.other]),
+    /cancelled; the new project was removed/,
+  );
+  const find = async () =>
+    (await running()).find(({ kind, progress }) => kind === 'dump_import' && progress !== undefined);
+  await waitUntil(async () => (await find()) !== undefined, 'the import reports progress', TIMEOUT_MS);
+  await platform.cli(['operations', 'cancel', (await find())!.id]);
+  await rejected;
+  assert.equal(await stage.find('projects'), undefined);
+});
+
+async function createStage(name: string): Promise<Stage> {
+  const stage = new Stage(platform, directory, name);
+  stage.defer(() => rmSync(pauseFile, { force: true }));
+  await stage.cli(`branches create ${name}`);
+  return stage;
+}
+
+async function pauseAt(trial: Trial, kind: JobKind, point: Point) {
+  writeFileSync(pauseFile, `${kind}:${point}`);
+  let failure: unknown;
+  const request = trial.run().catch((error: unknown) => (failure = error));
+  const isPaused = () => failure !== undefined || readFileSync(pauseFile, 'utf8') === '';
+  await waitUntil(isPaused, 'the job has paused', TIMEOUT_MS);
+  assert.ifError(failure);
+  const operation = (await running()).find((each) => each.kind === kind)!;
+  assert.equal(operation.action, JOB_KINDS[kind].action);
+  return { ...operation, request };
+}
+
+async function running(): Promise<Operation[]> {
+  return ((await platform.api('GET', '/operations')).body as { operations: Operation[] }).operations.filter(isRunning);
+}
+
+function settled(): Promise<void> {
+  return waitUntil(async () => (await running()).length === 0, 'all operations have ended', TIMEOUT_MS);
+}
+
+/** Returns undefined if the operation was removed with its project. */
+async function statusOf(id: string): Promise<string | undefined> {
+  return ((await platform.api('GET', `/operations/${id}`)).body as { operation?: Operation }).operation?.status;
+}
+
+/** Includes internal branches, except the cached copies of merges, and the history of a rolled-back refresh. */
+async function storedBranches(stage: Stage): Promise<string[]> {
+  const path = `${await stage.find('projects', 'first')}/storage`;
+  const { branches } = await stage.api<{ branches: { branch_id: string; label: string }[] }>('GET', path);
+  return branches
+    .map((each) => `${each.branch_id} ${each.label}`)
+    .filter((each) => !/diff|merge base|mask_refresh/.test(each));
+}
