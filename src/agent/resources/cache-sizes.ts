@@ -6,6 +6,7 @@
  */
 import { lstatSync } from 'node:fs';
 import { join } from 'node:path';
+import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { ASIDE_SUFFIX, listIfExists, noteCacheSize, readCacheMark } from '../../compute/pgdata/cache.ts';
 import type { CacheUse } from '../../compute/pgdata/page-map.ts';
