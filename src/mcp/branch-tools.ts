@@ -99,7 +99,7 @@ export const branchTools: Tools = {
     effect: 'destroys',
     input: { projectId, branchId },
     async run(input, caller) {
-      const { branch } = await caller.ownTarget(input);
+      const { branch } = await caller.ownTarget(input, 'delete_branch');
       await caller.api.request('DELETE /projects/:project/branches/:branch', branchParams(branch));
       return { message: 'The branch was deleted.', data: { branch: { id: branch.id, name: branch.name } } };
     },
@@ -117,7 +117,7 @@ export const branchTools: Tools = {
       preserveUnderName: text('Name of the backup branch that keeps the replaced state').optional(),
     },
     async run({ branchIdOrName, preserveUnderName, ...input }, caller) {
-      const target = await caller.ownTarget({ ...input, branchId: branchIdOrName });
+      const target = await caller.ownTarget({ ...input, branchId: branchIdOrName }, 'reset_from_parent');
       const { project, branch } = target;
       if (branch.schema_source_id !== undefined) {
         const request = { ...branchParams(branch), body: { preserve_under_name: preserveUnderName } };
@@ -138,7 +138,7 @@ export const branchTools: Tools = {
     effect: 'reads',
     input: { projectId, branchId },
     async run(input, caller) {
-      return withDirectSession(caller, await caller.ownTarget(input), {}, async (session) => {
+      return withDirectSession(caller, await caller.ownTarget(input, 'create_checkpoint'), {}, async (session) => {
         if (!(await session.run(NOW))) return sqlReply(session);
         const message = 'Keep data.checkpoint for rollback_to_checkpoint and the compare tools.';
         return { message, data: { checkpoint: session.output.results[0]!.rows![0]![0] } };
@@ -152,7 +152,7 @@ export const branchTools: Tools = {
     effect: 'destroys',
     input: { projectId, branchId, checkpoint },
     async run(input, caller) {
-      const { branch } = await caller.ownTarget(input);
+      const { branch } = await caller.ownTarget(input, 'rollback_to_checkpoint');
       // Reject a checkpoint from before the branch was created. It belongs to another branch, and the API would restore
       // the parent's state at that time instead.
       if (Date.parse(input.checkpoint) < Date.parse(branch.created_at)) {
@@ -172,7 +172,7 @@ export const branchTools: Tools = {
       roleName: text('Default: the owner of the database.').optional(),
     },
     async run({ computeId: endpointId, ...input }, caller) {
-      const { branch } = await caller.ownTarget(input);
+      const { branch } = await caller.ownTarget(input, 'get_connection_string');
       const uri = await connectionUri(caller, branch, { ...input, endpointId, host: caller.platform.remoteHost });
       return { message: 'The string contains a password: do not commit it.', data: { uri } };
     },

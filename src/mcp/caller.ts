@@ -3,10 +3,12 @@
  * what the key may do. On top of that, tools write only to the caller's own branches, so that a key with wider rights
  * than a sandbox key does not change production by accident.
  */
+import { refusal } from '../api/access/branch-rules.ts';
 import { type Action, decide, type Principal } from '../api/access/policy.ts';
 import type { ApiClient } from '../api/client/api-client.ts';
 import { lookUpBranchOrDefault } from '../api/client/lookup.ts';
 import type { Branch } from '../api/v2/branches.ts';
+import { allows } from '../api/v2/client-helpers.ts';
 import type { Project } from '../api/v2/projects.ts';
 import { Refusal } from './replies.ts';
 
@@ -35,6 +37,15 @@ export interface Target {
 }
 
 const PROJECTS_MAX = 400;
+/** The tools that work only on the caller's own branches, and the operation that the branch must allow. */
+const NEEDS = {
+  delete_branch: 'delete',
+  reset_from_parent: 'restore',
+  create_checkpoint: 'restore',
+  rollback_to_checkpoint: 'restore',
+  get_connection_string: 'connect',
+  request_merge: 'write',
+} as const;
 
 export class Caller {
   readonly platform: PlatformAccess;
@@ -76,10 +87,14 @@ export class Caller {
     throw new Refusal(problem, { branch: wanted });
   }
 
-  /** Like `target`, but refuses a branch that the caller does not own. */
-  async ownTarget(wanted: BranchArguments): Promise<Target> {
+  /** Like `target`, but refuses a branch that the caller does not own, or that does not allow the tool. */
+  async ownTarget(wanted: BranchArguments, tool: keyof typeof NEEDS): Promise<Target> {
     const target = await this.target(wanted);
-    if (this.owns(target.branch)) return target;
+    if (this.owns(target.branch)) {
+      const trait = target.branch.refused_operations?.[NEEDS[tool]];
+      if (trait === undefined) return target;
+      throw new Refusal(`You ${refusal(NEEDS[tool], trait, 'this branch').message}.`, { branch: target.branch.name });
+    }
     throw new Refusal(
       'This branch is read-only for you, because it is the default, protected or restricted, or has another owner. ' +
         'Call create_branch, and pass the new branch as branchId. request_merge proposes its changes.',
@@ -104,6 +119,9 @@ export class Caller {
   /** Returns the fields of a branch that an MCP client needs. */
   describe(branch: Branch): object {
     const { id, name, parent_id, expires_at, restricted } = branch;
-    return { id, name, parent_id, default: branch.default, writable: this.owns(branch), restricted, expires_at };
+    const writable = this.owns(branch) && allows(branch, 'write');
+    const refused = Object.entries(NEEDS).flatMap(([tool, operation]) => (allows(branch, operation) ? [] : tool));
+    const unavailable = this.owns(branch) && refused.length > 0 && { unavailable_tools: refused };
+    return { id, name, parent_id, default: branch.default, writable, restricted, expires_at, ...unavailable };
   }
 }

@@ -1,8 +1,8 @@
 /** The MCP tools that show what a branch has changed, and propose those changes for another branch. */
 import { z } from 'zod';
+import { APPLY_OUTSIDE } from '../api/access/branch-rules.ts';
 import type { Branch } from '../api/v2/branches.ts';
 import { branchParams } from '../api/v2/client-helpers.ts';
-import { APPLY_OUTSIDE } from '../api/v2/merges.ts';
 import type { RequestPreview } from '../api/v2/rehearsal/request-previews.ts';
 import { toStrataError } from '../base/errors.ts';
 import { checkpoint as anyCheckpoint } from './branch-tools.ts';
@@ -119,7 +119,7 @@ export const changeTools: Tools = {
     effect: 'adds',
     input: { projectId, branchId, title: text('What the change does, in one line'), targetBranchId, ...attachments },
     async run({ title, ...input }, caller) {
-      const source = await caller.ownTarget(input);
+      const source = await caller.ownTarget(input, 'request_merge');
       const target = await mergeTarget(caller, source, input.targetBranchId);
       const ids = { source_branch_id: source.branch.id, branch_id: target.id };
       const project = source.project.id;

@@ -7,7 +7,7 @@ import { withChild } from '../api/client/temporary-branch.ts';
 import { assertAllowedAddress } from '../api/settings/allowed-ips.ts';
 import { POINT_IN_TIME_SETTINGS } from '../api/settings/read-only-settings.ts';
 import type { Branch } from '../api/v2/branches.ts';
-import { branchParams } from '../api/v2/client-helpers.ts';
+import { allows, branchParams } from '../api/v2/client-helpers.ts';
 import type { Database } from '../api/v2/databases.ts';
 import { isLocalUrl } from '../base/net/addresses.ts';
 import type { Caller, Target } from './caller.ts';
@@ -28,7 +28,8 @@ type Use<T> = (session: SqlSession) => Promise<T>;
 
 /** Calls `use` with a session for SQL that the MCP client supplied. */
 export function withSession<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
-  if (caller.owns(target.branch)) return withDirectSession(caller, target, asked, use);
+  if (caller.owns(target.branch) && allows(target.branch, 'connect'))
+    return withDirectSession(caller, target, asked, use);
   assertCopyable(target);
   return withCopy(caller, target.branch, { hasStandby: true }, (copy, standbyId) =>
     withDirectSession(caller, target, asked, use, { copy, standbyId }),
@@ -47,7 +48,8 @@ export function assertCopyable({ project, branch }: Target): void {
 /** Calls `use` with a session for the MCP server's own queries of the system catalogs. */
 export function withCatalog<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
   const { branch } = target;
-  if (caller.may('branch.connect', branch)) return withDirectSession(caller, target, asked, use);
+  if (caller.may('branch.connect', branch) && allows(branch, 'connect'))
+    return withDirectSession(caller, target, asked, use);
   return withCopy(caller, branch, { isSchemaOnly: branch.restricted === true }, (copy) =>
     withDirectSession(caller, target, asked, use, { copy }),
   );

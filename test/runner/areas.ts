@@ -23,7 +23,7 @@ export const OTHER_MAJORS = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_V
 
 const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end-to-end/${name}`);
 
-const CONSOLE = endToEnd('platform/console', 'masks/console', 'shards/console', 'follow/console');
+const CONSOLE = endToEnd('platform/console', 'masks/console', 'shards/console', 'follow/console', 'branches/rules/');
 const PACKAGE = endToEnd('platform/install', 'platform/start');
 /**
  * The tests that must run after a change to a storage service: those that check stored data, and those of the code that
@@ -66,6 +66,7 @@ export const ROWS: readonly Row[] = [
       'tools/links.ts',
       'tools/check-boundaries.ts',
       'tools/cli-reference.ts',
+      'tools/branch-rules-reference.ts',
     ],
     tests: [],
   },
@@ -90,7 +91,7 @@ export const ROWS: readonly Row[] = [
   // Source directories of individual features, with the tests that a change to each selects.
   { paths: ['src/console/', 'tools/build-console.ts'], tests: CONSOLE },
   { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
-  { paths: ['src/mcp/'], tests: ['src/mcp/', ...endToEnd('agents/', 'cluster/agents'), ...PACKAGE] },
+  { paths: ['src/mcp/'], tests: ['src/mcp/', ...endToEnd('agents/', 'cluster/agents', 'branches/rules/'), ...PACKAGE] },
   {
     paths: ['src/merge/'],
     tests: [

@@ -1,10 +1,11 @@
 /** API routes and schemas for creating, restoring and deleting branches, and for addressing their past states. */
 import type { Static } from 'typebox';
+import type { Refusals } from '../access/branch-rules.ts';
 import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
 import { connectionDetails, endpoint, endpointRequestFields } from './endpoints.ts';
 import { leftover } from './follow/follows.ts';
-import { described, enumOf, formerNameOf, list, map, nullable, object, record } from './json-schema.ts';
+import { typed, described, enumOf, formerNameOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -47,6 +48,8 @@ export const branch = record(
     schema_source_id: text,
     /** Present while the branch follows an outside Postgres. Not in Neon's API. */
     follow_method: enumOf('logical', 'physical'),
+    /** The operations that the branch refuses, each with the trait that is the reason. Not in Neon's API. */
+    refused_operations: typed<Refusals>(map(text)),
     /** The user or sandbox key that created the branch. Not in Neon's API. */
     owner: record({ name: text }, { user_id: text, api_key_id: count }),
     parent_id: text,
@@ -241,29 +244,42 @@ export const branchRoutes = {
   'GET /projects/:project/branches/:branch': { action: 'branch.read', response: branchResponse },
   'PATCH /projects/:project/branches/:branch': {
     action: 'branch.manage',
+    operation: null,
     body: object({ branch: updateRequest }, ['branch']),
     response: branchUpdated,
   },
   'DELETE /projects/:project/branches/:branch': {
     action: 'branch.manage',
+    operation: 'delete',
     query: deleteQuery,
     response: record({ branch, operations }, { left_in_source: list(leftover) }),
   },
-  'POST /projects/:project/branches/:branch/recover': { action: 'branch.recover', response: branchRecovered },
-  'POST /projects/:project/branches/:branch/set_as_default': { action: 'project.manage', response: branchChanged },
+  'POST /projects/:project/branches/:branch/recover': {
+    action: 'branch.recover',
+    operation: null,
+    response: branchRecovered,
+  },
+  'POST /projects/:project/branches/:branch/set_as_default': {
+    action: 'project.manage',
+    operation: 'set_default',
+    response: branchChanged,
+  },
   'POST /projects/:project/branches/:branch/restore': {
     action: 'branch.manage',
+    operation: 'restore',
     body: restoreRequest,
     response: branchRestored,
   },
   'POST /projects/:project/branches/:branch/reset_schema': {
     action: 'branch.manage',
+    operation: 'restore',
     summary: "Reset a schema-only branch to its source's current schema, and keep its previous state as a branch.",
     body: nullable(object({ source_branch_id: id, preserve_under_name: displayName })),
     response: branchRestored,
   },
   'POST /projects/:project/branches/:branch/row_transfers': {
     action: 'branch.manage',
+    operation: 'write',
     summary: 'Declare that the client will write rows of a source to the branch, so that restriction follows them.',
     body: object({ source_branch_id: id, source_timestamp: shortText, open }, ['source_branch_id']),
     response: record({ branch }, restrictionWarnings),
@@ -275,12 +291,14 @@ export const branchRoutes = {
   },
   'GET /projects/:project/branches/:branch/upgrade': {
     action: 'schema.read',
+    operation: null,
     summary: 'Return the method and the warnings of a major upgrade, in place or into a new branch.',
     query: object({ pg_version: digits, upgrade_method: upgradeMethod, new_branch: flagText }, ['pg_version']),
     response: upgradePlan,
   },
   'POST /projects/:project/branches/:branch/upgrade': {
     action: 'branch.manage',
+    operation: 'upgrade',
     summary: 'Upgrade the branch in place to a later Postgres major version, and keep its previous state as a branch.',
     body: upgradeRequest,
     response: branchUpgraded,

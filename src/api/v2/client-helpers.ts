@@ -1,4 +1,5 @@
 /** Helpers for API responses that the CLI and the console share. This file builds no schemas, so both can load it. */
+import type { BranchOperation } from '../access/branch-rules.ts';
 import type { AuditLogEntry } from './accounts.ts';
 import type { Branch } from './branches.ts';
 import type { Operation } from './operations.ts';
@@ -11,6 +12,11 @@ export interface BranchParams {
 /** Returns the path parameters that identify a branch in API requests. */
 export function branchParams(branch: Branch): BranchParams {
   return { project: branch.project_id, branch: branch.id };
+}
+
+/** Returns false if the branch refuses the operation. A platform before 0.9.0 does not say, and decides when asked. */
+export function allows(branch: Branch, operation: BranchOperation): boolean {
+  return branch.refused_operations?.[operation] === undefined;
 }
 
 /** Returns the names of the objects that an audit log entry concerned, separated by commas. */

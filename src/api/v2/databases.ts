@@ -28,6 +28,7 @@ export const databaseRoutes = {
   'GET /projects/:project/branches/:branch/databases': { action: 'branch.read', response: databaseList },
   'POST /projects/:project/branches/:branch/databases': {
     action: 'branch.manage',
+    operation: 'change_catalog',
     body: object({ database: object(requestFields, ['name', 'owner_name']) }, ['database']),
     status: 201,
     response: databaseChanged,
@@ -38,11 +39,13 @@ export const databaseRoutes = {
   },
   'PATCH /projects/:project/branches/:branch/databases/:database': {
     action: 'branch.manage',
+    operation: 'change_catalog',
     body: object({ database: object(requestFields, []) }, ['database']),
     response: databaseChanged,
   },
   'DELETE /projects/:project/branches/:branch/databases/:database': {
     action: 'branch.manage',
+    operation: 'change_catalog',
     response: databaseChanged,
   },
 } satisfies RouteTable;

@@ -141,6 +141,7 @@ const describedTable = record({ schema: text, name: text, columns: list(anyObjec
 export const diffRoutes = {
   'GET /projects/:project/branches/:branch/schema': {
     action: 'schema.read',
+    operation: 'compare',
     query: object({ db_name: shortText, lsn: shortText, timestamp: shortText, format: enumOf('sql', 'json') }, [
       'db_name',
     ]),
@@ -148,11 +149,13 @@ export const diffRoutes = {
   },
   'GET /projects/:project/branches/:branch/compare_schema': {
     action: 'schema.read',
+    operation: 'compare',
     query: object(comparedFields, ['db_name']),
     response: schemaDiff,
   },
   'GET /projects/:project/branches/:branch/compare_objects': {
     action: 'schema.read',
+    operation: 'compare',
     summary:
       'List the tables, columns, grants and other schema objects that were added, removed, changed or renamed, ' +
       'compared with another branch or point in time',
@@ -161,6 +164,7 @@ export const diffRoutes = {
   },
   'GET /projects/:project/branches/:branch/compare_rows': {
     action: 'rows.read',
+    operation: 'compare',
     summary:
       'List the rows that differ from another branch or point in time. ' +
       'With format=sql, return the SQL that turns the base rows into this branch’s rows.',
@@ -177,6 +181,7 @@ export const diffRoutes = {
   },
   'GET /projects/:project/branches/:branch/changes': {
     action: 'schema.read',
+    operation: 'list_pages',
     summary: 'List the changed 8 kB blocks of each relation',
     query: changesQuery,
     response: blockChanges,

@@ -126,13 +126,30 @@ export const endpointRoutes = {
   'GET /projects/:project/endpoints/:endpoint': { action: 'branch.read', response: endpointResponse },
   'PATCH /projects/:project/endpoints/:endpoint': {
     action: 'branch.manage',
+    operation: null,
     body: object({ endpoint: object({ branch_id: id, ...endpointRequestFields }, []) }, ['endpoint']),
     response: endpointChanged,
   },
-  'DELETE /projects/:project/endpoints/:endpoint': { action: 'branch.manage', response: endpointChanged },
-  'POST /projects/:project/endpoints/:endpoint/start': { action: 'branch.manage', response: endpointChanged },
-  'POST /projects/:project/endpoints/:endpoint/suspend': { action: 'branch.manage', response: endpointChanged },
-  'POST /projects/:project/endpoints/:endpoint/restart': { action: 'branch.manage', response: endpointChanged },
+  'DELETE /projects/:project/endpoints/:endpoint': {
+    action: 'branch.manage',
+    operation: null,
+    response: endpointChanged,
+  },
+  'POST /projects/:project/endpoints/:endpoint/start': {
+    action: 'branch.manage',
+    operation: 'connect',
+    response: endpointChanged,
+  },
+  'POST /projects/:project/endpoints/:endpoint/suspend': {
+    action: 'branch.manage',
+    operation: null,
+    response: endpointChanged,
+  },
+  'POST /projects/:project/endpoints/:endpoint/restart': {
+    action: 'branch.manage',
+    operation: 'connect',
+    response: endpointChanged,
+  },
   'GET /projects/:project/connection_uri': {
     action: 'branch.connect',
     query: object(

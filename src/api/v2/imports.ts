@@ -144,6 +144,7 @@ export const importRoutes = {
   },
   'POST /projects/:project/branches/:branch/databases/:database/imported_grants': {
     action: 'platform.manage',
+    operation: 'import_grants',
     summary: "Restore an import's privileges on custom settings and on members of extensions",
     body: object({ grants: list(importedGrant) }, ['grants']),
     response: record({ applied: list(flag) }),

@@ -342,6 +342,7 @@ export const mergeRoutes = {
   },
   'POST /projects/:project/branches/:branch/merge': {
     action: 'branch.manage',
+    operation: 'merge_into',
     summary:
       'Merge the changes of another branch into this branch, or preview the merge. ' +
       'If there are conflicts, the merge fails with 409 and changes nothing.',
@@ -408,6 +409,3 @@ export const mergeRoutes = {
     response: requestResponse,
   },
 } satisfies RouteTable;
-
-/** The advice in the error for a merge into a followed branch. Clients recognize that error by it. */
-export const APPLY_OUTSIDE = 'apply the migration to the outside Postgres server, from which Strata then copies it';

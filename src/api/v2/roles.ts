@@ -31,18 +31,25 @@ export const roleRoutes = {
   'GET /projects/:project/branches/:branch/roles': { action: 'branch.read', response: roleList },
   'POST /projects/:project/branches/:branch/roles': {
     action: 'branch.manage',
+    operation: 'change_catalog',
     body: object({ role: object({ name: identifier, no_login: flag }, ['name']) }, ['role']),
     status: 201,
     response: roleChanged,
   },
   'GET /projects/:project/branches/:branch/roles/:role': { action: 'branch.read', response: record({ role }) },
-  'DELETE /projects/:project/branches/:branch/roles/:role': { action: 'branch.manage', response: roleChanged },
+  'DELETE /projects/:project/branches/:branch/roles/:role': {
+    action: 'branch.manage',
+    operation: 'change_catalog',
+    response: roleChanged,
+  },
   'GET /projects/:project/branches/:branch/roles/:role/reveal_password': {
     action: 'branch.connect',
+    operation: null,
     response: record({ password: text }),
   },
   'POST /projects/:project/branches/:branch/roles/:role/reset_password': {
     action: 'branch.connect',
+    operation: 'reset_password',
     query: object({ database_name: shortText }),
     response: roleChanged,
   },

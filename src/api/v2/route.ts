@@ -1,10 +1,16 @@
 /** The definition of one route. Each resource's file has a table of them, keyed by method and path below /api/v2. */
 import type { TSchema } from 'typebox';
+import type { BranchOperation } from '../access/branch-rules.ts';
 import type { Action } from '../access/policy.ts';
 
 export interface Route {
   /** What the caller must be allowed to do with the object in the route's path (control/routes/access.ts). */
   readonly action: Action;
+  /**
+   * What the branch in the route's path, or that of its endpoint, must allow. Null if traits do not matter, or if the
+   * operation depends on the request, so that the handler checks it.
+   */
+  readonly operation?: BranchOperation | null;
   /**
    * The route's summary in the OpenAPI document. Routes that Neon's API also has get no summary, and are omitted from
    * that document.
@@ -25,4 +31,8 @@ export interface Route {
   readonly response: TSchema;
 }
 
-export type RouteTable = Readonly<Record<`${'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE'} /${string}`, Route>>;
+/** A route of a branch or an endpoint must name its operation, unless it only reads metadata. */
+type BranchRoute = Required<Pick<Route, 'operation'>> | { readonly action: 'branch.read' };
+
+export type RouteTable = Readonly<Record<`${'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE'} /${string}`, Route>> &
+  Readonly<Record<`${string}/:${'branch' | 'endpoint'}${string}`, Route & BranchRoute>>;

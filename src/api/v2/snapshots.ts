@@ -52,6 +52,7 @@ export type SnapshotRestoreOptions = Static<typeof restoreRequest>;
 export const snapshotRoutes = {
   'POST /projects/:project/branches/:branch/snapshot': {
     action: 'snapshots.manage',
+    operation: 'snapshot',
     query: object({ lsn: shortText, timestamp: shortText, name: displayName, expires_at: shortText }),
     response: snapshotCreated,
   },
@@ -74,12 +75,14 @@ export const snapshotRoutes = {
   },
   'POST /projects/:project/branches/:branch/finalize_restore': {
     action: 'snapshots.manage',
+    operation: null,
     body: nullable(object({ name: displayName })),
     response: record({ operations }, restrictionWarnings),
   },
   'GET /projects/:project/branches/:branch/backup_schedule': { action: 'branch.read', response: backupSchedule },
   'PUT /projects/:project/branches/:branch/backup_schedule': {
     action: 'snapshots.manage',
+    operation: 'snapshot',
     body: backupSchedule,
     response: record({}),
   },

@@ -3,6 +3,7 @@
  * injects the implementation.
  */
 import type { Command } from 'commander';
+import { refusal } from '../../api/access/branch-rules.ts';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
@@ -68,12 +69,8 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
         ...branchParams(branch),
         query,
       });
-      if (point.is_sharded === true) {
-        throw new CliError(
-          `cannot export branch ${branch.name} as a data directory because it is or was sharded: ` +
-            'use "strata dump" instead',
-        );
-      }
+      const trait = branch.refused_operations?.export ?? 'was_sharded';
+      if (point.is_sharded === true) throw new CliError(refusal('export', trait, `branch ${branch.name}`).message);
       await recordLocalRead(context, platform, point.timeline_id, 'export');
       const startedMs = context.now();
       const exported = await tool({

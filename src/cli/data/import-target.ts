@@ -1,5 +1,6 @@
 /** The target of `strata import --from`: a new project, or a database of an existing branch. */
 import type { Client } from 'pg';
+import { refusal } from '../../api/access/branch-rules.ts';
 import type { ApplyGrants } from '../../api/v2/imports.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { connectionUri, withClient } from '../projects/connect.ts';
@@ -64,6 +65,8 @@ export async function openTarget(
     }
     const { project } = await currentProject(context, api, options.project);
     const branch = await findBranch(api, project, options.branch);
+    const trait = branch.refused_operations?.import;
+    if (trait !== undefined) throw new CliError(refusal('import', trait, `branch ${branch.name}`).message);
     return targetOf(
       platform,
       { ...project, pg_version: branch.pg_version },

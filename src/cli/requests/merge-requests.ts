@@ -1,10 +1,11 @@
 /** `strata merge-requests preview | create | update | list | show | review | approve | reject | withdraw`. */
 import { isDeepStrictEqual } from 'node:util';
 import { Command, InvalidArgumentError, Option } from 'commander';
+import { APPLY_OUTSIDE } from '../../api/access/branch-rules.ts';
 import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
-import { APPLY_OUTSIDE, type MergeAnswer, type MergeRequest } from '../../api/v2/merges.ts';
+import type { MergeAnswer, MergeRequest } from '../../api/v2/merges.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatFields, formatTable, quoteForShell } from '../../base/format.ts';
 import { type Ask, terminalAsk } from '../client/ask.ts';

@@ -3,7 +3,7 @@ import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
 import { useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
-import { branchParams } from '../../api/v2/client-helpers.ts';
+import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { api, queries } from '../api.ts';
@@ -11,7 +11,6 @@ import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
 import { useRestrictedRows } from '../parts/restricted-rows.tsx';
-import { useShards } from '../parts/sharding.ts';
 import { descendantsOf } from './tree-layout.ts';
 
 export interface ActionProps {
@@ -53,10 +52,8 @@ function CreateBranch(props: ActionProps) {
   const at = pointOf(props);
   // Disjoint sequences default to off for a branch of a past state, which is meant to reproduce that state exactly.
   const [wantsApart, setWantsApart] = useState(at === undefined);
-  // Disjoint sequences are only useful for merges of rows, which sharded branches do not support.
-  const isSharded = useShards(project.id, branch.id).data?.database !== undefined;
   const isSchemaOnly = !useAccess().canOnBranch('branch.copy', branch);
-  const isApart = wantsApart && !isSharded && !isSchemaOnly;
+  const isApart = wantsApart && allows(branch, 'disjoint_sequences') && !isSchemaOnly;
   const restrictedRows = useRestrictedRows(branch, undefined);
   const create = async () => {
     const { branch: created } = await api.request('POST /projects/:project/branches', {
@@ -103,7 +100,7 @@ function CreateBranch(props: ActionProps) {
         </p>
       )}
       <TextField label="Name" value={name} onChange={setName} placeholder="Generated if left empty" />
-      {!isSharded && !isSchemaOnly && (
+      {allows(branch, 'disjoint_sequences') && !isSchemaOnly && (
         <label class="check">
           <input type="checkbox" checked={isApart} onChange={() => setWantsApart(!isApart)} /> Use disjoint sequence
           ranges: sequences continue far ahead of those in {branch.name}, so new rows from both branches can be merged

@@ -1,6 +1,7 @@
 /** Lists a branch's read-write endpoint and its read replicas. Each wakes and suspends independently. */
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes } from '../../base/format.ts';
@@ -23,8 +24,9 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
   const [chosen, setChosen] = useState<{ readonly action: 'settings' | 'delete'; readonly endpoint: Endpoint }>();
   const [isAdding, setIsAdding] = useState(false);
   const [error, setError] = useState<unknown>();
-  const mayManage = useAccess().canOnBranch('branch.manage', branch);
-  const hasWriter = endpoints.some(({ type, shard }) => type === 'read_write' && shard === undefined);
+  const mayManage = useAccess().canOnBranch('branch.manage', branch) && allows(branch, 'connect');
+  const addsReplica =
+    !allows(branch, 'add_primary') || endpoints.some(({ type, shard }) => type === 'read_write' && shard === undefined);
   const tell = ({ id }: Endpoint, what: 'start' | 'suspend' | 'restart') => {
     setError(undefined);
     api
@@ -77,16 +79,16 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
       </ul>
       {mayManage && (
         <button type="button" class="small" onClick={() => setIsAdding(true)}>
-          {hasWriter ? 'Add read replica…' : 'Add endpoint…'}
+          {addsReplica ? 'Add read replica…' : 'Add endpoint…'}
         </button>
       )}
       {isAdding && (
         <Dialog
-          title={`Add ${hasWriter ? 'read replica' : 'endpoint'} to ${branch.name}`}
-          verb={hasWriter ? 'Add read replica' : 'Add endpoint'}
-          command={['endpoints', 'create', branch.name, ...(hasWriter ? ['--read-only'] : [])]}
+          title={`Add ${addsReplica ? 'read replica' : 'endpoint'} to ${branch.name}`}
+          verb={addsReplica ? 'Add read replica' : 'Add endpoint'}
+          command={['endpoints', 'create', branch.name, ...(addsReplica ? ['--read-only'] : [])]}
           onConfirm={() => {
-            const type = hasWriter ? 'read_only' : 'read_write';
+            const type = addsReplica ? 'read_only' : 'read_write';
             return api.request('POST /projects/:project/endpoints', {
               project: project.id,
               body: { endpoint: { branch_id: branch.id, type } },
@@ -95,7 +97,7 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
           onClose={() => setIsAdding(false)}
         >
           <p>
-            {hasWriter
+            {addsReplica
               ? 'A read replica is a separate Postgres instance for read-only queries. It shares the storage of ' +
                 'the branch, so no data is copied. Commits become visible after a short delay.'
               : 'An endpoint runs Postgres for the branch, so that applications can connect to it.'}

@@ -3,7 +3,7 @@ import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Action as PolicyAction } from '../../api/access/policy.ts';
 import type { Branch } from '../../api/v2/branches.ts';
-import { branchParams } from '../../api/v2/client-helpers.ts';
+import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
@@ -50,7 +50,8 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
   const { canOnProject, canOnBranch } = useAccess();
   const may = (wanted: PolicyAction) => canOnBranch(wanted, branch);
   const isFollowed = branch.follow_method !== undefined;
-  const mayConnect = may('branch.connect') && branch.follow_method !== 'physical';
+  const mayConnect = may('branch.connect') && allows(branch, 'connect');
+  const mayRestore = may('branch.manage') && allows(branch, 'restore');
   const restriction = useRestriction(project, branch);
   const followEnding = useFollowEnding(branch);
   const masking = useMasking(branch);
@@ -131,7 +132,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
         onChange={onMoment}
         hint="Enter a time or click the branch’s timeline. Leave empty for the current state."
       />
-      {!isSharded && (
+      {allows(branch, 'use_lsn') && (
         <LsnField
           {...{ branch, momentMs, lsn }}
           onChange={(chosenMs, chosenLsn) => {
@@ -167,22 +168,22 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           </Link>
         )}
         {momentMs === undefined && <MergeLink branch={branch} branches={branches} />}
-        {may('branch.manage') && branch.init_source !== 'masked' && !isFollowed && (
+        {mayRestore && (
           <button type="button" onClick={() => setAction('restore')}>
             Restore…
           </button>
         )}
-        {parent !== undefined && may('branch.manage') && canOnBranch('branch.copy', parent) && (
+        {parent !== undefined && mayRestore && canOnBranch('branch.copy', parent) && (
           <button type="button" onClick={() => setAction('reset')}>
             Reset from parent…
           </button>
         )}
-        {branch.schema_source_id !== undefined && may('branch.manage') && (
+        {branch.schema_source_id !== undefined && mayRestore && (
           <button type="button" onClick={() => setAction('resetSchema')}>
             Reset schema…
           </button>
         )}
-        {importing.ask !== undefined && !isFollowed && (
+        {importing.ask !== undefined && (
           <button type="button" onClick={importing.ask}>
             Import…
           </button>
@@ -192,7 +193,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
             Rename…
           </button>
         )}
-        {!branch.default && canOnProject('project.manage', project.id) && (
+        {!branch.default && allows(branch, 'set_default') && canOnProject('project.manage', project.id) && (
           <button
             type="button"
             onClick={() =>
@@ -202,7 +203,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
             Set as default
           </button>
         )}
-        {may('branch.protect') && !(branch.restricted && branch.protected) && (
+        {may('branch.protect') && allows(branch, 'protect') && !(branch.restricted && branch.protected) && (
           <button
             type="button"
             onClick={() =>
@@ -219,7 +220,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
         )}
         {restriction.button}
         {followEnding.buttons}
-        {!branch.default && !branch.protected && may('branch.manage') && (
+        {allows(branch, 'delete') && may('branch.manage') && (
           <button type="button" class="danger" onClick={() => setAction('delete')}>
             Delete…
           </button>

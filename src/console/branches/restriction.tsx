@@ -1,7 +1,7 @@
 /** The dialogs that restrict a branch or remove its restriction, and the suggestion to restrict the default branch. */
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
-import { branchParams } from '../../api/v2/client-helpers.ts';
+import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess, useIsTeam } from '../access.ts';
 import { api, useApi } from '../api.ts';
@@ -14,7 +14,7 @@ export function useRestriction(project: Project, branch: Branch) {
   const { canOnBranch } = useAccess();
   const isTeam = useIsTeam();
   const { restricted: isRestricted = false } = branch;
-  const isOffered = canOnBranch('branch.restrict', branch) && (isTeam || isRestricted);
+  const isOffered = canOnBranch('branch.restrict', branch) && (isRestricted || (isTeam && allows(branch, 'protect')));
   const isSuggested = useIsShared(isOffered && branch.default && !isRestricted ? branch.project_id : undefined);
   const change = async (restricted: boolean, isStrict: boolean) => {
     if (isStrict) {

@@ -6,16 +6,17 @@ import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { BRANCH_ACTIONS } from '../branches/branch-actions.tsx';
+import { canMerge } from '../branches/merge-link.tsx';
 import { usePlace } from '../navigation.ts';
 import { BranchChoice, branchOptions, useBranchDatabase } from '../parts/branch-database.tsx';
 import { formatMoment } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice, MomentField } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
-import { useShards } from '../parts/sharding.ts';
 import { ChangedRows } from './changed-rows.tsx';
 import { ChangedTables } from './changed-tables.tsx';
 import { type Base, compareSchemas, compareTables, keyOf } from './comparison.ts';
@@ -119,12 +120,12 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
     queryFn: ({ signal }) => compareSchemas(project.id, branch, base, database, signal),
     gcTime: 0,
   });
-  // Changed pages cannot be listed for a sharded branch.
-  const shards = useShards(project.id, branch.id);
-  const listsTables = !shards.isPending && shards.data?.database === undefined;
+  const areComparable = branch.pg_version === source.pg_version;
+  const listsTables = areComparable && [branch, source].every((each) => allows(each, 'list_pages'));
   const tables = useQuery({
     queryKey: ['compare tables', branch.id, keyOf(base)],
-    queryFn: ({ signal }) => compareTables(project.id, branch, base, mayConnect, signal),
+    queryFn: ({ signal }) =>
+      compareTables(project.id, branch, base, (each) => mayConnect(each) && allows(each, 'connect'), signal),
     enabled: listsTables,
     gcTime: 0,
   });
@@ -148,12 +149,12 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
             Query this point
           </Link>
         )}
-        {base.kind === 'branch' && canOnBranch('rows.read', branch) && (
+        {base.kind === 'branch' && canOnBranch('rows.read', branch) && canMerge(branch, source) && (
           <Link href={`/${project.id}/merge/${branch.id}/${base.branch.id}`} class="button">
             Merge into {base.branch.name}…
           </Link>
         )}
-        {canOnBranch('branch.manage', branch) && canOnBranch('branch.copy', source) && (
+        {allows(branch, 'restore') && canOnBranch('branch.manage', branch) && canOnBranch('branch.copy', source) && (
           <button type="button" onClick={() => setIsRestoring(true)}>
             Restore {branch.name} {base.kind === 'branch' ? `from ${base.branch.name}` : 'to this point'}…
           </button>
@@ -173,7 +174,7 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
       {![branch, source].every(mayConnect) && (
         <p class="quiet">Changed tables are listed only for your own branches.</p>
       )}
-      {[branch, source].every((each) => canOnBranch('rows.read', each)) && (
+      {areComparable && [branch, source].every((each) => canOnBranch('rows.read', each)) && (
         <ChangedRows {...{ project, branch, base, database, role }} />
       )}
       <h2>Schema</h2>

@@ -2,7 +2,7 @@
 import { useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
-import { branchParams } from '../../api/v2/client-helpers.ts';
+import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Database } from '../../api/v2/databases.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { Role } from '../../api/v2/roles.ts';
@@ -62,12 +62,12 @@ interface DatabasesProps extends Omit<PartProps, 'project'> {
 
 function Databases({ branch, databases, roles, uri, shardedDatabase }: DatabasesProps) {
   const [chosen, setChosen] = useState<{ readonly action: DatabaseAction; readonly database?: Database }>();
-  const mayManage = useAccess().canOnBranch('branch.manage', branch);
+  const mayManage = useAccess().canOnBranch('branch.manage', branch) && allows(branch, 'change_catalog');
   const names = databases.map(({ name }) => name);
   const { data: uses } = useQuery({
     queryKey: ['database use', branch.id, names],
     queryFn: ({ signal }) => readUsage(uri!, signal),
-    enabled: uri !== undefined,
+    enabled: uri !== undefined && allows(branch, 'connect'),
     staleTime: 0,
   });
   const Action = chosen === undefined ? undefined : DATABASE_ACTIONS[chosen.action];
@@ -139,7 +139,7 @@ function Roles({ project, branch, databases, roles }: PartProps) {
     <section aria-label="Roles">
       <div class="toolbar">
         <h2>Roles</h2>
-        {mayManage && (
+        {mayManage && allows(branch, 'change_catalog') && (
           <button type="button" onClick={() => setChosen({ action: 'create' })}>
             New role
           </button>
@@ -170,7 +170,7 @@ function Roles({ project, branch, databases, roles }: PartProps) {
                     Reset password…<span class="unseen"> for {role.name}</span>
                   </button>
                 )}
-                {!role.protected && mayManage && (
+                {!role.protected && mayManage && allows(branch, 'change_catalog') && (
                   <button type="button" class="small danger" onClick={() => setChosen({ action: 'delete', role })}>
                     Delete…<span class="unseen"> role {role.name}</span>
                   </button>

@@ -6,11 +6,12 @@ import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MergeRequest } from '../../api/v2/merges.ts';
 import { useApi } from '../api.ts';
+import { canMerge, acceptsScript } from '../branches/merge-link.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
 
 /** Returns the fields, their CLI options, and a function that reads them, which throws if the rules are invalid. */
-export function useAttachmentFields(source: Branch, request?: MergeRequest) {
+export function useAttachmentFields(source: Branch, target: Branch | undefined, request?: MergeRequest) {
   const [sql, setSql] = useState(request?.script?.sql ?? '');
   const [database, setDatabase] = useState(request?.script?.db_name ?? '');
   const [role, setRole] = useState(request?.script?.role_name ?? '');
@@ -18,6 +19,7 @@ export function useAttachmentFields(source: Branch, request?: MergeRequest) {
   const { data } = useApi('GET /projects/:project/branches/:branch/databases', branchParams(source));
   const names = data?.databases.map(({ name }) => name) ?? [];
   const [hasScript, hasRules] = [sql.trim() !== '', rules.trim() !== ''];
+  const needsScript = target !== undefined && target.init_source !== 'masked' && !canMerge(source, target);
   const read = () => ({
     script: hasScript ? { sql, db_name: database || undefined, role_name: role || undefined } : undefined,
     masking_rules: hasRules ? new RulesFile('Masking rules', rules).document : undefined,
@@ -30,12 +32,18 @@ export function useAttachmentFields(source: Branch, request?: MergeRequest) {
   ];
   const view = (
     <>
-      <FileText
-        label="Migration script"
-        hint="Optional. The approval runs this SQL instead of a merge. Use it to convert or backfill data."
-        value={sql}
-        onChange={setSql}
-      />
+      {(hasScript || acceptsScript(source, target)) && (
+        <FileText
+          label="Migration script"
+          hint={
+            needsScript
+              ? `Required, because ${source.name} cannot be merged into ${target.name}.`
+              : 'Optional. The approval runs this SQL instead of a merge. Use it to convert or backfill data.'
+          }
+          value={sql}
+          onChange={setSql}
+        />
+      )}
       {hasScript && (
         <div class="toolbar">
           {names.length > 1 && (
@@ -60,7 +68,7 @@ export function useAttachmentFields(source: Branch, request?: MergeRequest) {
       />
     </>
   );
-  return { view, words, hasScript, read };
+  return { view, words, hasScript, needsScript, read };
 }
 
 interface FileTextProps {

@@ -97,11 +97,12 @@ function ScriptRun({ request, script }: RequestProps & { readonly script: Reques
 
 interface EditAttachmentsProps extends RequestProps {
   readonly source: Branch;
+  readonly target: Branch | undefined;
   readonly onClose: () => void;
 }
 
-export function EditAttachments({ request, source, onClose }: EditAttachmentsProps) {
-  const fields = useAttachmentFields(source, request);
+export function EditAttachments({ request, source, target, onClose }: EditAttachmentsProps) {
+  const fields = useAttachmentFields(source, target, request);
   const path = { project: source.project_id, request: String(request.number) };
   const save = async () => {
     const { script = null, masking_rules = null } = fields.read();

@@ -4,7 +4,7 @@ import { Link, Redirect, useLocation } from 'wouter-preact';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { useApi } from '../api.ts';
-import { defaultTarget } from '../branches/merge-link.tsx';
+import { acceptsScript, canMerge, canPropose, defaultTarget } from '../branches/merge-link.tsx';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
@@ -28,7 +28,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const { branches } = data;
   const source = branches.find(({ id }) => id === sourceId);
-  const others = branches.filter((branch) => branch !== source);
+  const others = branches.filter((each) => source !== undefined && canPropose(source, each));
   const target = targetId === undefined ? defaultTarget(others, source) : others.find(({ id }) => id === targetId);
   if (source === undefined || (target === undefined && isUndo)) {
     return (
@@ -41,7 +41,9 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
     // Put the target in the URL, so that it stays when the default branch or the source's parent changes.
     return <Redirect to={`/${project.id}/${isUndo ? 'undo' : 'merge'}/${source.id}/${target.id}`} replace />;
   }
-  const mayMerge = target === undefined || (canOnBranch('branch.manage', target) && canOnBranch('rows.read', source));
+  const mayMerge =
+    target === undefined ||
+    (canMerge(source, target) && canOnBranch('branch.manage', target) && canOnBranch('rows.read', source));
   const goTo = (from: string, into: string | undefined) =>
     navigate(`/${project.id}/merge/${from}${into === undefined || into === from ? '' : `/${into}`}`, { replace: true });
   return (
@@ -66,7 +68,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
           {target !== undefined && mayMerge && (
             <label class="check">
               <input type="checkbox" checked={wantsRequest} onChange={() => setWantsRequest(!wantsRequest)} /> As a
-              merge request, which can carry a script
+              merge request{acceptsScript(source, target) && ', which can carry a script'}
             </label>
           )}
         </div>

@@ -15,7 +15,7 @@ export function RequestForm({ source, target }: { readonly source: Branch; reado
   const { canOnBranch } = useAccess();
   const [, navigate] = useLocation();
   const [title, setTitle] = useState('');
-  const attachments = useAttachmentFields(source);
+  const attachments = useAttachmentFields(source, target);
   const [failure, setFailure] = useState<unknown>();
   const { data, error } = useApi('GET /projects/:project/merge_requests', {
     project,
@@ -57,7 +57,7 @@ export function RequestForm({ source, target }: { readonly source: Branch; reado
       />
       {failure !== undefined && <Failure error={failure} />}
       <div class="buttons">
-        <button type="submit" class="primary">
+        <button type="submit" class="primary" disabled={attachments.needsScript && !attachments.hasScript}>
           Request merge
         </button>
       </div>

@@ -107,7 +107,7 @@ function Request({ project, request, branches }: RequestProps & { readonly branc
           review={{ projectId: project.id, source, target, isUndo: false, request }}
         />
       )}
-      {isEditing && mayEdit && <EditAttachments {...{ request, source }} onClose={() => setIsEditing(false)} />}
+      {isEditing && mayEdit && <EditAttachments {...{ request, source, target }} onClose={() => setIsEditing(false)} />}
       {ending !== undefined && <EndDialog {...{ project, request, ending }} onClose={() => setEnding(undefined)} />}
     </div>
   );

@@ -7,6 +7,7 @@ import { useMemo, useState } from 'preact/hooks';
 import { Link, useLocation } from 'wouter-preact';
 import { encodeRequest } from '../../api/client/api-client.ts';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { StorageHistory } from '../../api/v2/storage.ts';
@@ -126,7 +127,7 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
           })}
         />
       )}
-      {branch !== undefined && canOnBranch('branch.connect', branch) && (
+      {branch !== undefined && canOnBranch('branch.connect', branch) && allows(branch, 'connect') && (
         <p class="quiet">
           For running queries and slow queries, see <Link href={`/${project.id}/activity/${branch.id}`}>Activity</Link>.
         </p>

@@ -7,6 +7,7 @@ import { useLayoutEffect } from 'preact/hooks';
 import { Link, Redirect, useLocation } from 'wouter-preact';
 import type { Action } from '../../api/access/policy.ts';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { useApi } from '../api.ts';
@@ -34,7 +35,10 @@ export function PageGate({ project, action, place, children }: PageGateProps) {
   }, [memory, branchId]);
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const dependsOnBranch = action === 'branch.connect' || action === 'schema.read';
-  const usable = data.branches.filter((each) => !dependsOnBranch || canOnBranch(action, each));
+  // The SQL editor reads a past state on a child branch.
+  const needsPostgres = action === 'branch.connect' && (page !== 'sql' || place.detail === undefined);
+  const runs = (each: Branch) => !needsPostgres || allows(each, 'connect');
+  const usable = data.branches.filter((each) => runs(each) && (!dependsOnBranch || canOnBranch(action, each)));
   if (branchId === undefined && page !== undefined) {
     const firstId = sessionStorage.getItem(memory) ?? (firstOf(usable) ?? firstOf(data.branches))?.id;
     const to = formatPlace({ ...place, branchId: firstId });
@@ -55,7 +59,9 @@ export function PageGate({ project, action, place, children }: PageGateProps) {
         <MissingBranch id={branchId} />
       ) : (
         <p>
-          You can connect only to your own branches, and not to {named.name}.{' '}
+          {runs(named)
+            ? `You can connect only to your own branches, and not to ${named.name}.`
+            : `No Postgres runs on ${named.name}.`}{' '}
           <Link href={`/${project.id}/branches`}>Create a branch</Link>
         </p>
       )}

@@ -4,11 +4,16 @@
  */
 import { useLayoutEffect, useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import { Dialog } from './dialog.tsx';
 
 export function useWriteLock(branch: Branch | undefined) {
   const [state, setState] = useState<'locked' | 'asking' | 'unlocked'>('locked');
   useLayoutEffect(() => setState('locked'), [branch?.id, branch?.protected]);
+  if (branch !== undefined && !allows(branch, 'write')) {
+    const text = `Read-only: ${branch.name} is ${branch.refused_operations!.write}. Create a branch to make changes.`;
+    return { isLocked: true, view: <div class="write-lock">{text}</div> };
+  }
   if (branch?.protected !== true) return { isLocked: false, view: null };
   const isLocked = state !== 'unlocked';
   const view = (

@@ -6,6 +6,7 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
@@ -54,7 +55,8 @@ export interface Importing {
 export function useImporting(target?: ImportTarget): Importing {
   const [asked, setAsked] = useState<{ readonly file?: File }>();
   const [error, setError] = useState<unknown>();
-  if (!useAccess().can('platform.manage')) return { dropTarget: {}, ask: undefined, view: null };
+  const isOffered = useAccess().can('platform.manage') && (target === undefined || allows(target.branch, 'import'));
+  if (!isOffered) return { dropTarget: {}, ask: undefined, view: null };
   return {
     dropTarget: {
       onDragOver: (event) => event.preventDefault(),

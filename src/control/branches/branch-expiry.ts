@@ -5,6 +5,7 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -54,9 +55,7 @@ export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRo
     refuse(`branch ${name} cannot outlive its parent ${parent.name}, ${until}: extend the parent's expiration first`);
   }
   if (expiresAt === null) return branch;
-  const cannotExpire = `branch ${name} cannot have expires_at`;
-  if (branch.is_default === 1) refuse(`${cannotExpire}: the default branch cannot expire`);
-  if (branch.protected === 1) refuse(`${cannotExpire}: a protected branch cannot expire`);
+  requireAllowed(metadata, branch, 'expire');
   const child = metadata.get(
     db
       .selectFrom('branches')
@@ -72,7 +71,7 @@ export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRo
   // A sandbox key must not learn the names of other branches.
   const isHidden = branch.owner_key_id !== null && child.owner_key_id !== branch.owner_key_id;
   const which = isHidden ? 'a child branch of another owner' : `its child branch ${child.name}`;
-  return refuse(`${cannotExpire}: ${which} would outlive it`);
+  return refuse(`branch ${name} cannot have expires_at: ${which} would outlive it`);
 }
 
 function parentOf(metadata: Metadata, { parent_id: parentId }: BranchRow): BranchRow | undefined {

@@ -23,10 +23,11 @@ import { type Access, type BranchOwner, ownerOf } from '../access/access.ts';
 import { forgetTransfers } from '../access/lineage.ts';
 import { protectionOf, restrictCopies } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { retainedShards, rejectSharded, updateShardsOf } from '../metadata/shard-layouts.ts';
+import { retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
@@ -126,7 +127,7 @@ export class Branches {
   }
 
   get(projectId: string, branchId: string): BranchRow {
-    const row = this.#find(branchId);
+    const row = this.find(branchId);
     if (row?.project_id === projectId) return row;
     throw new StrataError('not-found', `branch ${branchId} does not exist in project ${projectId}`);
   }
@@ -255,9 +256,8 @@ export class Branches {
     const isCatalogSeen = this.#catalog.isInSync(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
     const point = await findPoint(asked, at);
-    if (options.ids_apart === true && point.cut !== undefined) {
-      rejectSharded(metadata, point.keeper, 'use disjoint_sequences with', 'it serves only merges of rows, so omit it');
-    }
+    if (options.ids_apart === true && point.cut !== undefined)
+      requireAllowed(metadata, point.keeper, 'disjoint_sequences');
     const parent = this.#parentFor(asked, point.branch);
 
     const isCopy = temporary !== undefined || options.isCopy === true;
@@ -401,7 +401,9 @@ export class Branches {
       });
       updateShardsOf(metadata, branchId);
       if (options.restricted !== undefined) restrictCopies(metadata, projectId);
-      return assertMayExpire(metadata, this.get(projectId, branchId));
+      const updated = this.get(projectId, branchId);
+      if (updated.protected > branch.protected) requireAllowed(metadata, updated, 'protect');
+      return assertMayExpire(metadata, updated);
     });
   }
 
@@ -587,7 +589,7 @@ export class Branches {
     );
   }
 
-  #find(branchId: string): BranchRow | undefined {
+  find(branchId: string): BranchRow | undefined {
     return this.#context.metadata.get(visibleBranch(branchId));
   }
 
@@ -627,11 +629,7 @@ export class Branches {
   }
 
   #refuseDelete(branch: BranchRow, access: Access | undefined): void {
-    if (branch.is_default) {
-      const advice = 'set another branch as default first';
-      throw new StrataError('conflict', `branch ${branch.name} is the default branch and cannot be deleted: ${advice}`);
-    }
-    if (branch.protected) throw new StrataError('conflict', `branch ${branch.name} is protected and cannot be deleted`);
+    requireAllowed(this.#context.metadata, branch, 'delete');
     // A masked or followed branch may be deleted before it is ready. That cancels its initial copy, which can take
     // hours.
     if (branch.init_source !== 'masked' && branch.follow_method === null) this.#refuseUnready(branch);

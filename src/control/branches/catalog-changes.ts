@@ -6,6 +6,7 @@
 import type { CatalogChange } from '../../api/control.ts';
 import type { ImportedGrant } from '../../api/v2/imports.ts';
 import { StrataError } from '../../base/errors.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { Branches } from './branches.ts';
 import { type Catalog, type ListedDatabase, prepareRole } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -15,7 +16,6 @@ import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './shard-catalogs.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 const GRANTS_CLUSTER_VERSION = 10;
 
@@ -139,12 +139,9 @@ export class CatalogChanges {
   async applyGrants(projectId: string, branchId: string, database: string, grants: readonly ImportedGrant[]) {
     const { metadata, computeAdmin } = this.#context;
     const branch = await this.#refreshCatalog(projectId, branchId);
-    rejectManaged(branch, 'change the privileges of');
     if (isClusterDatabase(database)) throw belongsToPlatform('database', database);
     this.#catalog.database(branchId, database);
-    const obstacle = currentLayout(metadata, branch)
-      ? 'it is sharded'
-      : clusterVersionObstacle(metadata, GRANTS_CLUSTER_VERSION);
+    const obstacle = clusterVersionObstacle(metadata, GRANTS_CLUSTER_VERSION);
     if (obstacle !== undefined) {
       throw new StrataError('conflict', `cannot restore privileges in branch ${branch.name}, because ${obstacle}`);
     }
@@ -169,7 +166,7 @@ export class CatalogChanges {
     const { shardLocks } = this.#branches;
     const apply = async (): Promise<string> => {
       const home = this.changeable(projectId, id);
-      rejectManaged(home, 'change the roles or databases of');
+      requireAllowed(metadata, home, 'change_catalog');
       const [layout, others] = [currentLayout(metadata, home), servingShards(metadata, home)];
       if (layout !== undefined) rejectShardedDatabase(home, layout, change);
       const run = (homeId: string) =>

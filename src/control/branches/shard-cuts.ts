@@ -4,6 +4,7 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -16,7 +17,6 @@ import {
   type Layout,
   layoutAt,
   layoutsOf,
-  rejectSharded,
   servingShards,
   shardsGone,
 } from '../metadata/shard-layouts.ts';
@@ -76,9 +76,7 @@ export class ShardCuts {
    */
   async find(branch: BranchRow, at: PointOptions): Promise<CopyPoint> {
     const { metadata } = this.#context;
-    if (at.lsn !== undefined) {
-      rejectSharded(metadata, branch, 'use an LSN of', 'an LSN describes only one shard, so specify a time instead');
-    }
+    if (at.lsn !== undefined) requireAllowed(metadata, branch, 'use_lsn');
     const isHead = at.lsn === undefined && at.timestamp === undefined;
     if (isHead && lastLayout(metadata, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);

@@ -10,13 +10,11 @@ import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Branches } from '../branches/branches.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { rejectSharded } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
-
-const ROW_DIFF = 'compare its rows with "strata branches diff" instead';
 
 export interface BranchChanges {
   readonly branch: BranchRow;
@@ -36,7 +34,6 @@ export async function branchChanges(
   options: BranchChangesOptions,
 ): Promise<BranchChanges> {
   const branch = branches.ready(projectId, branchId);
-  rejectSharded(context.metadata, branch, 'list the changed pages of', ROW_DIFF);
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
   const upgradedLsn = branches.points.lastUpgrade(branch)?.upgraded_lsn ?? 0;
@@ -79,7 +76,7 @@ async function windowOf(
       throw new StrataError('bad-request', `${given} and compare_to are mutually exclusive: specify only one`);
     }
     const other = branches.ready(branch.project_id, options.compare_to);
-    rejectSharded(context.metadata, other, 'list the changed pages since', ROW_DIFF);
+    requireAllowed(context.metadata, other, 'list_pages');
     branches.points.rejectAcrossUpgrade(
       branch,
       other,

@@ -6,6 +6,7 @@
 import { type EndpointRequest, isEndpointAddress, POOLER_SUFFIX } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type AllowedIps, assertAllowedAddress } from '../../api/settings/allowed-ips.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { chooseReplica } from './replicas.ts';
 import {
   IS_ADDRESSABLE_ENDPOINT,
@@ -15,7 +16,6 @@ import {
 } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 const NEXT_STEP = '"strata connection-string BRANCH" prints the connection string of a branch';
 
@@ -58,7 +58,7 @@ export function refuseDisabled({ id, disabled }: EndpointRow): void {
 function writerOf(metadata: Metadata, { id, branch_id: branchId }: EndpointRow): EndpointRow {
   const row = metadata.get(visibleWriter(branchId));
   if (row !== undefined) return row;
-  rejectManaged(metadata.byId('branches', branchId)!, 'write to');
+  requireAllowed(metadata, metadata.byId('branches', branchId)!, 'write');
   const nextStep = `create one with "strata endpoints create ${branchId}"`;
   throw new StrataError('not-found', `the branch of endpoint ${id} has no read-write endpoint: ${nextStep}`);
 }

@@ -3,6 +3,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import { type PgSettings, settingsForVersion } from '../../api/settings/endpoint-settings.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../metadata/query.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
@@ -16,7 +17,7 @@ import { pgSettingsOf, withStandbyMinimums } from './pg-settings.ts';
 import { replicaOf } from './replicas.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
-import { assertMayStart, lastFollowOf, methodLeftBy } from '../metadata/follows.ts';
+import { followOf, uncopiedError, lastFollowOf, methodLeftBy } from '../metadata/follows.ts';
 
 export class ComputeSpecs {
   readonly #context: ControlContext;
@@ -48,7 +49,8 @@ export class ComputeSpecs {
       throw new StrataError('not-found', `endpoint ${endpointId} was deleted`);
     }
     refuseDisabled(endpoint);
-    if (branch.follow_method !== null) assertMayStart(metadata, branch, endpoint.type);
+    requireAllowed(metadata, branch, 'connect');
+    if (endpoint.type === 'read_only' && followOf(metadata, branch.id)?.copied_at === null) throw uncopiedError(branch);
     if (branch.state !== 'ready') throw new StrataError('unavailable', `branch ${branch.id} is still being created`);
     const isPointInTime = endpoint.type === 'read_only' && isPastCopy(metadata, branch);
     if (isPointInTime && !this.#catalog.isInSync(branch)) {

@@ -4,6 +4,7 @@
  */
 import type { EndpointRequest } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { newEndpointId } from '../core/ids.ts';
@@ -15,7 +16,6 @@ import { endpointForClient } from './client-endpoint.ts';
 import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 /** The `creation_source` that Neon reports for an endpoint that a user created. */
 const BY_USER = 'console';
@@ -194,7 +194,7 @@ export class EndpointRecords {
    */
   create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
     const { metadata, now } = this.#context;
-    if (options.type !== 'read_only') rejectManaged(branch, 'create a read-write endpoint for');
+    if (options.type !== 'read_only') requireAllowed(metadata, branch, 'add_primary');
     const writer = options.type === 'read_only' ? undefined : this.writerOf(branch.id);
     if (writer?.creation_source !== TEMPORARY_ENDPOINT) {
       return { endpoint: this.insert(project, branch.id, options), operationIds: [] };

@@ -19,6 +19,7 @@ import { renewedExpiry } from '../branches/branch-expiry.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
 import { type Branches, branchNamed } from '../branches/branches.ts';
 import type { CopyPoint } from '../branches/shard-cuts.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -28,7 +29,6 @@ import { newBranchId, newTimelineId } from '../core/ids.ts';
 import { db } from '../metadata/query.ts';
 import type { BranchRow, ProjectRow, RestoreRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 const NAME_LENGTH_MAX = 256;
 
@@ -68,7 +68,7 @@ export class Restores {
     const { metadata, operations } = this.#context;
     const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
     const branch = this.#branches.ready(project.id, branchId);
-    rejectManaged(branch, 'restore');
+    requireAllowed(metadata, branch, 'restore');
     const source = this.#branches.ready(project.id, options.source_branch_id);
     if (source.id === branch.id && lsn === undefined && timestamp === undefined) {
       const advice = 'specify a point in its history with source_timestamp or source_lsn';

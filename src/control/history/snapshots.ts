@@ -14,6 +14,7 @@ import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from
 import { StrataError } from '../../base/errors.ts';
 import { originOf } from '../access/exposure.ts';
 import { restrictCopies } from '../access/restriction.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { IS_IN_LIVE_PROJECT, IS_VISIBLE, heldBy } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
@@ -31,7 +32,6 @@ import { auditAutomaticChange, auditScheduledSnapshot, snapshotDeletion } from '
 import { backupName } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 const READY_SNAPSHOTS = db
   .selectFrom('branches')
@@ -171,7 +171,7 @@ export class Snapshots {
       const target = this.#branches.get(project.id, targetId);
       this.#endpoints.catalogSync.locks.refuseRestored(target);
       this.#branches.shardLocks.rejectBusy(target);
-      rejectManaged(target, 'restore');
+      requireAllowed(metadata, target, 'restore');
     }
     const id = newBranchId();
     const at = now();
@@ -237,7 +237,7 @@ export class Snapshots {
       return { restored, replaced: this.#branches.ready(project.id, restored.restored_as!) };
     };
     const { restored, replaced } = both();
-    rejectManaged(replaced, 'restore');
+    requireAllowed(metadata, replaced, 'restore');
     this.#branches.refuseNameInUse(project.id, name);
     for (const each of [restored, replaced]) this.#branches.shardLocks.rejectBusy(each);
     return operations.perform('finalize_restore', { projectId: project.id, branchId }, async (job) => {

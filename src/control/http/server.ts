@@ -19,7 +19,7 @@ import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
 import type { Access } from '../access/access.ts';
 import { queueRequests } from '../admission/request-queue.ts';
-import { admit } from '../routes/access.ts';
+import { requireOperation, admit } from '../routes/access.ts';
 import { registerApiKeys } from '../access/routes/api-key-routes.ts';
 import { registerAuditLog } from '../audit/routes/audit-routes.ts';
 import { registerBackups } from '../admin/backup-routes.ts';
@@ -187,6 +187,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         else void published.finally(done);
       });
       recordSeenPasswords(api, control.context.metadata);
+      api.addHook('preHandler', async (request) => requireOperation(request, control));
       registerOpenApi(api);
       registerAuditLog(api, control.context);
       registerRestriction(api, control);

@@ -4,6 +4,7 @@ import type { ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
@@ -12,7 +13,6 @@ import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { rejectSharded } from '../metadata/shard-layouts.ts';
 
 export type MaskRow = Row<'masked_branches'>;
 
@@ -118,12 +118,8 @@ export async function headOfSource(
   { project_id: projectId, id }: BranchRow,
 ): Promise<SourceState> {
   const source = branches.ready(projectId, id);
-  rejectUnmaskable(context.metadata, source);
+  requireAllowed(context.metadata, source, 'mask');
   const atMs = context.now();
   const { branch, lsn } = await branches.points.find(source, {});
   return { source, timelineId: branch.timeline_id, lsn, atMs };
-}
-
-export function rejectUnmaskable(metadata: Metadata, source: BranchRow): void {
-  rejectSharded(metadata, source, 'mask', 'import a dump of it into a branch without shards, and mask that');
 }

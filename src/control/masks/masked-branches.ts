@@ -17,6 +17,7 @@ import { protectionOf } from '../access/restriction.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
 import { type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
@@ -33,7 +34,6 @@ import {
   maskedBranch,
   maskedBranches,
   type MaskParts,
-  rejectUnmaskable,
   secretContext,
   secretOf,
   sourceOf,
@@ -125,7 +125,7 @@ export class MaskedBranches {
     const { metadata } = this.#parts.context;
     const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
     if (obstacle !== undefined) throw new StrataError('conflict', `cannot mask a branch yet, because ${obstacle}`);
-    rejectUnmaskable(metadata, source);
+    requireAllowed(metadata, source, 'mask');
   }
 
   get(projectId: string, branchId: string): Masked {

@@ -22,6 +22,7 @@ import {
   type UndoableMerge,
   UNKNOWN_LSN,
 } from '../branches/merge-records.ts';
+import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -36,8 +37,8 @@ import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { rowlessTerms } from './rowless-merges.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
-import { checkShards, withOtherShards } from './sharded-merges.ts';
-import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
+import { checkTraits, withOtherShards } from './sharded-merges.ts';
+import { currentLayout } from '../metadata/shard-layouts.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
 
 /** The kinds of merge conflict that prove that the target branch has changes of its own. */
@@ -128,7 +129,7 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 
 async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { preview: isPreview = false, undo: isUndo = false } = options;
-  checkShards(parts, pair, options);
+  checkTraits(parts, pair, options);
   for (const each of [pair.source, pair.branch]) parts.branches.shardLocks.rejectBusy(each);
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
   const { points } = parts.branches;
@@ -144,8 +145,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   const undone = isUndo ? undoableFastForward(parts.context.metadata, pair) : undefined;
   if (undone !== undefined) return wakes.together(() => undoFastForward(parts, pair, undone, options));
   if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
-  const hasShards = hasShardHistory(parts.context.metadata, pair.branch.timeline_id);
-  const mayFastForward = !isUndo && !hasShards && options.pick === undefined && options.isReviewed !== true;
+  const isAllowed = refusalsOf(parts.context.metadata, pair.branch).fast_forward === undefined;
+  const mayFastForward = !isUndo && isAllowed && options.pick === undefined && options.isReviewed !== true;
   const isPossible = async () =>
     mayFastForward && !options.job?.signal.aborted && wakes.together(() => canFastForward(parts, pair));
   const merged = await (isPreview ? merge : mergePreserving)(parts, pair, options).catch(async (error: unknown) => {

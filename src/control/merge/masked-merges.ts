@@ -2,32 +2,13 @@
  * The limits of merges that involve masked data. Masked rows never leave the branches that descend from one masked
  * copy, and other rows never enter them. Between such a branch and any other, only schema changes are merged.
  */
-import { APPLY_OUTSIDE } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { BranchPoints } from '../branches/branch-points.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
-import { hasMaskedTimeline, rejectManaged } from '../metadata/managed-branches.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
+import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { MergeTerms } from './merge-parts.ts';
 
-/**
- * Throws if a merge's target is a followed branch. `label` replaces the target's name in the message, for callers that
- * may not see that name.
- */
-export function rejectFollowedTarget(target: BranchRow, source: BranchRow, label = `branch ${target.name}`): void {
-  if (target.follow_method === null) return;
-  throw new StrataError(
-    'conflict',
-    `cannot merge into ${label}, because only its source writes a followed branch: ${APPLY_OUTSIDE}; ` +
-      `"strata branches schema-diff ${source.name}" shows the changed SQL definitions`,
-  );
-}
-
 export function rejectMaskedRows(points: BranchPoints, { source, branch }: MergedPair, options: MergeTerms): void {
-  if (options.standIn === undefined) {
-    rejectFollowedTarget(branch, source);
-    rejectManaged(branch, 'merge into');
-  }
   const [from, into] = [source, branch].map((each) => points.schemaCopyOf(each));
   if (from?.id === into?.id) return;
   const reject = (reason: string): never => {

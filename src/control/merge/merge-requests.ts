@@ -6,6 +6,7 @@ import { randomUUID } from 'node:crypto';
 import type { MergeRequestStatus, RequestAttachments } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { db } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { recordStarted } from './branch-merge.ts';
@@ -13,7 +14,7 @@ import type { MergeParts } from './merge-parts.ts';
 import { changeStatus, closureOf, type MergeRequestRow, unfinishedRequests } from './request-records.ts';
 import { attach, checkScriptTarget } from './scripts/attachments.ts';
 import { partialRunOf, settleScript } from './scripts/script-records.ts';
-import { checkShards } from './sharded-merges.ts';
+import { checkTraits } from './sharded-merges.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
 
 export const OPEN_REQUESTS_MAX = 50;
@@ -102,8 +103,9 @@ export class MergeRequests {
 
   #checkPair(pair: MergedPair, hasScript: boolean): void {
     if (hasScript) return checkScriptTarget(this.#parts.context.metadata, pair);
+    requireAllowed(this.#parts.context.metadata, pair.branch, 'merge_into');
     rejectMaskedRows(this.#parts.branches.points, pair, { source_branch_id: pair.source.id });
-    checkShards(this.#parts, pair, { source_branch_id: pair.source.id, isReviewed: true });
+    checkTraits(this.#parts, pair, { source_branch_id: pair.source.id, isReviewed: true });
   }
 
   /** Returns the project's requests, newest first. */

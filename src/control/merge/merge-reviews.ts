@@ -8,10 +8,10 @@
  *   the target before anything runs on the target itself, and again just before the commit.
  */
 import { hash } from 'node:crypto';
+import { ON_SHARDS } from '../../api/access/branch-rules.ts';
 import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
 import type { ApprovalOptions, ReviewOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
-import { ON_SHARDS } from '../../merge/rowless/findings.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { isStrict } from '../access/restriction.ts';
 import type { MergedPair } from '../branches/merge-records.ts';

@@ -5,10 +5,10 @@
 import type { PastMerge } from '../../api/v2/merges.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { isFastForward, reachedTimelines, UNKNOWN_LSN } from '../branches/merge-records.ts';
+import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import { db } from '../metadata/query.ts';
-import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 
 /** Returns the project's merges, newest first. Merges into deleted branches are omitted. */
@@ -54,7 +54,7 @@ export function pastMerges({ metadata, now }: ControlContext, project: ProjectRo
         ...(typeof undoneAt === 'number' && { undone_at: formatTimestampMs(undoneAt) }),
         can_undo:
           isLast &&
-          !hasShardHistory(metadata, into) &&
+          refusalsOf(metadata, branch).undo_merge === undefined &&
           source?.timeline_id === from &&
           branch.timeline_id === into &&
           mergedAt > oldestUndoableMs &&

@@ -42,7 +42,7 @@ export async function previewRequest(
 ): Promise<Previewed> {
   const { source, branch } = pair;
   const terms = { ...options, source_branch_id: source.id, preview: true, isReviewed: true };
-  rejectMaskedRows(parts.branches.points, pair, { ...terms, standIn: branch });
+  rejectMaskedRows(parts.branches.points, pair, terms);
   const tryOn = (standIn: BranchRow) => mergeBranch(parts, branch.project_id, branch.id, { ...terms, standIn });
   const isSchemaOnly = await mergesOnlySchema(parts, pair);
   // Prefer the masked branch even for a maintainer, whose key may be in the hands of a coding agent.

@@ -2,34 +2,37 @@
  * Merges into a sharded branch, which change only its schema (docs/internals/merge.md). The merge runs on the home
  * shard, whose commit decides the outcome. The control plane passes its statements on to the other shards.
  */
+import type { BranchOperation } from '../../api/access/branch-rules.ts';
 import type { OtherShards, ShardResult } from '../../api/row-comparison.ts';
 import { SHARD_COMPARISON_VERSION } from '../../api/shards/service.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
+import { refusalsOf, requireAllowed } from '../core/branch-traits.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-import { currentLayout, rejectSharded, servingShards, shardNameOf } from '../metadata/shard-layouts.ts';
+import { currentLayout, servingShards, shardNameOf } from '../metadata/shard-layouts.ts';
 import type { MergeParts, MergeTerms } from './merge-parts.ts';
 
-const WITH_SQL = 'apply the changes with SQL instead';
-
-/** Throws if the merge needs a feature that sharded branches lack. */
-export function checkShards(
+/** Throws if a trait of either branch rules out the merge. */
+export function checkTraits(
   { context: { metadata }, branches }: Pick<MergeParts, 'context' | 'branches'>,
   { source, branch }: MergedPair,
   options: MergeTerms,
 ): void {
-  const reject = (action: string, nextStep: string): void => rejectSharded(metadata, branch, action, nextStep);
+  // A preview on a stand-in never writes the target, so it is also possible for a read-only one.
+  const isReadOnly = options.standIn !== undefined && refusalsOf(metadata, branch).merge_into !== undefined;
+  const need = (operation: BranchOperation) => isReadOnly || requireAllowed(metadata, branch, operation);
   const isSharded = currentLayout(metadata, branch) !== undefined;
-  if (!isSharded) rejectSharded(metadata, source, 'merge from', `${WITH_SQL}, or merge into a sharded branch`);
-  if (options.undo === true) reject('undo a merge into', 'revert its statements with SQL, or restore it to a time');
-  if (options.pick !== undefined) reject('cherry-pick into', 'copy the rows with SQL instead');
-  if (options.fast_forward === true) reject('fast-forward', `restore it from ${source.name} instead`);
+  if (!isSharded) requireAllowed(metadata, source, 'merge_from');
+  need('merge_into');
+  if (options.undo === true) need('undo_merge');
+  if (options.pick !== undefined) need('cherry_pick');
+  if (options.fast_forward === true) need('fast_forward');
   const hasRows = branches.points.schemaCopyOf(source) === undefined;
   if (!isSharded) {
-    if (hasRows) reject('merge rows into', `merge a schema-only branch, or ${WITH_SQL}`);
+    if (hasRows) need('merge_rows');
     if (options.schema_only !== true) return;
     const nextStep = 'omit it, or merge a schema-only branch';
     throw new StrataError(
@@ -37,10 +40,10 @@ export function checkShards(
       `schema_only needs a sharded target, which ${branch.name} is not: ${nextStep}`,
     );
   }
-  if (options.max_wait_ms !== undefined) reject('limit the wait of a merge into', 'omit --max-wait (max_wait_ms)');
+  if (options.max_wait_ms !== undefined) need('limit_wait');
   // A preview and the review of a merge request have a note that says that rows are not merged.
   if (hasRows && options.schema_only !== true && options.preview !== true && options.isReviewed !== true) {
-    reject('merge rows into', 'add --schema-only (schema_only) to merge only the schema');
+    need('merge_rows');
   }
   const obstacle = clusterVersionObstacle(metadata, SHARD_COMPARISON_VERSION);
   if (obstacle === undefined) return;

@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto';
 import type { FollowMethod } from '../../api/follow/follower.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { BranchRow, EndpointRow, FollowRow, LeftoverSlotRow, Metadata } from './metadata.ts';
+import type { BranchRow, FollowRow, LeftoverSlotRow, Metadata } from './metadata.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
 
 /** The `stop_reason` of a follow that a cutover has ended. */
@@ -52,16 +52,4 @@ export function uncopiedError(branch: BranchRow): StrataError {
     'conflict',
     `branch ${branch.name} has no complete copy of its source yet: "strata follow status" shows the progress`,
   );
-}
-
-/** Throws unless a compute of this type may run on the followed branch. */
-export function assertMayStart(metadata: Metadata, branch: BranchRow, type: EndpointRow['type']): void {
-  if (branch.follow_method === 'physical') {
-    throw new StrataError(
-      'conflict',
-      `branch ${branch.name} receives its source's WAL, so no Postgres can run on it: ` +
-        `create a child with "strata branches create --parent ${branch.id}", and connect to that`,
-    );
-  }
-  if (type === 'read_only' && followOf(metadata, branch.id)?.copied_at === null) throw uncopiedError(branch);
 }

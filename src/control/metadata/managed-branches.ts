@@ -1,26 +1,8 @@
 /** A *managed* branch is written only by Strata. Clients can read it, and create child branches from it. */
 import type { BranchPoint } from '../../api/control.ts';
-import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
 import { db } from './query.ts';
-
-/** Throws if the branch is managed. `action` completes the words "cannot … branch NAME", as in `merge into`. */
-export function rejectManaged(branch: BranchRow, action: string): void {
-  if (branch.follow_method !== null) {
-    throw new StrataError(
-      'conflict',
-      `cannot ${action} branch ${branch.name}, because only its source writes a followed branch: ` +
-        'use a child branch, or end following with "strata follow cutover" or "strata unfollow"',
-    );
-  }
-  if (branch.init_source !== 'masked') return;
-  throw new StrataError(
-    'conflict',
-    `cannot ${action} branch ${branch.name}, because only refreshes write a masked branch: ` +
-      'create a child branch, and use that instead',
-  );
-}
 
 /** Returns true if the branch's own timeline was filled with masked rows. */
 export function hasMaskedTimeline({ init_source: source }: BranchRow): boolean {

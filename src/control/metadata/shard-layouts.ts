@@ -53,6 +53,13 @@ export function lastLayout(metadata: Metadata, timelineId: string): Layout | und
   return row && toLayout(row);
 }
 
+/** Returns the newest layout of each of a project's timelines that has one, by timeline ID. */
+export function lastLayouts(metadata: Metadata, projectId: string): Map<string, Layout> {
+  const timelines = db.selectFrom('branches').select('timeline_id').where('project_id', '=', projectId);
+  const all = db.selectFrom('shard_layouts').selectAll().where('timeline_id', 'in', timelines).orderBy('version');
+  return new Map(metadata.all(all).map((row) => [row.timeline_id, toLayout(row)]));
+}
+
 /** Returns the branch's current layout, or undefined if it is not sharded. */
 export function currentLayout(metadata: Metadata, home: BranchRow): Layout | undefined {
   const layout = lastLayout(metadata, home.timeline_id);
@@ -187,18 +194,11 @@ export function updateShardsOf(metadata: Metadata, homeId: string): void {
 
 /** Returns true if the timeline is sharded now, or was sharded at some point of its history. */
 export function hasShardHistory(metadata: Metadata, timelineId: string): boolean {
-  const layout = lastLayout(metadata, timelineId);
-  return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
+  return hadShards(lastLayout(metadata, timelineId));
 }
 
-/**
- * Throws if the branch is or was sharded, for features that would see only the home shard. In the message, the branch's
- * name follows `action`.
- */
-export function rejectSharded(metadata: Metadata, branch: BranchRow, action: string, nextStep: string): void {
-  if (!hasShardHistory(metadata, branch.timeline_id)) return;
-  const reason = currentLayout(metadata, branch) === undefined ? 'its history has shards' : 'it is sharded';
-  throw new StrataError('bad-request', `cannot ${action} branch ${branch.name} because ${reason}: ${nextStep}`);
+export function hadShards(layout: Layout | undefined): boolean {
+  return layout !== undefined && (layout.shards.length > 0 || layout.nextNumber > 2);
 }
 
 function toLayout(row: Row<'shard_layouts'>): Layout {

@@ -2,16 +2,15 @@
  * Updates a project. Enabling logical replication first suspends the project's computes, because Postgres reads
  * `wal_level` only at startup.
  */
-import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
-import { StrataError } from '../../base/errors.ts';
+import { type BranchOperation, refusal } from '../../api/access/branch-rules.ts';
 import type { Branches } from '../branches/branches.ts';
+import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { db } from '../metadata/query.ts';
-import { currentLayout } from '../metadata/shard-layouts.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
 import type { Projects, ProjectUpdateOptions } from './projects.ts';
 
@@ -29,29 +28,27 @@ export async function updateProject(
 ): Promise<ProjectRow> {
   const isSwitchedOn =
     options.settings?.['enable_logical_replication'] === true && !hasLogicalReplication(projects.get(projectId));
-  const rejectShards = (action: string): void => {
-    const sharded = branches.kept(projectId).find((branch) => currentLayout(context.metadata, branch) !== undefined);
-    if (sharded === undefined) return;
-    const name = sharded.kind === 'branch' ? `branch ${sharded.name}` : labelOf(context.metadata, sharded);
-    throw new StrataError(
-      'conflict',
-      `cannot ${action} because ${name} is sharded: use another project, or remove its shards first`,
-    );
+  const requireOfAll = (operation: BranchOperation): void => {
+    for (const each of branches.kept(projectId)) {
+      const trait = refusalsOf(context.metadata, each)[operation];
+      if (trait === undefined) continue;
+      throw refusal(operation, trait, each.kind === 'branch' ? `branch ${each.name}` : labelOf(context.metadata, each));
+    }
   };
   if (
     preloadsScheduler({ settings: JSON.stringify(options.settings ?? {}) }) &&
     !preloadsScheduler(projects.get(projectId))
   ) {
-    rejectShards(`preload ${JOB_SCHEDULER}`);
+    requireOfAll('preload_cron');
   }
   if (!isSwitchedOn) return projects.update(projectId, options);
-  rejectShards('enable logical replication');
+  requireOfAll('replicate');
   const branchIds = branches.all(projectId).map(({ id }) => id);
   await endpoints.lifecycle.changeStopped(
     branchIds,
     () => Promise.resolve(),
     () => {
-      rejectShards('enable logical replication');
+      requireOfAll('replicate');
       projects.update(projectId, options);
       // Clear each branch's `catalog_is_seen`. Its next compute start then grants the replication privilege to the
       // project's owner roles.

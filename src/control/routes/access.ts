@@ -4,10 +4,12 @@
  * filters the lists that it returns, through `request.access`.
  */
 import type { FastifyReply, FastifyRequest } from 'fastify';
+import type { BranchOperation } from '../../api/access/branch-rules.ts';
 import type { Action } from '../../api/access/policy.ts';
 import { StrataError } from '../../base/errors.ts';
 import { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { heldBy } from '../metadata/conditions.ts';
 
 declare module 'fastify' {
@@ -17,6 +19,7 @@ declare module 'fastify' {
   }
   interface FastifyContextConfig {
     readonly action?: Action;
+    readonly operation?: BranchOperation | null;
   }
 }
 
@@ -48,6 +51,15 @@ export function admit(request: FastifyRequest, reply: FastifyReply, control: Con
     }
   }, RECHECK_MS).unref();
   reply.raw.once('close', () => clearInterval(recheck)).once('finish', () => clearInterval(recheck));
+}
+
+/** Throws if the branch in the request's path refuses the route's operation. The handler reports a missing branch. */
+export function requireOperation(request: FastifyRequest, { branches, endpoints, context }: Control): void {
+  const { operation } = request.routeOptions.config;
+  if (!operation) return;
+  const { project, branch, endpoint = '' } = request.params as Readonly<Record<string, string | undefined>>;
+  const row = branches.find(branch ?? endpoints.records.find(endpoint)?.branch_id ?? '');
+  if (row !== undefined && row.project_id === project) requireAllowed(context.metadata, row, operation);
 }
 
 function authorize(request: FastifyRequest, { apiKeys, context: { metadata } }: Control): void {

@@ -29,11 +29,11 @@ export function serve<Name extends RouteName>(
   handler: NoInfer<(request: Request<Name>, reply: FastifyReply) => Result<Name> | Promise<Result<Name>>>,
 ): void {
   const [method, url] = name.split(' ') as [string, string];
-  const { action, query, body, status = 200 }: Route = ROUTES[name];
+  const { action, operation = null, query, body, status = 200 }: Route = ROUTES[name];
   api.route({
     method,
     url,
-    config: { action },
+    config: { action, operation },
     // Do not give Fastify a response schema. It would use the schema to serialize responses, which drops and reorders
     // fields.
     schema: { ...(query === undefined ? {} : { querystring: query }), ...(body === undefined ? {} : { body }) },

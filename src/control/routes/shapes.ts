@@ -19,8 +19,10 @@ import type { Snapshot } from '../../api/v2/snapshots.ts';
 import type { BranchStorage, ObjectStore } from '../../api/v2/storage.ts';
 import { POOLER_SUFFIX } from '../../api/wake.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
+import { refusalsOf } from '../core/branch-traits.ts';
 import type { BranchChanges } from '../diff/branch-changes.ts';
 import type { ListedDatabase } from '../endpoints/catalog.ts';
+import type { Metadata } from '../metadata/metadata.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow, RoleRow } from '../metadata/metadata.ts';
 import { ownPlace } from '../endpoints/connection-uri.ts';
 import { shownLimits } from '../endpoints/compute-size.ts';
@@ -29,6 +31,7 @@ import { replicaOf } from '../endpoints/replicas.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
+import type { Layout } from '../metadata/shard-layouts.ts';
 
 export const REGION_ID = 'local';
 export const USER_ID = INSTALLATION_USER_ID;
@@ -91,7 +94,7 @@ export function project(row: ProjectRow, config: ControlConfig, lastActiveMs?: n
   };
 }
 
-export function branch(row: BranchRow, logicalSizeBytes?: number): Branch {
+export function branch(metadata: Metadata, row: BranchRow, layouts?: ReadonlyMap<string, Layout>): Branch {
   return {
     id: row.id,
     project_id: row.project_id,
@@ -104,7 +107,7 @@ export function branch(row: BranchRow, logicalSizeBytes?: number): Branch {
     current_state: row.state,
     ...(row.state === 'init' ? { pending_state: 'ready' } : {}),
     state_changed_at: formatTimestampMs(row.state_changed_at),
-    ...(logicalSizeBytes === undefined ? {} : { logical_size: logicalSizeBytes }),
+    refused_operations: refusalsOf(metadata, row, layouts),
     creation_source: row.creation_source,
     primary: row.is_default === 1,
     default: row.is_default === 1,

@@ -3,6 +3,7 @@ import { test } from 'node:test';
 import { Api } from '../../../test/clients/control-api.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
+import type { Branch } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -246,7 +247,7 @@ test('a sharded branch rejects merges of rows, LSN restores and other features t
     { enable_logical_replication: true },
     { preload_libraries: { enabled_libraries: ['pg_cron'] } },
   ]) {
-    await api.refused(409, ['branch main is sharded'], 'PATCH', project, { project: { settings } });
+    await api.refused(409, ['branch main, because it is sharded'], 'PATCH', project, { project: { settings } });
   }
   const request = {
     endpointId: shop.homeId,
@@ -295,4 +296,19 @@ test('in a diff, parent_lsn stands for the branch point of all shards, also afte
   }
   const other = { lsn: formatLsn(shop.row(id).ancestor_lsn) };
   await assert.rejects(branches.shardCuts.findForDiff(shop.row(id), other), fails('bad-request', 'only one shard'));
+});
+
+test('a list of branches reports their refusals without a query for each', async (context) => {
+  await using api = new Api();
+  const { project } = await shardedShop(api.world, 's1');
+  const reads = [context.mock.method(api.world.metadata, 'get'), context.mock.method(api.world.metadata, 'all')];
+  const growAndList = async (): Promise<number> => {
+    for (let count = 0; count < 12; count++) await api.world.control.branches.create(project, {}, []);
+    await api.world.control.operations.idle();
+    for (const { mock } of reads) mock.resetCalls();
+    const { branches } = await api.ok(200, 'GET', `/projects/${project.id}/branches`);
+    for (const each of branches as Branch[]) assert.equal(each.refused_operations?.use_lsn, 'sharded');
+    return reads.reduce((sum, { mock }) => sum + mock.callCount(), 0);
+  };
+  assert((await growAndList()) >= (await growAndList()));
 });

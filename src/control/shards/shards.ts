@@ -21,7 +21,6 @@ import {
 import { splitShard } from './split.ts';
 import { sweepShards } from './sweep.ts';
 import { undoShard } from './undo.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 
 const SWEEP_INTERVAL_MS = 60_000;
 const CLEANUP_CONCURRENCY = 4;
@@ -143,7 +142,6 @@ export class Shards {
     work: (home: BranchRow, job: Job) => Promise<T>,
   ): Promise<T> {
     const read = () => changeableBranch(this.#parts, projectId, branchId);
-    rejectManaged(read(), 'shard');
     return this.#parts.branches.shardLocks.operation(read().id, name, () =>
       this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId }, (job) => work(read(), job)),
     );

@@ -6,11 +6,12 @@ import type { ComputeAdmin, UpgradeInventory } from '../../api/agent.ts';
 import { describeMissingBuild, installCommandOf, type PackageBuild } from '../../api/settings/extensions.ts';
 import type { UpgradeMethod } from '../../api/v2/branches.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { refusePgVersion } from '../projects/projects.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
+import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 /** The first version of a multi-host Strata cluster in which each branch has its own Postgres version. */
@@ -48,9 +49,7 @@ export function chooseMethod(
   refusePgVersion({ metadata, config }, to);
   const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
   if (obstacle !== undefined) throw rejection(asked, obstacle);
-  if (currentLayout(metadata, branch) !== undefined) {
-    throw rejection(asked, 'it is sharded; undo its splits, and run "strata shards remove"');
-  }
+  requireAllowed(metadata, branch, 'upgrade_copy');
   // A major upgrade of a formerly sharded branch needs dump and restore: the new timeline must not inherit history in
   // which other shards had some of the rows.
   const hadShards = hasShardHistory(metadata, branch.timeline_id);

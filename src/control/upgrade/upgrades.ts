@@ -9,6 +9,7 @@
  * For a new branch, nothing is stopped, and step 4 makes the internal branch visible. A failure or crash before step 4
  * changes nothing, and nothing is resumed.
  */
+import { refusal } from '../../api/access/branch-rules.ts';
 import type { Job } from '../../api/jobs/job.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { UpgradeOptions, UpgradeReport } from '../../api/v2/branches.ts';
@@ -19,14 +20,13 @@ import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { RestoredBranch, Restores } from '../history/restores.ts';
-import { rejectSharded } from '../metadata/shard-layouts.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
-import { rejectManaged } from '../metadata/managed-branches.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 export interface UpgradeParts extends CopyParts {
@@ -49,6 +49,7 @@ export class Upgrades {
 
   /** Reports what an upgrade of the branch's head would do, without changing anything. */
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
+    if (isInPlace) requireAllowed(this.#parts.context.metadata, branch, 'upgrade');
     const upgrade = this.#ofHead(branch, options);
     using copies = new UpgradedCopies(this.#parts, upgrade);
     return reportOf(upgrade, isInPlace ? await this.#inspect(upgrade, copies) : warningsOf(upgrade), []);
@@ -56,7 +57,6 @@ export class Upgrades {
 
   async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
     const { branches, context } = this.#parts;
-    rejectManaged(branch, 'upgrade');
     const upgrade = this.#ofHead(branch, options);
     branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
     if (this.#running.has(branch.id))
@@ -97,10 +97,8 @@ export class Upgrades {
     const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
     if (point.branch.pg_version === to) return undefined;
     const upgrade = chooseMethod(context, { branch: parent, from: point.branch.pg_version, to }, method);
-    if (point.branch.follow_method === 'physical') {
-      throw rejection(upgrade, 'no Postgres runs on it; create a child, connect to it once, and upgrade that');
-    }
-    if (!point.isHead) rejectSharded(metadata, point.keeper, 'upgrade a past state of', 'upgrade its current state');
+    if (point.branch.follow_method === 'physical') throw refusal('upgrade_copy', 'physical', `branch ${parent.name}`);
+    if (!point.isHead) requireAllowed(metadata, point.keeper, 'upgrade_past');
     if (options.init_source === 'schema-only' || options.ids_apart === true) {
       const kind = options.ids_apart === true ? 'a branch with disjoint sequences' : 'a schema-only branch';
       throw rejection(upgrade, `${kind} has the version of its parent; create it, and then upgrade it`, 'bad-request');

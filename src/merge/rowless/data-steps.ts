@@ -2,6 +2,7 @@
  * Finds the data steps that a merge without rows would drop. A step for which the source has evidence is a conflict.
  * Where the source cannot have any, the merge gets an `unverified` warning. No finding quotes a value of the target.
  */
+import { ON_SHARDS } from '../../api/access/branch-rules.ts';
 import type { RowlessTerms, RowTally } from '../../api/merge/rowless.ts';
 import type { MergeWarning } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -15,7 +16,7 @@ import { toolTableOf } from '../rows/migration-tools.ts';
 import type { SchemaStep } from '../schema/schema-step.ts';
 import { type Evidence, judgeColumn } from './column-steps.ts';
 import { findEmptied, findOriginal } from './empty-tables.ts';
-import { ON_SHARDS, report, type Unproven } from './findings.ts';
+import { report, type Unproven } from './findings.ts';
 import { findMaskedLiterals, findPlaceholders, type MaskedLiteral } from './masked-literals.ts';
 import { type Migration, newMigrations } from './new-migrations.ts';
 import { findSetSequences } from './sequence-values.ts';

@@ -1,4 +1,5 @@
 /** The findings of a merge without rows, and the conflicts that they become. */
+import { ON_SHARDS } from '../../api/access/branch-rules.ts';
 import type { RowlessTerms } from '../../api/merge/rowless.ts';
 import type { MergeConflict } from '../../api/row-comparison.ts';
 import type { Conflicts } from '../core/conflicts.ts';
@@ -17,7 +18,6 @@ export interface Unproven {
 
 const ATTACH = 'attach the migration to a merge request as a script (--script)';
 /** A merge request into a sharded branch cannot have a script. */
-export const ON_SHARDS = 'run the migration directly on the target, with strata.scatter and strata.multi_shard on';
 /** The kinds of conflict that the target's rows cause if a data step is missing. */
 const OF_OLD_ROWS: ReadonlySet<string> = new Set([
   ...['cast', 'check', 'column_missing', 'exclusion', 'foreign_key', 'not_null', 'unique'],

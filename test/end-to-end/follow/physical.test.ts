@@ -53,7 +53,7 @@ test('no Postgres runs on the followed branch, and a client is told to use a chi
 test('an upgraded branch cannot be made directly from the followed branch', async () => {
   await assert.rejects(
     api.api('POST', `${follow.path}/branches`, { branch: { pg_version: 18 } }),
-    /no Postgres runs on it/,
+    /no Postgres can run on it/,
   );
 });
 

@@ -4,8 +4,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { ON_SHARDS } from '../../../src/api/access/branch-rules.ts';
 import type { MergeAnswer, MergeRequest, ReviewAnswer } from '../../../src/api/v2/merges.ts';
-import { ON_SHARDS } from '../../../src/merge/rowless/findings.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { type Project, TwinProjects } from './twin-projects.ts';
@@ -119,7 +119,7 @@ test('an approved merge request of a sharded child brings its declarations, and 
      CREATE OR REPLACE FUNCTION twice(int) RETURNS int LANGUAGE sql IMMUTABLE RETURN $1 * 2 + 1;
      ALTER TABLE orders DROP remark; DELETE FROM orders WHERE tenant_id = 6`,
   );
-  assert.match((await merge('first', 'dev')).message!, /cannot merge rows into branch main .* --schema-only/);
+  assert.match((await merge('first', 'dev')).message!, /cannot merge rows into branch main, .* --schema-only/);
   const requests = `${twins.path('first')}/merge_requests`;
   const ids = { source_branch_id: twins.id('first', 'dev'), branch_id: twins.id('first', 'main') };
   const created = await twins.api<{ merge_request: MergeRequest }>('POST', requests, {

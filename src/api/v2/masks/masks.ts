@@ -142,6 +142,7 @@ export const maskRoutes = {
   },
   'POST /projects/:project/branches/:branch/refresh': {
     action: 'masks.manage',
+    operation: null,
     summary: 'Apply the changes of its source to a masked branch. Responds when the refresh is complete.',
     body: nullable(
       object({
@@ -154,29 +155,34 @@ export const maskRoutes = {
   },
   'POST /projects/:project/branches/:branch/masks/purge': {
     action: 'masks.manage',
+    operation: null,
     summary: 'Permanently destroy the branches and snapshots that have rows from before a rule was corrected.',
     body: purgeOptions,
     response: purge,
   },
   'GET /projects/:project/branches/:branch/masks': {
     action: 'rows.read',
+    operation: 'mask',
     summary: 'List the columns of a masked branch, each with its rule and some of its masked values.',
     response: record({ tables: list(maskedTable) }),
   },
   'PATCH /projects/:project/branches/:branch/masks': {
     action: 'masks.manage',
+    operation: null,
     summary: 'Set or remove the refresh schedule of a masked branch.',
     body: exactObject({ refresh_interval_seconds: refreshInterval }, ['refresh_interval_seconds']),
     response: record({ masking }),
   },
   'POST /projects/:project/branches/:branch/masks/check': {
     action: 'masks.manage',
+    operation: 'mask',
     summary: 'Check masking rules against the schema of a source branch. Changes nothing.',
     body: exactObject({ rules }, ['rules']),
     response: record({ problems: list(problem) }),
   },
   'GET /projects/:project/branches/:branch/masks/suggestions': {
     action: 'masks.manage',
+    operation: 'mask',
     summary: 'Suggest a masking rule for each column of a source branch. The response contains no values.',
     response: record({ tables: list(suggestedTable) }),
   },
@@ -194,12 +200,21 @@ export const maskRoutes = {
     status: 201,
     response: branchCreated,
   },
-  'GET /projects/:project/branches/:branch/masking_rules': { action: 'masks.manage', response: neonRules },
+  'GET /projects/:project/branches/:branch/masking_rules': {
+    action: 'masks.manage',
+    operation: null,
+    response: neonRules,
+  },
   'PATCH /projects/:project/branches/:branch/masking_rules': {
     action: 'masks.manage',
+    operation: null,
     body: object({ masking_rules: list(neonRule) }, ['masking_rules']),
     response: neonRules,
   },
-  'POST /projects/:project/branches/:branch/anonymize': { action: 'masks.manage', response: neonStatus },
+  'POST /projects/:project/branches/:branch/anonymize': {
+    action: 'masks.manage',
+    operation: null,
+    response: neonStatus,
+  },
   'GET /projects/:project/branches/:branch/anonymized_status': { action: 'branch.read', response: neonStatus },
 } satisfies RouteTable;

@@ -72,11 +72,13 @@ export type Recording = Static<typeof recording>;
 export const recordingRoutes = {
   'POST /projects/:project/branches/:branch/recording': {
     action: 'branch.manage',
+    operation: 'rehearse',
     summary: 'End the sessions of the branch, and record the statements and locks of all later ones',
     response: record({}),
   },
   'DELETE /projects/:project/branches/:branch/recording': {
     action: 'branch.manage',
+    operation: 'rehearse',
     summary: 'End the sessions of the branch and the recording, and return its report',
     response: recording,
   },

@@ -2,6 +2,7 @@
 import type { FastifyInstance } from 'fastify';
 import { markDeletedHolders } from '../../access/exposure.ts';
 import { limitedExpiry } from '../../access/sandbox-limits.ts';
+import { requireAllowed } from '../../core/branch-traits.ts';
 import { restrictBranch } from '../restricting.ts';
 import { branchChanges } from '../../diff/branch-changes.ts';
 import type { Control } from '../../control.ts';
@@ -12,7 +13,7 @@ import { rejectUnsupportedFields, withFormerNames } from '../../routes/request-f
 import { serve } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
-import { hasShardHistory } from '../../metadata/shard-layouts.ts';
+import { lastLayouts, hasShardHistory } from '../../metadata/shard-layouts.ts';
 import {
   connectionDetails,
   defaultBranchId,
@@ -27,7 +28,7 @@ const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
 export function registerBranches(api: FastifyInstance, control: Control): void {
   const { projects, branches, context } = control;
   const changed = (row: BranchRow, operationIds: readonly string[] = []) => ({
-    branch: shapes.branch(row),
+    branch: shapes.branch(context.metadata, row),
     operations: operationsOf(control, operationIds),
   });
 
@@ -43,6 +44,7 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     if (branch?.protected === true) access.require('branch.protect', project.id);
     if (branch?.restricted === true) access.require('branch.restrict', project.id);
     const parent = branches.get(project.id, parentId);
+    requireAllowed(context.metadata, parent, 'create_child');
     // A caller who may not restrict branches can copy only rows that all developers may read anyway.
     const isRestrictedCopy =
       branch?.temporary === true && !isSchemaOnly && parent.restricted === 1 && access.may('branch.restrict', parent);
@@ -98,7 +100,9 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     // branch whenever the user names none.
     const { sandbox_branch_id: baseId } = request.access.key;
     const asSeen = (row: BranchRow) => (baseId === null ? row : { ...row, is_default: row.id === baseId ? 1 : 0 });
-    const listed = page.items.map((row) => shapes.branch(asSeen(row)));
+    // Reading the layouts of the whole project would slow down the lookup of one branch.
+    const layouts = page.items.length > 10 ? lastLayouts(context.metadata, request.params.project) : undefined;
+    const listed = page.items.map((row) => shapes.branch(context.metadata, asSeen(row), layouts));
     return {
       branches: markDeletedHolders(context.metadata, listed),
       annotations: Object.fromEntries(
@@ -121,7 +125,7 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
   serve(api, 'GET /projects/:project/branches/:branch', async (request) => {
     const row = branches.get(request.params.project, request.params.branch);
     return {
-      branch: shapes.branch(row, await logicalSize(control, row)),
+      branch: { ...shapes.branch(context.metadata, row), ...(await logicalSize(control, row)) },
       annotation: shapes.annotation(row),
     };
   });
@@ -171,9 +175,10 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
  * Returns the branch's logical size, or undefined if storage fails. A storage outage must not prevent reading the
  * branch.
  */
-async function logicalSize(control: Control, branch: BranchRow): Promise<number | undefined> {
+async function logicalSize(control: Control, branch: BranchRow): Promise<{ logical_size: number } | undefined> {
   try {
-    return (await control.context.storage.status(branch.timeline_id)).logicalSizeBytes;
+    const { logicalSizeBytes: size } = await control.context.storage.status(branch.timeline_id);
+    return size === undefined ? undefined : { logical_size: size };
   } catch (error) {
     control.context.log.debug({ err: error, branchId: branch.id }, 'could not read the size of a branch');
     return undefined;

@@ -7,7 +7,6 @@ import { pointsOf, withComparedRows } from '../branch-rows.ts';
 import type { Control } from '../../control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../row-difference.ts';
 import { writePatch } from '../row-patch.ts';
-import { rejectManaged } from '../../metadata/managed-branches.ts';
 import { serve } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
@@ -55,13 +54,12 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
     access.requireOnBranch('rows.read', params.project, body.source_branch_id);
     const source = branches.ready(params.project, body.source_branch_id);
     const branch = branches.ready(params.project, params.branch);
-    rejectManaged(branch, 'copy rows into');
     if (body.open === true) branches.restrictedRows.keepOpen(access, branch);
     // A past state of the branch itself can be on another timeline, if the branch was restored since.
     const point = await branches.points.find(source, { timestamp: body.source_timestamp });
     const from = { timelineId: point.branch.timeline_id, lsn: point.lsn };
     const into = { timelineId: branch.timeline_id, lsn: await context.storage.headLsn(branch.timeline_id) };
     await branches.restrictedRows.admitTransfer({ source, branch }, from, into, from.timelineId !== into.timelineId);
-    return { branch: shapes.branch(branches.get(params.project, params.branch)) };
+    return { branch: shapes.branch(context.metadata, branches.get(params.project, params.branch)) };
   });
 }

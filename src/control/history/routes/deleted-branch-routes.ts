@@ -15,7 +15,10 @@ export function registerDeletedBranches(api: FastifyInstance, control: Control):
         query.hard_delete === 'true'
           ? deletedBranches.remove(params.project, params.branch, access)
           : { branch: deletedBranches.delete(params.project, params.branch, access), operationIds: [] };
-      const shown = { branch: shapes.branch(branch), operations: operations.byIds(operationIds).map(shapes.operation) };
+      const shown = {
+        branch: shapes.branch(context.metadata, branch),
+        operations: operations.byIds(operationIds).map(shapes.operation),
+      };
       const left = branch.follow_method === null ? [] : await control.follows.reconciler.settle(params.project);
       return { ...shown, ...(left.length > 0 && { left_in_source: left }) };
     } catch (error) {
@@ -31,7 +34,7 @@ export function registerDeletedBranches(api: FastifyInstance, control: Control):
     const row = control.branches.get(params.project, params.branch);
     control.branches.restrictedRows.warnOfPasswords([row]);
     return {
-      branch: shapes.branch(row),
+      branch: shapes.branch(context.metadata, row),
       endpoints: endpoints.records.ofBranch(row.id).map((endpoint) => shapes.endpoint(endpoint, context.config)),
     };
   });

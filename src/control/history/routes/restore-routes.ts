@@ -20,9 +20,9 @@ export function registerRestores(api: FastifyInstance, control: Control): void {
       body?.preserve_under_name,
     );
     return {
-      branch: shapes.branch(reset.branch),
+      branch: shapes.branch(context.metadata, reset.branch),
       operations: operations.byIds(reset.operationIds).map(shapes.operation),
-      backup: shapes.branch(reset.backup),
+      backup: shapes.branch(context.metadata, reset.backup),
     };
   });
 
@@ -34,14 +34,14 @@ export function registerRestores(api: FastifyInstance, control: Control): void {
     const restored = await restores.restore(projects.get(project), branch, request.body);
     return {
       branch: {
-        ...shapes.branch(restored.branch),
+        ...shapes.branch(context.metadata, restored.branch),
         // If the request names a backup branch, return its ID as the restored branch's `parent_id`, because Neon's
         // clients read it from there. Other responses show the real parent.
         ...(request.body.preserve_under_name === undefined ? {} : { parent_id: restored.backup.id }),
       },
       operations: operations.byIds(restored.operationIds).map(shapes.operation),
       // An extension to Neon's API: the backup branch with the previous data.
-      backup: shapes.branch(restored.backup),
+      backup: shapes.branch(context.metadata, restored.backup),
     };
   });
 }

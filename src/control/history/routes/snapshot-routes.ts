@@ -36,7 +36,7 @@ export function registerSnapshots(api: FastifyInstance, control: Control): void 
     const restored = await snapshots.restore(project, params.snapshot, options);
     branches.restrictedRows.warnOfPasswords([restored.branch]);
     return {
-      branch: shapes.branch(restored.branch),
+      branch: shapes.branch(context.metadata, restored.branch),
       endpoints: restored.endpoints.map((row) => shapes.endpoint(row, context.config)),
       ...begun(restored.operationIds),
     };

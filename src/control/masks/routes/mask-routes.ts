@@ -85,7 +85,7 @@ function registerMaskedBranches(api: FastifyInstance, control: Control): void {
       throw error;
     });
     return {
-      branch: shapes.branch(branches.get(project.id, created.id)),
+      branch: shapes.branch(context.metadata, branches.get(project.id, created.id)),
       masking: masking({ params: { ...params, branch: created.id }, access }),
       run,
       endpoints: control.endpoints.records.ofBranch(created.id).map((row) => shapes.endpoint(row, context.config)),

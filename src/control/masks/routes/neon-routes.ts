@@ -90,7 +90,7 @@ export function registerAnonymizedBranches(api: FastifyInstance, control: Contro
     if (body?.start_anonymization === true) await start(masks.get(project.id, id), rules);
     const { branch, mask } = masks.get(project.id, id);
     return {
-      branch: shapes.branch(branch),
+      branch: shapes.branch(context.metadata, branch),
       endpoints: control.endpoints.records.ofBranch(id).map((row) => shapes.endpoint(row, context.config)),
       operations: operations.byIds(mask.operation_id === null ? [] : [mask.operation_id]).map(shapes.operation),
       roles: [],

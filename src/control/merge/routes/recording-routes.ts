@@ -2,19 +2,11 @@
 import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../../base/errors.ts';
 import type { Control } from '../../control.ts';
-import { currentLayout } from '../../metadata/shard-layouts.ts';
 import { serve } from '../../routes/serve.ts';
 
 export function registerRecordings(api: FastifyInstance, { branches, endpoints, context }: Control): void {
   const withWriter = <T>(params: { project: string; branch: string }, use: (endpointId: string) => Promise<T>) => {
     const branch = branches.ready(params.project, params.branch);
-    if (currentLayout(context.metadata, branch) !== undefined) {
-      const next = 'rehearse the migration on a branch without shards';
-      throw new StrataError(
-        'bad-request',
-        `cannot record a rehearsal on branch ${branch.name} because it is sharded: ${next}`,
-      );
-    }
     if (endpoints.records.writerOf(branch.id) === undefined) {
       throw new StrataError('conflict', `branch ${branch.name} has no read-write endpoint: create one first`);
     }

@@ -5,13 +5,11 @@ import type { ScriptStatement } from '../../../api/scripts/script-runner.ts';
 import type { RequestAttachments } from '../../../api/v2/merges.ts';
 import type { ScriptInput } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
-import { ON_SHARDS } from '../../../merge/rowless/findings.ts';
 import type { MergedPair } from '../../branches/merge-records.ts';
-import { rejectManaged } from '../../metadata/managed-branches.ts';
+import { refusalsOf, requireAllowed } from '../../core/branch-traits.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
 import { clusterVersionObstacle } from '../../metadata/settings.ts';
-import { hasShardHistory, rejectSharded } from '../../metadata/shard-layouts.ts';
 import type { MergeParts } from '../merge-parts.ts';
 import { type MergeRequestRow, voidReviews } from '../request-records.ts';
 import { partialRunOf, scriptOf, type ScriptSummary, statementsOf } from './script-records.ts';
@@ -21,15 +19,13 @@ import { normalizeScript, splitScript } from './script-text.ts';
 const CLUSTER_VERSION = 10;
 
 export function rejectsScripts(metadata: Metadata, { source, branch }: MergedPair): boolean {
-  return [source, branch].some(({ timeline_id: id }) => hasShardHistory(metadata, id));
+  return (refusalsOf(metadata, branch).script_target ?? refusalsOf(metadata, source).script_source) !== undefined;
 }
 
 /** Throws if a request between the two branches cannot have a script. */
 export function checkScriptTarget(metadata: Metadata, { source, branch }: MergedPair): void {
-  if (branch.follow_method === null) rejectManaged(branch, 'run a script on');
-  const next = `a maintainer must ${ON_SHARDS}; a request without a script merges no data steps`;
-  rejectSharded(metadata, branch, 'run a script on', next);
-  rejectSharded(metadata, source, 'compare a script with', next);
+  requireAllowed(metadata, branch, 'script_target');
+  requireAllowed(metadata, source, 'script_source');
 }
 
 /** Replaces the given attachments, and voids the request's reviews. Call it in a transaction. */

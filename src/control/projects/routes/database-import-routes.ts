@@ -10,6 +10,7 @@ import type { BodyOf } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { HIDDEN_ERROR } from '../../access/access.ts';
 import type { Control } from '../../control.ts';
+import { requireAllowed } from '../../core/branch-traits.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { serve } from '../../routes/serve.ts';
 
@@ -33,7 +34,7 @@ class Part {
 
 export function registerDatabaseImports(
   api: FastifyInstance,
-  { branches, operations }: Control,
+  { branches, operations, context }: Control,
   imports: DatabaseImportAdmin,
 ): void {
   serve(api, 'GET /database_imports', ({ access }) => ({
@@ -47,8 +48,9 @@ export function registerDatabaseImports(
   /** Returns the import's target branch, or undefined if the import creates a new project. */
   const targetOf = ({ project_id: projectId, branch_id: branchId, database_name: database, ...asked }: Asked) => {
     if (projectId === undefined) return undefined;
-    const { id, name } =
-      branchId === undefined ? branches.defaultBranch(projectId) : branches.ready(projectId, branchId);
+    const branch = branchId === undefined ? branches.defaultBranch(projectId) : branches.ready(projectId, branchId);
+    requireAllowed(context.metadata, branch, 'import');
+    const { id, name } = branch;
     return { name, target: { projectId, branchId: id, database, isIntoNonempty: asked.into_nonempty === true } };
   };
 

@@ -51,7 +51,7 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
       roles: rolesWithPasswords(control, created.branch.id, () => created.password),
       databases: control.catalog.databases(created.branch.id).map(shapes.database),
       operations: operationsOf(control, created.operationIds),
-      branch: shapes.branch(created.branch),
+      branch: shapes.branch(context.metadata, created.branch),
       endpoints: [shapes.endpoint(created.endpoint, context.config)],
     };
   });
@@ -63,7 +63,7 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
       import: shapes.dataImport(begun.row),
       project: show(begun.project),
       operations: operationsOf(control, begun.operationIds),
-      branch: shapes.branch(begun.branch),
+      branch: shapes.branch(context.metadata, begun.branch),
       endpoints: [shapes.endpoint(begun.endpoint, context.config)],
     };
   });
@@ -137,7 +137,7 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
     const row = deletedProjects.recover(request.params.project);
     const recovered = control.branches.all(row.id);
     control.branches.restrictedRows.warnOfPasswords(recovered);
-    return { project: show(row), branches: recovered.map((branch) => shapes.branch(branch)) };
+    return { project: show(row), branches: recovered.map((branch) => shapes.branch(context.metadata, branch)) };
   });
 
   serve(api, 'GET /projects/:project/connection_uri', async (request) => {

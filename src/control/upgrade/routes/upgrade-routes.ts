@@ -5,7 +5,7 @@ import { rejectUnsupportedFields, upgradeFields } from '../../routes/request-fie
 import { serve } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
-export function registerUpgrades(api: FastifyInstance, { branches, upgrades, operations }: Control): void {
+export function registerUpgrades(api: FastifyInstance, { branches, upgrades, operations, context }: Control): void {
   serve(api, 'GET /projects/:project/branches/:branch/upgrade', async ({ params, query }) => {
     const branch = branches.ready(params.project, params.branch);
     const options = { ...query, pg_version: Number(query.pg_version) };
@@ -16,8 +16,8 @@ export function registerUpgrades(api: FastifyInstance, { branches, upgrades, ope
     rejectUnsupportedFields(body, upgradeFields);
     const upgraded = await upgrades.inPlace(branches.ready(params.project, params.branch), body);
     return {
-      branch: shapes.branch(upgraded.branch),
-      backup: shapes.branch(upgraded.backup),
+      branch: shapes.branch(context.metadata, upgraded.branch),
+      backup: shapes.branch(context.metadata, upgraded.backup),
       upgrade: upgraded.upgrade,
       operations: operations.byIds(upgraded.operationIds).map(shapes.operation),
     };

@@ -1,0 +1,3 @@
+import { testTraits } from './traits.ts';
+
+testTraits('masked');
