@@ -72,6 +72,11 @@ export interface FollowProgress {
   readonly scheduledTables?: readonly { readonly schema: string; readonly name: string; readonly copiedAtMs: number }[];
   /** Messages for the user about how the branch differs from the source, such as objects that could not be created. */
   readonly notes?: readonly string[];
+  /**
+   * Messages about the data that may be from another moment than the tables. An engine reports one before the first
+   * commit to which it applies, and waits for the observer. Absent if unknown.
+   */
+  readonly deviations?: readonly string[];
 }
 
 export interface FollowObserver {

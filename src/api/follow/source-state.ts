@@ -1,4 +1,5 @@
 /** What adoption needs to know about a physically followed server, beyond its WAL. */
+import type { Lsn } from '../../postgres/lsn.ts';
 import type { Access } from './access.ts';
 
 export interface SequenceValue {
@@ -18,9 +19,17 @@ export interface SourceState {
   readonly accessAtCutover?: Access;
 }
 
+/** A period of the branch's timeline in which a message of `FollowProgress.deviations` applied. */
+export interface Deviation {
+  readonly message: string;
+  readonly afterLsn: Lsn;
+  readonly endLsn?: Lsn;
+}
+
 export interface RecordedSource extends SourceState {
   /** For the logical method, an epoch of transaction IDs that the source has not reached. */
   readonly xidEpochMin?: number;
   /** The access before each recent lockout, and last the present one, which has no `untilMs`. */
   readonly accessHistory?: readonly (Access & { readonly untilMs?: number })[];
+  readonly deviations?: readonly Deviation[];
 }

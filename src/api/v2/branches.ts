@@ -111,6 +111,9 @@ export type BranchUpgraded = Static<typeof branchUpgraded>;
 
 /** Any response has this field if its request has opened or restricted rows, or has revived a withdrawn password. */
 export const restrictionWarnings = { restriction_warnings: list(text) };
+const sourceWarnings = {
+  source_warnings: described(list(text), 'The data that can be from another moment of a followed source than the rest'),
+};
 
 export const open = described(flag, 'In strict mode, keep the branch open although it receives restricted rows');
 
@@ -127,7 +130,7 @@ export type Exposure = Static<typeof exposure>;
 
 export const branchCreated = record(
   { branch, operations, endpoints: list(endpoint), roles: list(role), databases: list(database) },
-  { connection_uris: list(connectionDetails), upgrade, ...restrictionWarnings },
+  { connection_uris: list(connectionDetails), upgrade, ...restrictionWarnings, ...sourceWarnings },
 );
 export type BranchCreated = Static<typeof branchCreated>;
 
@@ -152,7 +155,7 @@ const branchRecovered = record({ branch, endpoints: list(endpoint) }, restrictio
  * The response to a branch restore. Its field `backup`, which is not in Neon's API, is the branch that preserves the
  * state from before the restore.
  */
-const branchRestored = record({ branch, operations, backup: branch }, restrictionWarnings);
+const branchRestored = record({ branch, operations, backup: branch }, { ...restrictionWarnings, ...sourceWarnings });
 
 const point = record(
   { branch_id: text, branch_name: text, timeline_id: timelineId, lsn },

@@ -245,8 +245,9 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     const answer = await this.#send(request, options?.timeoutMs);
     const { status } = answer;
     if (status === 204) throw new CliError('the requested object has already been deleted', 1, { code: 'NOT_FOUND' });
-    const content = parsed<{ readonly restriction_warnings?: readonly string[] } | null>(answer.text);
+    const content = parsed<{ restriction_warnings?: string[]; source_warnings?: string[] } | null>(answer.text);
     for (const warning of content?.restriction_warnings ?? []) this.onWarning(warning);
+    for (const warning of content?.source_warnings ?? []) this.onWarning(warning);
     if (status < 300 && typeof content === 'object' && content !== null) return content;
     throw this.#refusal(answer);
   }

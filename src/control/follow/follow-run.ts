@@ -26,6 +26,7 @@ import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../
 import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
+import { deviationRecorder } from './deviations.ts';
 import { exclusionsOf, type FollowRecords } from './follow-records.ts';
 import { platformFacts } from './platform-facts.ts';
 import { Retries } from './retries.ts';
@@ -220,8 +221,9 @@ export class FollowRun {
   }
 
   async #run(spec: FollowSpec): Promise<FollowHalt> {
+    const recordDeviations = deviationRecorder(this.#parts.context, this.#records, this.#row);
     const observer: FollowObserver = {
-      progress: async (progress) => this.#noteProgress(progress),
+      progress: (progress) => recordDeviations(progress.deviations).then(() => this.#noteProgress(progress)),
       copied: (lsn) => this.#noteCopied(lsn),
       recordSource: async (parts) => this.#record(parts),
       recordedSource: async () => this.#recorded(),

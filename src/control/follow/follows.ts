@@ -28,6 +28,7 @@ import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { Projects } from '../projects/projects.ts';
+import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
 import { exclusionsOf, FollowRecords, type NewCopy, slotServerOf } from './follow-records.ts';
 import { describeFinding, type FollowRun, targetDatabase } from './follow-run.ts';
@@ -252,7 +253,7 @@ export class Follows {
   }
 
   /** The branch's endpoint keeps its ID and address, so its connection string stays valid. */
-  #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job): Promise<void> {
+  async #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job): Promise<void> {
     const { context, endpoints } = this.#parts;
     const { metadata, storage, now } = context;
     const change = (): void => {
@@ -273,6 +274,7 @@ export class Follows {
       metadata.update('endpoints', first.id, { type: 'read_write', updated_at: now() });
       context.computeFiles.moveCache?.(writer.id, first.id);
     };
+    await deviationRecorder(context, this.records, row)([]);
     const endWrites = () => storage.endWrites(branch.timeline_id);
     return endpoints.catalogSync.restoreStopped([branch], endWrites, () => metadata.transaction(change));
   }

@@ -102,6 +102,9 @@ test('the check warns of long snapshots, collations, idle slots and WAL position
   await source.sql(
     `CREATE TABLE wide (body char(1000)) WITH (fillfactor = 10); ALTER TABLE wide REPLICA IDENTITY FULL;
      INSERT INTO wide SELECT '' FROM generate_series(1, 13000);
+     CREATE SCHEMA other; CREATE TABLE other.tags (id int PRIMARY KEY, body char(1000)) WITH (fillfactor = 10);
+     INSERT INTO other.tags SELECT generate_series(1, 4000), ''; CREATE MATERIALIZED VIEW totals AS SELECT 1;
+     SELECT count(lo_create(0)) FROM generate_series(0, 1000);
      CREATE TABLE tags (tag text COLLATE "und-x-icu"); CREATE TABLE names (name text COLLATE "de-x-icu");
      CREATE FUNCTION pg_current_wal_insert_lsn() RETURNS pg_lsn RETURN 'FF/0'::pg_lsn;
      ALTER DATABASE odd SET search_path = public, pg_catalog`,
@@ -111,6 +114,9 @@ test('the check warns of long snapshots, collations, idle slots and WAL position
   const { text } = await check({}, source.url('odd'));
   await source.sql(`SELECT pg_drop_replication_slot('strata_0123456789abcdef')`);
   assert.match(text, /warning: .* long snapshot, .* CREATE INDEX CONCURRENTLY .*: public.wide \([^)]*\) -> /);
+  assert.match(text, /warning: .* repeated GRANTs .* long snapshot, .*: other.tags \(/);
+  assert.match(text, /warning: .* from another moment, .*: public.totals -> /);
+  assert.match(text, /warning: the large objects are too many/);
   assert.match(text, /warning: the collation und-x-icu uses the ICU collator [\d.]+, and Strata has 1.1/);
   assert.match(text, /obstacle: .* de-x-icu .* --exclude-table public.names$/m);
   assert.match(text, /warning: the source keeps WAL for the slot strata_0123456789abcdef/);

@@ -11,6 +11,7 @@ import type { PlatformBuilds } from '../physical/contents.ts';
 import { sourceLabel } from '../source/source-connection.ts';
 import { dedicatedRoleSql } from './dedicated-role.ts';
 import { dependentFindings, followedTables, logicalFindings, longSnapshotFindings } from './logical-findings.ts';
+import { momentFindings } from './moment-findings.ts';
 import { type ObjectCheck, objectFindings } from './object-findings.ts';
 import { ADVICE, isKnownService, poolerProviderOf, PROVIDER_NAMES } from './providers.ts';
 import { slotFindings } from './slot-findings.ts';
@@ -114,6 +115,7 @@ async function logical(
     ...dependentFindings(dependents),
     ...(await objectFindings({ ...check, icuCollations: () => platform.icuCollations(pgVersion) })),
     ...longSnapshotFindings(await readWholeRelations(source, leftOut)),
+    ...(await momentFindings(source, leftOut)),
   ];
 }
 

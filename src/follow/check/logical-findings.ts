@@ -78,6 +78,11 @@ export function* longSnapshotFindings(relations: readonly WholeRelation[]): Gene
   const kinds = [
     ['table', 'tables without a key change', 'add a primary key or REPLICA IDENTITY USING INDEX, or exclude the table'],
     ['view', 'materialized views are refreshed concurrently', 'refresh them without CONCURRENTLY'],
+    [
+      'namesake',
+      'tables, whose names also occur in other schemas, get repeated GRANTs on their schema',
+      'pause such GRANTs',
+    ],
   ] as const;
   for (const [kind, what, fix] of kinds) {
     const large = relations.filter((each) => each.kind === kind && each.bytes > LARGE_BYTES);

@@ -168,7 +168,7 @@ export async function readDependents(
 /** A relation that must be read under one snapshot if it changes during a copy. */
 export interface WholeRelation {
   readonly oid: number;
-  readonly kind: 'table' | 'view';
+  readonly kind: 'table' | 'view' | 'namesake';
   readonly name: string;
   readonly bytes: number;
 }
@@ -176,17 +176,21 @@ export interface WholeRelation {
 export function readWholeRelations(source: SourceConnection, exclusions: FollowExclusions): Promise<WholeRelation[]> {
   // A materialized view can be refreshed concurrently only if it has a unique index.
   const sql = `${withScope(exclusions)}
-    SELECT oid, CASE relkind WHEN 'r' THEN 'table' ELSE 'view' END AS kind, name,
+    SELECT oid, kind, name,
       (SELECT sum(relpages) FROM pg_class WHERE oid IN (c.oid, c.reltoastrelid))::float8
         * current_setting('block_size')::int AS bytes
-    FROM followed AS c
-    WHERE relkind = 'm' AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique)
-      OR relkind = 'r' AND relpersistence = 'p' AND NOT EXISTS (SELECT FROM pg_index
+    FROM followed AS c, LATERAL (SELECT CASE
+      WHEN relkind = 'm' AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique) THEN 'view'
+      WHEN relkind <> 'r' OR relpersistence <> 'p' THEN NULL
+      WHEN NOT EXISTS (SELECT FROM pg_index
         WHERE indrelid = c.oid AND indisvalid AND indimmediate
           AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
           AND NOT EXISTS (SELECT FROM pg_attribute
-            WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> ''))
-    ORDER BY name`;
+            WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> '')) THEN 'table'
+      WHEN EXISTS (SELECT FROM pg_class
+        WHERE relname = c.relname AND oid <> c.oid AND relkind IN ('r', 'm') AND relpersistence = 'p') THEN 'namesake'
+      END AS kind) AS kinds
+    WHERE kind IS NOT NULL ORDER BY name`;
   return readCatalogs(source, async (client) => {
     const { rows } = await client.query<WholeRelation>(sql);
     // `relpages` is only as new as the last VACUUM or ANALYZE, but the exact size needs a lock.

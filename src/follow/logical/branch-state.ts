@@ -50,8 +50,11 @@ export interface Summary {
   readonly order: readonly string[];
   readonly sequences: readonly Sequence[];
   readonly activity: Activity;
-  /** The result of `largeObjectsVersion`. */
+  /** `ObjectsVersion.text`, and a snapshot whose writes to large objects the branch has, unless that is empty. */
   readonly largeObjects?: string;
+  readonly largeObjectsSeen?: string;
+  /** See `FollowProgress`. */
+  readonly deviations?: readonly string[];
   readonly notes: readonly string[];
   readonly privileges?: StoredPrivileges;
 }

@@ -28,6 +28,7 @@ import { checkBatch } from './batch-check.ts';
 import { BranchState } from './branch-state.ts';
 import { COMPARED } from './comparison.ts';
 import { KeylessTables } from './copy/keyless-tables.ts';
+import { ViewCopies } from './copy/view-copies.ts';
 import { Cutover, type Following } from './cutover.ts';
 import { applyKeylessBatch } from './keyless-batch.ts';
 import { assembleParts, type Parts } from './parts.ts';
@@ -40,6 +41,7 @@ import { ask, disconnect, SourceBusy, SourceSessions } from './source/sessions.t
 import { TablesDiverged } from './stream/applier.ts';
 import { ChangeTooLarge } from './stream/change-stream.ts';
 import { type Request, Synchronization } from './synchronization.ts';
+import { findMisordered } from './target/column-order.ts';
 import { isPrepared, prepareDatabase } from './target/database.ts';
 import { isRejection, type Target, TargetSession } from './target/session.ts';
 
@@ -57,6 +59,8 @@ const IDLE_WAIT_MS = 200;
 const IDLE_CHECK_MS = 1_000;
 const [SCHEDULE_MS_MIN, SCHEDULE_MS_MAX] = [2_000, 60_000];
 const READ_PAUSE_MS_MIN = 500;
+/** A longer read of materialized views does not lengthen the pause, during which all rows wait. */
+const VIEW_READ_MS_MAX = 2_500;
 /**
  * To limit the load on the source, each pause is at least a multiple of the preceding work. The factors are for work
  * that a batch waits for, for a scheduled copy, and for the check whether such a copy is needed.
@@ -76,6 +80,7 @@ export class LogicalEngine implements Following {
   /** The tables without a replica identity that the next batch must read again. */
   readonly #outdated = new Set<number>();
   readonly #keyless = new KeylessTables();
+  #views!: ViewCopies;
   /** When a batch last had to read the source's tables or large objects, and for how long. */
   #lastRead = { endedAtMs: 0, durationMs: 0 };
   /** The synchronization (synchronization.ts) that has been requested and has not yet completed. */
@@ -88,7 +93,7 @@ export class LogicalEngine implements Following {
   #checkMs = 0;
   #scheduledAtMs = 0;
   /** The fields of the progress report that are cached, because they change only with the branch's stored state. */
-  #standing: Pick<FollowProgress, 'phase' | 'notes'> & { readonly keyless?: readonly SchemaObject[] } = {
+  #standing: Pick<FollowProgress, 'phase' | 'notes' | 'deviations'> & { readonly keyless?: readonly SchemaObject[] } = {
     phase: 'copying',
   };
   #cutover: (() => Promise<void>) | undefined;
@@ -220,11 +225,15 @@ export class LogicalEngine implements Following {
     this.#startLsn = await probe.barrier();
     if (state.position === 0) await this.#createSlot(sessions, target, state);
     this.parts = await assembleParts({ scope: spec, sessions, probe, target, state, log }, path!.encoding);
+    this.#views = new ViewCopies(this.parts);
     const { scratch, staging, spool } = this.parts;
     await scratch.delete([COMPARED]);
     const staged = await staging.recover();
     // Finish these copies before any batch, which would make their ranges useless.
     if (staged.length > 0) this.distrust(staged);
+    // Before release 0.9, a branch had neither deviations nor disabled triggers, and some columns in another order.
+    if (state.summary.phase === 'following' && state.summary.deviations === undefined)
+      this.#request({ replaced: await findMisordered(target, state.objects()) });
     spool.follow(Promise.resolve([...staged, ...state.objects().flatMap(({ table }) => table ?? [])]));
     this.#adoptState();
     return this.#connect();
@@ -285,7 +294,7 @@ export class LogicalEngine implements Following {
   async #step(until?: number): Promise<void> {
     this.parts.sessions.signal.throwIfAborted();
     const due = this.#due;
-    using synchronization = due && new Synchronization(this.parts, due);
+    using synchronization = due && new Synchronization(this.parts, due, this.#views);
     try {
       if (synchronization !== undefined) await this.#synchronize(synchronization);
       else if (this.#outdated.size > 0) await this.#applyKeylessBatch();
@@ -302,6 +311,7 @@ export class LogicalEngine implements Following {
       const intervalMs = Math.max(
         BATCH_INTERVAL_MS,
         CHECK_PAUSE_FACTOR * this.#checkMs,
+        this.parts.objectWatch.pauseMs,
         BATCH_MS_PER_SEQUENCE * state.summary.sequences.length,
       );
       await backlog.gather(
@@ -368,11 +378,20 @@ export class LogicalEngine implements Following {
   async #synchronize(synchronization: Synchronization): Promise<void> {
     const startedAtMs = Date.now();
     if (this.parts.state.summary.phase === 'loading') await synchronization.load();
-    else if (!(await synchronization.run())) return;
+    else if (!(await synchronization.run(() => this.#announceDeviations()))) return;
     if (this.#due!.isScheduled && this.#options.scheduleMs === undefined)
       this.#scheduledAtMs += PAUSE_FACTOR * (Date.now() - startedAtMs);
-    this.#lastRead = { endedAtMs: Date.now(), durationMs: 0 };
+    this.#lastRead = { endedAtMs: Date.now(), durationMs: Math.min(this.#views.finish(), VIEW_READ_MS_MAX) };
     this.#finishReading();
+  }
+
+  /** Reports the deviations of the open transaction, so that no child can have one without a warning. */
+  async #announceDeviations(): Promise<void> {
+    const { deviations: known = [] } = this.#standing;
+    const added = this.parts.state.summary.deviations!.filter((each) => !known.includes(each));
+    if (added.length === 0) return;
+    this.#standing = { ...this.#standing, deviations: [...known, ...added] };
+    await this.#options.observer.progress(this.#progress());
   }
 
   /**
@@ -430,6 +449,7 @@ export class LogicalEngine implements Following {
     this.#standing = {
       phase,
       keyless,
+      deviations: state.summary.deviations ?? [],
       notes: [...state.databaseNotes, ...state.summary.notes, ...this.parts.privileges.notes],
     };
   }
@@ -440,7 +460,7 @@ export class LogicalEngine implements Following {
 
   #progress(): FollowProgress {
     const { state, probe, backlog, copy } = this.parts;
-    const { phase, keyless = [] } = this.#standing;
+    const { phase, keyless = [], deviations = [] } = this.#standing;
     const notes = this.#notes;
     const oldestMs = (backlog.oldestCommitMs ?? Infinity) - probe.clockOffsetMs;
     const lagMs = Math.round(Math.max(0, Date.now() - Math.min(oldestMs, this.#due?.sinceMs ?? Infinity)));
@@ -455,6 +475,7 @@ export class LogicalEngine implements Following {
         copiedAtMs: Math.round(rows!.outdatedAtMs ?? Date.now() - lagMs),
       })),
       notes: [probe.obstacle ?? this.#obstacle ?? [], notes].flat(),
+      deviations,
     };
   }
 

@@ -2,6 +2,7 @@
 import { COPY_JOBS_DEFAULT, type FollowSpec } from '../../api/follow/follower.ts';
 import type { ArchiveEntry } from '../../pg-tools/restore/archive-contents.ts';
 import type { BranchState } from './branch-state.ts';
+import { LargeObjectWatch } from './copy/large-object-watch.ts';
 import { RowSnapshots } from './copy/row-snapshot.ts';
 import { Staging } from './copy/staging.ts';
 import { TableReader } from './copy/table-reader.ts';
@@ -45,10 +46,9 @@ export interface Parts extends Connections {
   readonly settings: FollowedSettings;
   readonly indexBuilds: IndexBuilds;
   readonly statistics: Statistics;
+  readonly objectWatch: LargeObjectWatch;
   lastCatalog?: KnownCatalog;
   lastDump?: { readonly fingerprint: string; readonly entries: readonly ArchiveEntry[] };
-  /** Before this time, batches do not wait for refreshed materialized views, because their last copy was slow. */
-  viewsDueAtMs?: number;
   /** The progress of the first copy. */
   copy?: { doneBytes: number; totalBytes: number; table?: string };
 }
@@ -67,6 +67,7 @@ export async function assembleParts(connections: Connections, encoding: string):
   const written = new WrittenTables(target);
   return {
     ...{ ...connections, ...reading, spool, reader, written },
+    objectWatch: new LargeObjectWatch(),
     staging: new Staging(scratch, state, reader),
     applier: new Applier({ target, written, state, backlog, decoder }),
     sequences: new Sequences(probe, target),

@@ -9,6 +9,7 @@ import { arrayLiteral, literal, quoteName } from '../../postgres/sql-text.ts';
 import type { BranchState } from './branch-state.ts';
 import { CLOSED, closedPolicy } from './privileges/closed-policies.ts';
 import { withColumnOrder } from './target/column-order.ts';
+import { addUnchecked, type DisabledTrigger } from './target/disabled-triggers.ts';
 import { attemptRoutine, isRoutine, withSearchPath } from './target/routines.ts';
 import type { TargetSession } from './target/session.ts';
 
@@ -16,6 +17,7 @@ import type { TargetSession } from './target/session.ts';
 export class PlanFailed extends Error {}
 
 const INSUFFICIENT_PRIVILEGE = '42501';
+const FOREIGN_KEY_VIOLATION = '23503';
 const UNDEFINED_TABLE = '42P01';
 /**
  * Comments, and the privileges that release 0.7 stored as objects. A failure to create or remove one of them does not
@@ -32,8 +34,16 @@ export class SchemaWriter {
   /** The target's objects before the plan. */
   readonly #old: ReadonlyMap<string, SchemaObject>;
   readonly #parks: boolean;
+  readonly #disabled: readonly DisabledTrigger[];
 
-  constructor(session: TargetSession, state: BranchState, plan: SchemaPlan, strategy: Strategy) {
+  constructor(
+    session: TargetSession,
+    state: BranchState,
+    plan: SchemaPlan,
+    strategy: Strategy,
+    disabled: readonly DisabledTrigger[],
+  ) {
+    this.#disabled = disabled;
     [this.#session, this.#state, this.#plan, this.#strategy] = [session, state, plan, strategy];
     this.#old = new Map(state.objects().map((object) => [object.key, object]));
     this.#parks = [...plan.kept.values()].some(({ removals }) => removals.at(-1)?.endsWith(PARKING_SCHEMA));
@@ -139,9 +149,12 @@ export class SchemaWriter {
     if (isRoutine(object)) return attemptRoutine(this.#session, object, definition);
     if (table !== undefined) {
       const parents = table.parents.flatMap((oid) => this.#state.get(relationKey(oid))?.table ?? []);
-      return this.#session.attempt(withColumnOrder(definition, table, parents));
+      return this.#session.attempt(await withColumnOrder(this.#session, definition, table, parents));
     }
     const error = await this.#session.attempt(definition);
+    const disabled =
+      error?.code === FOREIGN_KEY_VIOLATION && this.#disabled.find(({ constraint }) => constraint.oid === object.oid);
+    if (disabled) return (await addUnchecked(this.#session, object, disabled)) && error;
     // The class 42 includes the errors for unknown names.
     if (!isIndex(object) || !error?.code?.startsWith('42')) return error;
     const needed = needs.flatMap((key) => this.#state.get(key) ?? []);

@@ -14,11 +14,11 @@ import type { Table } from '../../pg-tools/schema/catalog.ts';
 import { describeObject, isIndex, relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { addedLabels, type Approach, isAltered, planSchema, type SchemaPlan } from '../../pg-tools/schema/plan.ts';
 import { FirstCopy } from './copy/first-copy.ts';
-import { LargeObjectCopies, largeObjectsVersion } from './copy/large-objects.ts';
+import { LargeObjectCopies } from './copy/large-objects.ts';
 import { PendingChanges } from './copy/pending-changes.ts';
 import { readSizes, TableCopies } from './copy/table-copies.ts';
 import { UnstreamedChanges } from './copy/unstreamed-changes.ts';
-import { ViewCopies } from './copy/view-copies.ts';
+import type { ViewCopies } from './copy/view-copies.ts';
 import { withAvailableCompression } from './derived/compression.ts';
 import { withBuilds } from './derived/index-builds.ts';
 import { mayReferTo } from './derived/object-references.ts';
@@ -29,14 +29,15 @@ import { SEQUENCES_AT_ONCE } from './sequences.ts';
 import { type Catalog, listed } from './source/catalog.ts';
 import type { Mark } from './source/history.ts';
 import { type Activity, LARGE_OBJECTS, type Place } from './source/probe.ts';
-import { SourceBusy } from './source/sessions.ts';
+import { ask, SourceBusy } from './source/sessions.ts';
 import { SourceSnapshot } from './source/snapshot.ts';
 import { awaitWriters } from './source/writers.ts';
 import { TablesDiverged } from './stream/applier.ts';
 import { streamedForm } from './stream/streamed-tables.ts';
+import { DISABLED_TRIGGERS, type DisabledTrigger, followDisabledTriggers } from './target/disabled-triggers.ts';
 
 export interface Request extends Approach {
-  /** Compares the contents of the large objects. Otherwise, only those of changed rows are compared. */
+  /** Compares the contents of the large objects. Otherwise, only those with a sign of a write are compared. */
   readonly copiesLargeObjects: boolean;
 }
 
@@ -48,14 +49,16 @@ export class Synchronization implements Disposable {
   readonly snapshot: SourceSnapshot;
   readonly #parts: Parts;
   readonly #request: Request;
+  readonly #views: ViewCopies;
   readonly #isLoading: boolean;
   readonly #notes: string[] = [];
   #activity: Activity = {};
   #catalog!: Catalog;
+  #disabledTriggers: readonly DisabledTrigger[] = [];
   #wanted: readonly SchemaObject[] = [];
 
-  constructor(parts: Parts, request: Request) {
-    this.#parts = parts;
+  constructor(parts: Parts, request: Request, views: ViewCopies) {
+    [this.#parts, this.#views] = [parts, views];
     this.#isLoading = parts.state.summary.phase === 'loading';
     // During the first copy, recreate a changed table instead of altering it, because the changes that were written
     // under its older definition have not been applied yet.
@@ -107,36 +110,36 @@ export class Synchronization implements Disposable {
     await state.commit();
   }
 
-  /** Returns false if it has only staged large tables. Another synchronization must then load them. */
-  async run(): Promise<boolean> {
+  /** Returns false if it has only staged tables or views. Another synchronization must then load them. */
+  async run(beforeCommit: () => Promise<void>): Promise<boolean> {
     const { state, sequences, staging, applier, privileges } = this.#parts;
     const [{ phase, activity }, { diverged }] = [state.summary, this.#request];
     const unstreamed = new UnstreamedChanges(this.#parts);
     await unstreamed.advance();
+    await this.#views.advance();
     const pending = await this.#read();
     await unstreamed.advance(this.snapshot.barrier);
     await pending.advance(this.snapshot.barrier);
     for (const oid of diverged) pending.outdated.add(oid);
     await this.#addLabels();
-    const [plan, tables, views] = [this.#plan(), new TableCopies(this.#parts), new ViewCopies(this.#parts)];
+    const [plan, tables, views] = [this.#plan(), new TableCopies(this.#parts), this.#views];
     const stale = this.#staleTables(plan, pending.outdated);
+    const needs = { wanted: this.#wanted, kept: plan.kept, populated: this.#catalog.populatedViews };
+    if (!(await views.read(this.snapshot, { ...needs, refreshed: unstreamed.views }))) return false;
     if (!(await tables.read(this.snapshot, { wanted: this.#wanted, stale, pending }))) return false;
-    const { populatedViews: populated } = this.#catalog;
-    await views.read(this.snapshot, { wanted: this.#wanted, kept: plan.kept, populated, refreshed: unstreamed.views });
     this.#activity = { ...this.#activity, ...views.storages };
-    const largeObjects = await largeObjectsVersion(this.snapshot.client);
     const comparesContents = this.#request.copiesLargeObjects || phase !== 'following';
     const objects = new LargeObjectCopies(this.#parts, comparesContents);
     await objects.read(this.snapshot.client, unstreamed.largeObjects);
     this.snapshot[Symbol.dispose]();
     const values = await sequences.readAll(this.#catalog.sequences);
     await sequences.recall(state.summary.sequences);
-    await views.stageRest(this.#wanted);
+    views.endScans();
 
     const before = state.objects().flatMap(({ table }) => table ?? []);
     if (!comparesContents) this.#activity = { ...this.#activity, [LARGE_OBJECTS]: activity[LARGE_OBJECTS]! };
     const writer = await this.#begin(plan);
-    await objects.write();
+    const objectNotes = await objects.write();
     const mark = await this.#write(writer, tables, before).catch(async (error: unknown) => {
       if (error instanceof TablesDiverged) await tables.discard(error.tables);
       throw error;
@@ -145,10 +148,13 @@ export class Synchronization implements Disposable {
     await sequences.write(values);
     await privileges.apply();
     // A refresh must run as the view's real owner, to whom policies can apply.
-    this.#notes.push(...(await views.write(this.snapshot)));
+    const viewNotes = await views.write(this.snapshot);
+    this.#notes.push(...viewNotes);
     await this.#parts.written.dropSpareIndexes();
     await this.#parts.statistics.afterSynchronization();
-    state.summarize({ phase: 'following', largeObjects, notes: [...this.#catalog.notes, ...this.#failures()] });
+    const deviations = [...viewNotes, ...objectNotes];
+    state.summarize({ phase: 'following', deviations, notes: [...this.#catalog.notes, ...this.#failures()] });
+    await beforeCommit();
     await applier.commit(mark);
     await staging.clear();
     return true;
@@ -182,6 +188,7 @@ export class Synchronization implements Disposable {
       if (object.isPostData && !indexes.has(object)) await writer.add(object);
       if (canPause && i % OBJECTS_PER_COMMIT === 0) await this.#checkpoint(mark);
     }
+    await followDisabledTriggers(this.#parts.target, this.#disabledTriggers);
     await writer.verify(this.#wanted, this.#catalog.major);
     return mark;
   }
@@ -198,7 +205,7 @@ export class Synchronization implements Disposable {
     if (!this.#isLoading) await pending.advance();
     // Read the counters before the snapshot, so that they cannot include a change that the copies lack.
     this.#activity = await probe.activity();
-    const taking = this.snapshot.take(this.#parts.lastCatalog);
+    const taking = this.snapshot.take(this.#parts.lastCatalog, (begin) => this.#views.around(begin));
     spool.follow(taking.then(({ tables }) => tables));
     const catalog = (this.#catalog = await taking);
     if (movedTables(found, catalog.tables).length > 0) throw new SourceBusy("the source's schema is changing");
@@ -210,6 +217,7 @@ export class Synchronization implements Disposable {
     await privileges.read(this.snapshot.client, this.snapshot.fingerprint);
     const fingerprint = this.snapshot.fingerprint + privileges.dumpedRoles;
     const entries = lastDump?.fingerprint === fingerprint ? lastDump.entries : await this.snapshot.dump(catalog);
+    this.#disabledTriggers = await ask(this.snapshot.client, DISABLED_TRIGGERS);
     await this.snapshot.assertSchemaUnchanged();
     this.#parts.lastDump = { fingerprint, entries };
     this.#parts.lastCatalog = { fingerprint: this.snapshot.fingerprint, catalog };
@@ -273,7 +281,7 @@ export class Synchronization implements Disposable {
 
   async #begin(plan: SchemaPlan): Promise<SchemaWriter> {
     const { target, state, written, sequences } = this.#parts;
-    const writer = new SchemaWriter(target, state, plan, this.#request.strategy);
+    const writer = new SchemaWriter(target, state, plan, this.#request.strategy, this.#disabledTriggers);
     written.reset();
     sequences.forget(
       state.summary.sequences.filter(({ oid }) => {

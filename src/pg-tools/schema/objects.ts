@@ -62,6 +62,8 @@ const OMITTED = [
   ...['ENCODING', 'STDSTRINGS', 'SEARCHPATH', 'DATABASE', 'DATABASE PROPERTIES', 'USER MAPPING'],
   ...['ACL', 'DEFAULT ACL'], // See ../privileges/.
 ];
+/** pg_dump disables a partition's internal trigger by a name with its OID, which no other server has. */
+const INTERNAL_TRIGGER = / TRIGGER "(?:RI|PK|Unique)_ConstraintTrigger_\w+";\s*$/;
 /** A pattern for the names in a pg_dump statement. It matches as little as possible, and never ends inside quotes. */
 const NAMES = '((?:"[^"]*"|[^"])*?)';
 /** How to remove the objects for which pg_dump has no suitable statement. Each pattern matches the definition. */
@@ -99,7 +101,7 @@ export function objectsOf(entries: readonly ArchiveEntry[], catalog: SchemaCatal
     const key = keys.get(entry.id)!;
     const needs = entry.dependencies.flatMap((id) => keys.get(id) ?? []);
     const isOmitted = omitted.has(key) || OMITTED.includes(entry.kind) || needs.some((each) => omitted.has(each));
-    if (isOmitted) omitted.add(key);
+    if (isOmitted || (entry.kind === 'TRIGGER' && INTERNAL_TRIGGER.test(entry.definition))) omitted.add(key);
     else objects.set(key, { key, kind: entry.kind, oid: entry.oid, needs, isPostData, ...textsOf(entry) });
   }
   return attachLast(withCatalog(objects, catalog));

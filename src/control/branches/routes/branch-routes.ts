@@ -8,6 +8,7 @@ import { branchChanges } from '../../diff/branch-changes.ts';
 import type { Control } from '../../control.ts';
 import { areSeparate } from '../../endpoints/isolation.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
+import { sourceWarnings } from '../../follow/deviations.ts';
 import * as fields from '../../routes/request-fields.ts';
 import { rejectUnsupportedFields, withFormerNames } from '../../routes/request-fields.ts';
 import { serve } from '../../routes/serve.ts';
@@ -76,6 +77,7 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
       await control.endpoints.catalogSync.refreshOrWake(created.branch);
     return {
       ...changed(created.branch, created.operationIds),
+      ...sourceWarnings(context, created.branch),
       ...(upgraded && { upgrade: upgraded.upgrade }),
       endpoints: created.endpoints.map((row) => shapes.endpoint(row, context.config)),
       roles: rolesWithPasswords(control, created.branch.id, passwordOf),

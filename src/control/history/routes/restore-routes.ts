@@ -1,6 +1,7 @@
 /** The routes that restore a branch in place, as in Neon's API, and reset a schema-only branch. */
 import type { FastifyInstance } from 'fastify';
 import type { Control } from '../../control.ts';
+import { sourceWarnings } from '../../follow/deviations.ts';
 import { resetSchema, schemaSourceOf } from '../schema-resets.ts';
 import { rejectUnsupportedFields, restoreFields, schemaResetFields } from '../../routes/request-fields.ts';
 import { serve } from '../../routes/serve.ts';
@@ -42,6 +43,7 @@ export function registerRestores(api: FastifyInstance, control: Control): void {
       operations: operations.byIds(restored.operationIds).map(shapes.operation),
       // An extension to Neon's API: the backup branch with the previous data.
       backup: shapes.branch(context.metadata, restored.backup),
+      ...sourceWarnings(context, restored.branch),
     };
   });
 }

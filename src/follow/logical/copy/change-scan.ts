@@ -18,6 +18,8 @@ export interface FoundChange {
 }
 
 export class ChangeScan {
+  /** For a scan of one object: true if a later change has its name in another schema, which may have been its own. */
+  hasNamesake = false;
   readonly #cursor: Cursor;
   readonly #decoder: Decoder;
   readonly #watched = new Map<string, { object: SchemaObject; includes: (transaction: Begin) => boolean }>();
@@ -35,6 +37,7 @@ export class ChangeScan {
 
   /** Continues the scan through the commits before `lsn`. A scan of one object can be left early and continued. */
   async *until(lsn: Lsn): AsyncGenerator<FoundChange> {
+    const [first] = this.#watched.values();
     while (this.#lsn < lsn) {
       const message = this.#cursor.peek() ?? (await this.#cursor.next());
       if (message.kind === 'begin' && message.minLsn >= lsn) return;
@@ -42,8 +45,10 @@ export class ChangeScan {
       if (message.kind === 'position') this.#lsn = message.lsn;
       if (message.kind === 'begin') this.#transaction = message;
       if (message.kind !== 'change') continue;
-      for (const { id } of await this.#decoder.tablesOf(message.bytes)) {
+      for (const { id, name } of await this.#decoder.tablesOf(message.bytes)) {
         const [watched, transaction] = [this.#watched.get(id), this.#transaction];
+        if (watched === undefined && name === first?.object.name && !first.includes(transaction))
+          this.hasNamesake = true;
         if (watched === undefined || watched.includes(transaction)) continue;
         yield { object: watched.object, transaction, change: await this.#decoder.read(message.bytes) };
       }

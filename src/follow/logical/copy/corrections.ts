@@ -40,6 +40,9 @@ export interface Correction {
   readonly rows: Blob;
 }
 
+/** Throws `SourceBusy` if the table may have changed in a way that makes its earlier ranges useless. */
+export type AssertSame = (open: OpenTable) => Promise<void>;
+
 /** Thrown if a table has changed, and the stream does not show which rows. */
 export class KeysUnknown extends Error {}
 
@@ -49,7 +52,6 @@ export class Corrector {
   readonly corrections: Correction[] = [];
   readonly #parts: ReadingParts;
   readonly #object: SchemaObject;
-  readonly #start: OpenTable;
   readonly #usesKeys: boolean;
   readonly #scan: ChangeScan;
   readonly #portion = new Portion(KEYS_AT_FIRST, KEYS_MAX);
@@ -59,12 +61,12 @@ export class Corrector {
   /** `start` is from a snapshot that precedes those of all ranges. */
   constructor(parts: ReadingParts, object: SchemaObject, start: OpenTable, usesKeys: boolean) {
     this.#usesKeys = usesKeys;
-    [this.#parts, this.#object, this.#start] = [parts, object, start];
+    [this.#parts, this.#object] = [parts, object];
     this.#scan = new ChangeScan(parts, [{ ...object, copy: start.copy }]);
   }
 
   /** Stores one round below `path`. Returns its snapshot if it was the last. */
-  async round(path: string, projection: Projection): Promise<Copy | undefined> {
+  async round(path: string, projection: Projection, assertSame: AssertSame): Promise<Copy | undefined> {
     const [{ snapshots, backlog, probe }, object] = [this.#parts, this.#object];
     // Catch up with the stream first, so that the snapshot hardly waits for it.
     await this.#gather(await snapshots.barrier());
@@ -72,9 +74,9 @@ export class Corrector {
     try {
       return await snapshots.use(object, async (snapshot) => {
         const open = await snapshot.open(object);
-        if (open.version !== this.#start.version) throw changingError(object);
-        await snapshot.assertSameForm(object, open);
+        await assertSame(open);
         const isLast = (await backlog.reachesSoon(snapshot.barrier)) && (await this.#gather(snapshot.barrier));
+        await snapshot.assertSameForm(object, open, this.#scan.hasNamesake);
         if (this.#pending.size > 0) await this.#read(snapshot, path, projection);
         return isLast ? open.copy : undefined;
       });

@@ -21,7 +21,7 @@ interface Block {
 
 interface Remembered {
   readonly open: OpenTable;
-  readonly columnsVersion: string;
+  readonly columnsVersion: string | undefined;
   readonly blocks: readonly Block[];
   /** The target's transaction that wrote these rows, and when. */
   readonly xid: string;
@@ -40,13 +40,13 @@ export class KeylessTables {
   readonly #tables = new Map<number, Remembered>();
 
   /** Returns a function that writes the table in the target, or undefined if the table is too small or too large. */
-  async read(snapshot: RowSnapshot, object: SchemaObject, open: OpenTable) {
+  async read(snapshot: RowSnapshot, object: SchemaObject, open: OpenTable, { list } = allColumns(object)) {
     const known = this.#recall(object, open);
     const others = [...this.#tables].flatMap(([oid, each]) => (oid === object.oid ? [] : each.open.sizeBytes));
     const isSuitable = open.isHeap && open.pageCount > BLOCK_PAGES && open.sizeBytes <= open.pageCount * PAGE_BYTES_MAX;
     if (!isSuitable || others.reduce((sum, size) => sum + size, open.sizeBytes) > TOTAL_BYTES_MAX) return undefined;
 
-    const projection: Projection = { ...allColumns(object), format: 'text' };
+    const projection: Projection = { list, format: 'text' };
     const conditions = pageRanges(open, BLOCK_PAGES);
     const kept = known === undefined ? [] : await unchangedBlocks(snapshot, object, conditions, known);
     const blocks: Block[] = [];
@@ -61,7 +61,7 @@ export class KeylessTables {
         known && (await loader.patch(without(blocks, old), without(old, blocks), known.xid)) === rowCount;
       if (!isPatched) await loader.replace({ pieces: [without(blocks, [])], corrections: [] });
       const { rows } = await parts.target.client.query<{ xid: string }>('SELECT pg_current_xact_id()::xid AS xid');
-      const { columnsVersion } = object.table!;
+      const columnsVersion = object.table?.columnsVersion;
       this.#tables.set(object.oid, { open, columnsVersion, blocks, ...rows[0]!, atMs: Date.now() });
     };
   }
@@ -70,7 +70,7 @@ export class KeylessTables {
   #recall({ oid, table, copy }: SchemaObject, { version }: OpenTable): Remembered | undefined {
     for (const [each, { atMs }] of this.#tables) if (Date.now() - atMs > LIFETIME_MS) this.#tables.delete(each);
     const known = this.#tables.get(oid);
-    const isSame = known?.open.version === version && known.columnsVersion === table!.columnsVersion;
+    const isSame = known?.open.version === version && known.columnsVersion === table?.columnsVersion;
     return isSame && isDeepStrictEqual(known.open.copy, copy) ? known : undefined;
   }
 }

@@ -3,45 +3,39 @@ import type { Client } from 'pg';
 import { THIS_DATABASE } from '../../../pg-tools/privileges/catalog.ts';
 import type { Parts } from '../parts.ts';
 import { LARGE_OBJECTS } from '../source/probe.ts';
-import { IS_READABLE_OBJECT } from '../source/scope.ts';
 import { ask } from '../source/sessions.ts';
 import type { TargetSession } from '../target/session.ts';
+import {
+  CHUNK_BYTES,
+  digestsQuery,
+  type ObjectsVersion,
+  READABLE,
+  readObjectsVersion,
+  UNWATCHED,
+  writtenSince,
+} from './large-object-watch.ts';
 import { Portion } from './ranges.ts';
 
-const CHUNK_BYTES = 512 * 1024;
 const OBJECTS_AT_ONCE = 32;
 const DIGESTS_AT_ONCE_MAX = 2_000;
 const [INV_WRITE, INV_READ, SEEK_END] = [0x20000, 0x40000, 2];
 const HEAD_BYTES = 64 * 1024;
-/** The limits for each kind of read from a synchronization's own snapshot. */
-const [SNAPSHOT_MS_MAX, SNAPSHOT_BYTES_MAX] = [500, 32 * 1024 * 1024];
-export const NO_LARGE_OBJECTS = '0 ';
+/** The limits for reading from a synchronization's own snapshot. Comparing may take half of the time. */
+const [SNAPSHOT_MS_MAX, SNAPSHOT_BYTES_MAX] = [2_000, 64 * 1024 * 1024];
+const OVERTAKEN = 'large objects changed while they were copied, so they can be newer than the tables';
 
 const PUT = 'SELECT lo_put($1, $2, $3)';
 /** `lo_unlink` would hold a lock for each object until the commit, and Postgres has room for a few thousand. */
 const UNLINK = `WITH contents AS (DELETE FROM pg_largeobject WHERE loid = ANY ($1)),
     roles AS (DELETE FROM pg_shdepend WHERE dbid = ${THIS_DATABASE} AND classid = ${LARGE_OBJECTS} AND objid = ANY ($1))
   DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1)`;
-const READABLE = `FROM pg_largeobject_metadata WHERE ${IS_READABLE_OBJECT}`;
-/** Only superusers can read pg_largeobject, so nothing but the contents shows a change for certain. */
-const DIGESTS = `WITH RECURSIVE parts (oid, next, digest) AS (
-    SELECT oid, 0::int8, 0::int8 ${READABLE} AND oid = ANY ($1)
-    UNION ALL SELECT oid, CASE WHEN length(bytes) = ${CHUNK_BYTES} THEN next + ${CHUNK_BYTES} END,
-      hashtextextended(encode(sha256(bytes), 'hex'), digest)
-    FROM parts, lo_get(oid, next, ${CHUNK_BYTES}) AS bytes WHERE next IS NOT NULL
-  ) SELECT oid, digest FROM parts WHERE next IS NULL`;
+const DIGESTS = digestsQuery('oid = ANY ($1)');
 /** Covers only the size and the beginning, so that updating a row never makes the source read a huge object. */
 const HEAD_DIGESTS = `SELECT oid, concat(encode(sha256(lo_get(oid, 0, ${HEAD_BYTES})), 'hex'),
     (SELECT lo_lseek64(fd, 0, ${SEEK_END}) + lo_close(fd) FROM lo_open(oid, ${INV_READ}) AS fd)) AS digest
   ${READABLE} AND oid = ANY ($1)`;
 
 type Digest = { oid: number; digest: string };
-
-/** Returns a text that changes when a large object is created or deleted, or gets other privileges. */
-export async function largeObjectsVersion(source: Client): Promise<string> {
-  const text = `SELECT concat(count(*), ' ', sum(xmin::text::int8)) AS version FROM pg_largeobject_metadata`;
-  return (await ask<{ version: string }>(source, { name: 'large objects', text }))[0]!.version;
-}
 
 /** Returns those of the objects whose size or beginning differs. The target must have no open transaction. */
 export async function findWrittenObjects(source: Client, target: TargetSession, oids: number[]): Promise<number[]> {
@@ -57,6 +51,7 @@ export class LargeObjectCopies {
   readonly #portion = new Portion(OBJECTS_AT_ONCE, DIGESTS_AT_ONCE_MAX);
   #uncompared: number[] = [];
   #deleted: number[] = [];
+  #version!: ObjectsVersion;
 
   constructor(parts: Parts, comparesContents: boolean) {
     [this.#parts, this.#comparesContents] = [parts, comparesContents];
@@ -64,24 +59,44 @@ export class LargeObjectCopies {
 
   /** The target must have no open transaction. */
   async areSame(): Promise<boolean> {
-    await this.#list(this.#parts.probe.client);
+    this.#uncompared = await this.#list(this.#parts.probe.client);
     await reading(this.#parts.target, () => this.#compareRest());
     return this.#changed.size + this.#deleted.length === 0;
   }
 
   /** `referenced` has the objects of changed rows. The target must have no open transaction. */
   async read(snapshot: Client, referenced: ReadonlySet<number>): Promise<void> {
-    const { target } = this.#parts;
-    this.#add(await findWrittenObjects(snapshot, target, [...referenced]));
-    await this.#list(snapshot);
-    const deadlineMs = performance.now() + SNAPSHOT_MS_MAX;
-    while (this.#uncompared.length > 0 && performance.now() < deadlineMs)
+    const [{ target, state }, deadlineMs] = [this.#parts, performance.now() + SNAPSHOT_MS_MAX];
+    const { method, text } = (this.#version = await readObjectsVersion(snapshot));
+    if (method === 'unwatched') this.#add(await findWrittenObjects(snapshot, target, [...referenced]));
+    const kept = await this.#list(snapshot);
+    if (this.#comparesContents) {
+      this.#uncompared = kept;
+    } else if (method !== 'unwatched' && text !== state.summary.largeObjects) {
+      const written = await writtenSince(snapshot, this.#version, state.summary.largeObjectsSeen);
+      this.#uncompared = written?.filter((oid) => !this.#changed.has(oid)) ?? kept;
+    }
+    while (this.#uncompared.length > 0 && performance.now() < deadlineMs - SNAPSHOT_MS_MAX / 2)
       await reading(target, () => this.#compareSome(snapshot));
-    await this.#readContents(snapshot);
+    await this.#readContents(snapshot, deadlineMs);
+  }
+
+  /** Returns a note if the objects may not be those of the snapshot. */
+  async write(): Promise<string[]> {
+    const [{ state, probe }, { method, text, visibility }] = [this.#parts, this.#version];
+    const isLate = this.#uncompared.length > 0 || [...this.#changed.values()].includes(undefined);
+    await this.#writeContents();
+    if (method === 'unwatched') {
+      state.summarize({ largeObjects: text, largeObjectsSeen: '' });
+      return [UNWATCHED];
+    }
+    const isOvertaken = isLate && (await readObjectsVersion(probe.client)).text !== text;
+    state.summarize({ largeObjects: isOvertaken ? '' : text, largeObjectsSeen: visibility });
+    return isOvertaken ? [OVERTAKEN] : [];
   }
 
   /** Each object comes from one snapshot. An unread one that the source has deleted meanwhile stays empty. */
-  async write(): Promise<void> {
+  async #writeContents(): Promise<void> {
     const { snapshots, target: session } = this.#parts;
     const [target, unread] = [session.client, [] as number[]];
     await this.#compareRest();
@@ -109,13 +124,14 @@ export class LargeObjectCopies {
     for (const oid of oids) this.#changed.set(oid, undefined);
   }
 
-  async #list(source: Client): Promise<void> {
+  /** Finds the new and the deleted objects. Returns those that are not known to have changed. */
+  async #list(source: Client): Promise<number[]> {
     const wanted = new Set((await ask<{ oid: number }>(source, `SELECT oid ${READABLE}`)).map(({ oid }) => oid));
     const { rows } = await this.#parts.target.client.query<{ oid: number }>('SELECT oid FROM pg_largeobject_metadata');
     const own = new Set(rows.map(({ oid }) => oid));
     this.#add([...wanted].filter((oid) => !own.has(oid)));
     this.#deleted = [...own].filter((oid) => !wanted.has(oid));
-    if (this.#comparesContents) this.#uncompared = [...wanted].filter((oid) => !this.#changed.has(oid));
+    return [...wanted].filter((oid) => !this.#changed.has(oid));
   }
 
   async #compareSome(source: Client): Promise<void> {
@@ -128,8 +144,8 @@ export class LargeObjectCopies {
     while (this.#uncompared.length > 0) await this.#compareSome(this.#parts.probe.client);
   }
 
-  async #readContents(snapshot: Client): Promise<void> {
-    const [rest, deadlineMs] = [[...this.#changed.keys()], performance.now() + SNAPSHOT_MS_MAX];
+  async #readContents(snapshot: Client, deadlineMs: number): Promise<void> {
+    const rest = [...this.#changed.keys()];
     for (let sizeBytes = 0; rest.length > 0;) {
       let unfinished = new Map(rest.splice(0, OBJECTS_AT_ONCE).map((oid) => [oid, [] as Buffer[]]));
       for (let offset = 0; unfinished.size > 0; offset += CHUNK_BYTES) {

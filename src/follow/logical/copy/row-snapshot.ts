@@ -4,10 +4,11 @@ import { pipeline } from 'node:stream/promises';
 import type { Client } from 'pg';
 import { sharedRead } from '../../../base/concurrency/shared-read.ts';
 import { copyOut } from '../../../pg-tools/copy-out.ts';
-import { columnsVersion, SCHEMA_VERSION, STORAGE, type Table, tablesQuery } from '../../../pg-tools/schema/catalog.ts';
+import { columnsVersion, STORAGE, type Table, tablesQuery } from '../../../pg-tools/schema/catalog.ts';
 import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
+import { hasYielded, LOCK_TIMEOUT_MS } from '../../source/guard.ts';
 import type { Probe } from '../source/probe.ts';
 import { ask, disconnect, SourceBusy, SourceError, sourceError, type SourceSessions } from '../source/sessions.ts';
 import { streamedForm } from '../stream/streamed-tables.ts';
@@ -37,6 +38,7 @@ export interface ReadOptions {
 export class TooSlow extends Error {}
 
 const READ_MS_MAX = 2_500;
+const FIRST_LOCK_MS_MAX = 2_000;
 const BUFFERED_BYTES_MAX = 64 * 1024 * 1024;
 /** An undefined table or schema, or a materialized view that is not populated. */
 const IS_GONE = ['42P01', '3F000', '55000'];
@@ -73,6 +75,35 @@ export class RowSnapshots {
       return result;
     });
   }
+
+  /** Runs `work` with a transaction that keeps locks, but no snapshot. The guard ends it if anyone waits for them. */
+  async holding<T>(work: (client: Client) => Promise<T>): Promise<T> {
+    const results: T[] = [];
+    try {
+      await this.#pool.use(async (client) => {
+        await ask(client, 'BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY');
+        results.push(await work(client));
+        await ask(client, 'ROLLBACK');
+        if (hasYielded(client)) throw new SourceBusy('the guard may still end this session');
+      });
+    } catch (error) {
+      if (results.length === 0) throw error;
+    }
+    return results[0]!;
+  }
+
+  /**
+   * Locks a materialized view in a transaction of `holding`. Only the first lock may wait for a refresh. What is then
+   * read has the returned snapshot's rows, unless the stream has a concurrent refresh after it.
+   */
+  async lockView(client: Client, view: SchemaObject, isFirst: boolean): Promise<RowSnapshot> {
+    // LOCK rejects views, and a query would also wait for the indexes while it holds the view's lock.
+    const sql = `SET LOCAL lock_timeout = ${isFirst ? FIRST_LOCK_MS_MAX : LOCK_TIMEOUT_MS};
+      PREPARE locking AS TABLE ${nameOf(view)}; DEALLOCATE locking; SET LOCAL lock_timeout = ${LOCK_TIMEOUT_MS};
+      SELECT pg_current_snapshot()::text AS visibility`;
+    const [row] = await askAbout<{ visibility: string }>(view, client, sql);
+    return new RowSnapshot({ client, ...row!, barrier: await this.barrier() });
+  }
 }
 
 export class RowSnapshot {
@@ -99,7 +130,7 @@ export class RowSnapshot {
        SELECT FROM ONLY ${name} LIMIT 0;
        SELECT (pg_relation_size(oid) / current_setting('block_size')::int)::float8 AS "pageCount",
          pg_table_size(oid)::float8 AS "sizeBytes", relam = 2 AS "isHeap",
-         concat_ws(' ', relfilenode, xmin, ${SCHEMA_VERSION}) AS version,
+         concat_ws(' ', relfilenode, ${table ? 'xmin' : '(SELECT xmin FROM pg_type WHERE oid = reltype)'}) AS version,
          current_setting('server_version_num')::int / 10000 AS major, ${STORAGE} AS storage
        FROM pg_class c WHERE oid = '${oid}' AND oid = to_regclass(${literal(name)})
          AND relfilenode = pg_relation_filenode(oid)
@@ -117,13 +148,17 @@ export class RowSnapshot {
     return opened;
   }
 
-  /** Throws `SourceBusy` unless the stream still has the table under the name and with the key of `object`. */
-  async assertSameForm(object: SchemaObject, { major }: Extent): Promise<void> {
+  /**
+   * Throws `SourceBusy` unless the stream still has the table under the name and with the key of `object`. A changed
+   * schema matters only with `ChangeScan.hasNamesake`.
+   */
+  async assertSameForm(object: SchemaObject, { major }: Extent, hasNamesake = false): Promise<void> {
     if (object.table === undefined) return;
     const from = `(SELECT c.*, nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
       WHERE c.oid = '${object.oid}')`;
     const [table] = await ask<Table>(this.client, tablesQuery(from, major));
-    if (streamedForm(table!) !== streamedForm(object.table)) throw changingError(object);
+    const { schemaVersion } = hasNamesake ? table! : object.table;
+    if (streamedForm({ ...table!, schemaVersion }) !== streamedForm(object.table)) throw changingError(object);
   }
 
   /** Returns the output of COPY for the rows of an open table that meet `condition`. */
@@ -157,7 +192,7 @@ export class RowSnapshot {
   }
 }
 
-function askAbout<Row>(object: SchemaObject | undefined, client: Client, sql: string): Promise<Row[]> {
+export function askAbout<Row>(object: SchemaObject | undefined, client: Client, sql: string): Promise<Row[]> {
   return ask<Row>(client, sql).catch((error: unknown) => {
     const isChanging =
       error instanceof SourceBusy || (error instanceof SourceError && IS_GONE.includes(error.sqlState!));

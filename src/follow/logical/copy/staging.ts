@@ -4,7 +4,7 @@
  */
 import { hash } from 'node:crypto';
 import { forEachLimited } from '../../../base/concurrency/all-done.ts';
-import type { Named } from '../../../pg-tools/schema/catalog.ts';
+import type { Named, Table } from '../../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { BranchState } from '../branch-state.ts';
 import { streamedForm } from '../stream/streamed-tables.ts';
@@ -21,13 +21,15 @@ const MEMORY_BYTES_MAX = 128 * 1024 * 1024;
 
 /** The source's objects by their keys. */
 type Schema = ReadonlyMap<string, SchemaObject>;
+type Piece = Rows['pieces'][number];
 
 export class Staging {
   readonly #scratch: Scratch;
   readonly #state: BranchState;
   readonly #reader: TableReader;
   /** The tables since the last `clear`, with how often each has been staged completely. */
-  readonly #tables = new Map<number, Named & { count: number }>();
+  readonly #tables = new Map<number, Named & { count: number; staged?: Table }>();
+  readonly #viewMemory = { freeBytes: MEMORY_BYTES_MAX };
   #isUsed = true;
 
   constructor(scratch: Scratch, state: BranchState, reader: TableReader) {
@@ -46,9 +48,16 @@ export class Staging {
     return this.#tables.get(oid)?.count ?? 0;
   }
 
-  /** Returns a table's staged rows, if they are complete and still fit its definition. */
-  async find(object: SchemaObject, schema: Schema): Promise<Rows | undefined> {
-    return this.#tables.has(object.oid) ? this.#reader.finished(this.#readOf(object, schema)) : undefined;
+  /**
+   * Returns a table's staged rows, if they are complete and still fit its definition. They are in doubt if its schema
+   * has changed since, as by a GRANT: the stream may then have its changes under another name.
+   */
+  async find(object: SchemaObject, schema: Schema): Promise<(Rows & { isInDoubt: boolean }) | undefined> {
+    const [known, table] = [this.#tables.get(object.oid), object.table!];
+    const { schemaVersion } = known?.staged?.name === table.name ? known.staged : table;
+    const read = this.#readOf({ ...object, table: { ...table, schemaVersion } }, schema);
+    const rows = known && (await this.#reader.finished(read));
+    return rows && { ...rows, isInDoubt: schemaVersion !== table.schemaVersion };
   }
 
   async stageTables(tables: readonly SchemaObject[], schema: Schema): Promise<void> {
@@ -57,30 +66,35 @@ export class Staging {
       this.#tables.set(oid, { oid, schema: place, ownName, name, count: this.countOf(object) });
     }
     this.#isUsed = true;
-    await this.#scratch.put(STAGED, { moment: this.#state.moment, tables: [...this.#tables.values()] });
+    const names = Array.from(this.#tables.values(), (each) => ({ ...each, staged: undefined }));
+    await this.#scratch.put(STAGED, { moment: this.#state.moment, tables: names });
     await forEachLimited(tables, this.#reader.jobs, async (object) => {
       await this.#reader.read(this.#readOf(object, schema));
-      this.#tables.get(object.oid)!.count++;
+      Object.assign(this.#tables.get(object.oid)!, { count: this.countOf(object) + 1, staged: object.table });
     });
   }
 
-  /** Never uses an earlier read, because the stream's changes cannot be applied to a materialized view. */
-  async stageView(view: SchemaObject, schema: Schema): Promise<Rows> {
+  /** Returns undefined if the materialized view is refreshed concurrently meanwhile. */
+  async stageView(view: SchemaObject, schema: Schema): Promise<Rows | undefined> {
     await this.discard([view]);
     this.#isUsed = true;
-    return this.#reader.read(this.#readOf(view, schema));
+    return this.#reader.readBriefly(this.#readOf(view, schema));
+  }
+
+  /** Like `readAt`. The rows stay until `clear`, or until the view is staged. */
+  readView(snapshot: RowSnapshot, view: SchemaObject, open: OpenTable): Promise<Rows> {
+    return this.#readWhole(snapshot, view, open, (rows) => this.#keep(rows, this.#viewMemory, `${STAGED}${view.oid} `));
   }
 
   /** Reads tables from one snapshot, into memory as far as they fit. */
   async readAt(snapshot: RowSnapshot, opened: ReadonlyMap<SchemaObject, OpenTable>): Promise<Map<number, Rows>> {
     const [found, memory] = [new Map<number, Rows>(), { freeBytes: MEMORY_BYTES_MAX }];
     if (this.#isUsed) await this.#scratch.delete([OVERFLOW]);
-    for (const [object, open] of opened) {
-      const pieces: Rows['pieces'][number][] = [];
-      for (const condition of allRanges(open))
-        pieces.push(await this.#keep(snapshot.read(object, allColumns(object), condition), memory));
-      found.set(object.oid, { copy: open.copy, pieces, corrections: [] });
-    }
+    for (const [object, open] of opened)
+      found.set(
+        object.oid,
+        await this.#readWhole(snapshot, object, open, (rows) => this.#keep(rows, memory, OVERFLOW)),
+      );
     return found;
   }
 
@@ -91,21 +105,39 @@ export class Staging {
   async clear(): Promise<void> {
     if (this.#isUsed) await this.#scratch.delete([STAGED]);
     this.#tables.clear();
+    this.#viewMemory.freeBytes = MEMORY_BYTES_MAX;
     this.#isUsed = false;
   }
 
-  #readOf(object: SchemaObject, schema: Schema): Read {
+  /** Returns a text that changes when rows that were read earlier no longer fit. */
+  signatureOf(object: SchemaObject, schema: Schema): string {
     // The text of a value depends on its type's definition, such as an enum's labels.
     const needed = new Set([object]);
     for (const { needs } of needed) for (const key of needs) if (schema.has(key)) needed.add(schema.get(key)!);
     const types = [...needed].filter(({ kind }) => kind === 'TYPE').map(({ definition }) => definition);
     const form = object.table ? streamedForm(object.table) : object.definition;
     // Staged rows need the changes after their snapshot, so they are useless once the branch has advanced.
-    const signature = hash('sha256', JSON.stringify([this.#state.moment, form, types]));
+    return hash('sha256', JSON.stringify([this.#state.moment, form, types]));
+  }
+
+  #readOf(object: SchemaObject, schema: Schema): Read {
+    const signature = this.signatureOf(object, schema);
     return { object, projection: allColumns(object), path: `${STAGED}${object.oid} `, signature };
   }
 
-  async #keep(rows: AsyncIterable<Buffer>, memory: { freeBytes: number }): Promise<Rows['pieces'][number]> {
+  async #readWhole(
+    snapshot: RowSnapshot,
+    object: SchemaObject,
+    open: OpenTable,
+    keep: (rows: AsyncIterable<Buffer>) => Promise<Piece>,
+  ): Promise<Rows> {
+    const pieces: Piece[] = [];
+    for (const condition of allRanges(open))
+      pieces.push(await keep(snapshot.read(object, allColumns(object), condition)));
+    return { copy: open.copy, pieces, corrections: [] };
+  }
+
+  async #keep(rows: AsyncIterable<Buffer>, memory: { freeBytes: number }, path: string): Promise<Piece> {
     const [chunks, kept] = [rows[Symbol.asyncIterator](), [] as Buffer[]];
     while (memory.freeBytes > 0) {
       const next = await chunks.next();
@@ -118,6 +150,6 @@ export class Staging {
       yield* { [Symbol.asyncIterator]: () => chunks };
     };
     this.#isUsed = true;
-    return this.#scratch.write(OVERFLOW, all());
+    return this.#scratch.write(path, all());
   }
 }

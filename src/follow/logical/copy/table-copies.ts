@@ -12,9 +12,10 @@ import { ask, SourceBusy } from '../source/sessions.ts';
 import type { SourceSnapshot } from '../source/snapshot.ts';
 import { TablesDiverged } from '../stream/applier.ts';
 import { isRejection } from '../target/session.ts';
+import { ChangeScan, keysOf } from './change-scan.ts';
 import { type Digest, Digests } from './digests.ts';
 import { couldNotCopy } from './first-copy.ts';
-import type { PendingChanges } from './pending-changes.ts';
+import { type PendingChanges, scanEnd } from './pending-changes.ts';
 import { isSmall } from './ranges.ts';
 import { RowLoader } from './row-loader.ts';
 import { changingError, nameOf, RowSnapshot } from './row-snapshot.ts';
@@ -39,6 +40,8 @@ export class TableCopies {
   readonly #parts: Parts;
   readonly #digests: Digests;
   readonly #expected: Digest[] = [];
+  /** For the staged tables that are in doubt, the keys of the rows that have changed since. */
+  readonly #stagedKeys = new Map<SchemaObject, string[]>();
 
   constructor(parts: Parts) {
     this.#parts = parts;
@@ -60,7 +63,7 @@ export class TableCopies {
     for (const object of [...stale, ...unverifiable]) {
       // The stream could not bring an earlier copy of such a table up to the snapshot.
       const needsSnapshot = pending.outdated.has(object.oid) && !object.table!.hasIdentity;
-      const staged = needsSnapshot ? undefined : await staging.find(object, schema);
+      const staged = needsSnapshot ? undefined : await this.#findStaged(snapshot, object, schema);
       if (staged !== undefined) this.rows.set(object.oid, staged);
       else (needsSnapshot || staging.countOf(object) >= STAGINGS_MAX ? direct : missing).push(object);
     }
@@ -83,13 +86,27 @@ export class TableCopies {
     return false;
   }
 
-  async #readAt(snapshot: SourceSnapshot, read: SchemaObject[], verified: SchemaObject[], pending: PendingChanges) {
-    const { staging } = this.#parts;
+  async #findStaged(snapshot: SourceSnapshot, object: SchemaObject, schema: ReadonlyMap<string, SchemaObject>) {
+    const rows = await this.#parts.staging.find(object, schema);
+    if (!rows?.isInDoubt) return rows;
+    const [scan, keys] = [new ChangeScan(this.#parts, [{ ...object, copy: rows.copy }]), new Set<string>()];
+    for await (const { change } of scan.until(await scanEnd(this.#parts, snapshot.barrier))) {
+      const changed = keysOf(change, object.table);
+      if (changed === undefined || keys.size > DOUBTED_KEYS_MAX) return undefined;
+      for (const key of changed) keys.add(key);
+    }
+    if (scan.hasNamesake) return undefined;
+    if (keys.size > 0) this.#stagedKeys.set(object, [...keys]);
+    return rows;
+  }
+
+  async #readAt(snapshot: SourceSnapshot, read: SchemaObject[], doubted: SchemaObject[], pending: PendingChanges) {
+    const [{ staging }, verified] = [this.#parts, [...doubted, ...this.#stagedKeys.keys()]];
     for (const object of [...read, ...verified]) if (!(await snapshot.lock(object.table!))) throw changingError(object);
     const source = new RowSnapshot(snapshot);
     for (const [oid, rows] of await staging.readAt(source, await source.openAll(read))) this.rows.set(oid, rows);
     for (const object of verified) {
-      const keys = this.#doubtedKeys(object, pending);
+      const keys = this.#stagedKeys.get(object) ?? this.#doubtedKeys(object, pending);
       this.#expected.push(await this.#digests.read(source, object.table!, await source.open(object), keys));
     }
     await snapshot.unlock();

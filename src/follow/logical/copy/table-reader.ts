@@ -9,13 +9,22 @@
  */
 import { allDone } from '../../../base/concurrency/all-done.ts';
 import { Semaphore } from '../../../base/concurrency/semaphore.ts';
+import { sharedRead } from '../../../base/concurrency/shared-read.ts';
 import type { Chunks } from '../../../pg-tools/raw-query.ts';
 import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Blob, Scratch } from '../target/scratch.ts';
 import { ChangeScan } from './change-scan.ts';
-import { type Correction, Corrector, KeysUnknown, type ReadingParts } from './corrections.ts';
+import { type AssertSame, type Correction, Corrector, KeysUnknown, type ReadingParts } from './corrections.ts';
 import { allRanges, inRange, isSmall, type Range, Ranges } from './ranges.ts';
-import { changingError, type OpenTable, type Projection, type RowSnapshot, TooSlow } from './row-snapshot.ts';
+import {
+  askAbout,
+  changingError,
+  nameOf,
+  type OpenTable,
+  type Projection,
+  type RowSnapshot,
+  TooSlow,
+} from './row-snapshot.ts';
 
 export interface Read {
   readonly object: SchemaObject;
@@ -51,7 +60,7 @@ type Started = { readonly signature: string; readonly start: OpenTable; readonly
 type Finished = { readonly signature: string; readonly rows: Rows; readonly start?: never };
 type StoredRange = Range & { readonly pieces: readonly Blob[] };
 
-/** A periodic GRANT looks like a change that makes ranges useless. After this many starts, one snapshot is used. */
+/** A table that is altered faster than its ranges can be read gets one snapshot after this many starts. */
 const STARTS_MAX = 3;
 
 export class TableReader {
@@ -78,15 +87,31 @@ export class TableReader {
 
   /** Like `read`, but returns undefined if that would need one long snapshot. */
   async readBriefly(read: Read): Promise<Rows | undefined> {
+    const { object } = read;
+    if (!this.#startCounts.has(attemptOf(read))) return this.#readBriefly(read, async () => false);
+    // In the catalogs, GRANT looks like changing the replica identity and changing it back. Only the latter needs a
+    // lock, so a second start holds a lock throughout.
+    return this.#parts.snapshots.holding(async (client) => {
+      await askAbout(object, client, `LOCK TABLE ONLY ${nameOf(object)} IN ACCESS SHARE MODE`);
+      const sql = `SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = '${object.oid}'`;
+      const isLocked = async () => (await askAbout(object, client, sql).catch(() => [])).length > 0;
+      return this.#readBriefly(read, sharedRead(isLocked));
+    });
+  }
+
+  async #readBriefly(read: Read, hasStayedLocked: () => Promise<boolean>): Promise<Rows | undefined> {
     const { start, rows } =
       (await this.#resumable(read)) ??
       (await this.#begin(read, 'if small').catch((error: unknown) => {
         if (error instanceof TooSlow) return this.#begin(read, 'never');
         throw error;
       }));
+    const assertSame: AssertSame = async ({ version }) => {
+      if (version !== start!.version && !(await hasStayedLocked())) throw changingError(read.object);
+    };
     let result = rows;
     try {
-      result ??= await this.#correct(read, start!, await this.#readRanges(read, start!));
+      result ??= await this.#correct(read, start!, await this.#readRanges(read, start!, assertSame), assertSame);
     } catch (error) {
       if (!(error instanceof KeysUnknown)) throw error;
     }
@@ -114,7 +139,7 @@ export class TableReader {
       const startCount = this.#startCounts.get(attemptOf(read)) ?? 0;
       const isForced = whole === 'always' || startCount >= STARTS_MAX || !open.isHeap;
       if (!isForced && (whole === 'never' || !isSmall(open))) {
-        this.#startCounts.set(attemptOf(read), startCount + 1);
+        if (object.table) this.#startCounts.set(attemptOf(read), startCount + 1);
         await snapshot.assertSameForm(object, open);
         return { signature, start: open };
       }
@@ -129,7 +154,7 @@ export class TableReader {
     });
   }
 
-  async #readRanges(read: Read, start: OpenTable): Promise<Blob[]> {
+  async #readRanges(read: Read, start: OpenTable, assertSame: AssertSame): Promise<Blob[]> {
     const done = await this.#parts.scratch.list<StoredRange>(read.path);
     const ranges = new Ranges(start, done);
     let [doneLength, hasFailed] = [done.reduce((sum, range) => sum + range.end - range.start, 0), false];
@@ -138,7 +163,7 @@ export class TableReader {
       const watches = job === 0 && !isCorrectable(read);
       const scan = watches ? new ChangeScan(this.#parts, [{ ...read.object, copy: start.copy }]) : undefined;
       for (let range = ranges.take(); range !== undefined && !hasFailed; range = ranges.take()) {
-        const stored = await this.#readRange(read, start, ranges, range);
+        const stored = await this.#readRange(read, assertSame, ranges, range);
         if (stored === undefined) continue;
         done.push(stored);
         doneLength += range.end - range.start;
@@ -155,11 +180,11 @@ export class TableReader {
   }
 
   /** Returns undefined if the range took too long, and was put back to be divided. */
-  async #readRange(read: Read, start: OpenTable, ranges: Ranges, range: Range): Promise<StoredRange | undefined> {
+  async #readRange(read: Read, assertSame: AssertSame, ranges: Ranges, range: Range): Promise<StoredRange | undefined> {
     const [{ object, projection, path }, length] = [read, range.end - range.start];
     try {
       return await this.#step(read, `${path}${range.start} `, async (snapshot, open, writer) => {
-        if (open.version !== start.version) throw changingError(object);
+        await assertSame(open);
         const rows = snapshot.read(object, projection, inRange(range, open), {
           isLast: true,
           isTimed: length > 1,
@@ -175,12 +200,12 @@ export class TableReader {
     }
   }
 
-  async #correct(read: Read, start: OpenTable, pieces: readonly Blob[]): Promise<Rows> {
+  async #correct(read: Read, start: OpenTable, pieces: readonly Blob[], assertSame: AssertSame): Promise<Rows> {
     const { object, projection, path, signature, signal } = read;
     const corrector = new Corrector(this.#parts, object, start, isCorrectable(read));
     for (;;) {
       signal?.throwIfAborted();
-      const copy = await this.#turns.run(() => corrector.round(path, projection));
+      const copy = await this.#turns.run(() => corrector.round(path, projection, assertSame));
       if (copy === undefined) continue;
       const rows = { copy, pieces, corrections: corrector.corrections };
       await this.#parts.backlog.secure(copy.barrier);

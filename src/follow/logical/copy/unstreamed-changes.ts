@@ -4,7 +4,8 @@ import type { Lsn } from '../../../postgres/lsn.ts';
 import type { Parts } from '../parts.ts';
 import { readLabel } from '../stream/decoding.ts';
 import { ChangeScan } from './change-scan.ts';
-import { findWrittenObjects, largeObjectsVersion, NO_LARGE_OBJECTS } from './large-objects.ts';
+import { hasVanished } from './large-object-watch.ts';
+import { findWrittenObjects } from './large-objects.ts';
 import { scanEnd } from './pending-changes.ts';
 import { isView, readViewStorages } from './view-copies.ts';
 
@@ -22,11 +23,10 @@ export class UnstreamedChanges {
   readonly #scan: ChangeScan | undefined;
 
   constructor(parts: Parts) {
-    const { phase, largeObjects } = parts.state.summary;
+    const { phase } = parts.state.summary;
     const isWatched = (object: SchemaObject) =>
       object.table
-        ? largeObjects !== NO_LARGE_OBJECTS &&
-          object.table.columns.some(({ typeName }) => REFERENCE_TYPE.test(typeName))
+        ? object.table.columns.some(({ typeName }) => REFERENCE_TYPE.test(typeName))
         : object.copy!.outdatedAtMs === undefined;
     this.#parts = parts;
     this.#watched = phase === 'loading' ? [] : parts.state.objects().filter((each) => each.copy && isWatched(each));
@@ -41,13 +41,15 @@ export class UnstreamedChanges {
 
   /** Returns true if only a synchronization can apply the commits before `lsn` as a whole. */
   async occurBefore(lsn: Lsn): Promise<boolean> {
-    const { probe, state, viewsDueAtMs = 0 } = this.#parts;
+    const { probe, state, target, objectWatch } = this.#parts;
     const { phase, largeObjects, activity } = state.summary;
     if (phase !== 'following') return false;
-    if ((await largeObjectsVersion(probe.client)) !== largeObjects) return true;
+    const { method, text } = await objectWatch.read(probe.client);
+    if (text !== largeObjects) return true;
     await this.#scanUntil(lsn);
-    if ((await findWrittenObjects(probe.client, this.#parts.target, [...this.largeObjects])).length > 0) return true;
-    if (Date.now() < viewsDueAtMs) return false;
+    const referenced = [...this.largeObjects];
+    if (await hasVanished(probe.client, referenced)) return true;
+    if (method === 'unwatched' && (await findWrittenObjects(probe.client, target, referenced)).length > 0) return true;
     const storages = await readViewStorages(probe.client, this.#watched.filter(isView));
     return this.views.size > 0 || Object.entries(storages).some(([oid, storage]) => storage !== activity[Number(oid)]);
   }

@@ -1,24 +1,33 @@
 /**
  * Copies the rows of materialized views. A refresh in the branch would give other rows, because the source's are as old
  * as its last refresh. The branch refreshes a view itself only if the source's rows cannot be read.
+ *
+ * A synchronization needs each view as its snapshot has it. Rows from an earlier snapshot count if the view has kept
+ * its storage, which a plain refresh replaces, and the stream has no concurrent refresh since.
  */
-import { buffer as readAll } from 'node:stream/consumers';
 import type { Client } from 'pg';
 import { describeObject, type SchemaObject } from '../../../pg-tools/schema/objects.ts';
+import type { Lsn } from '../../../postgres/lsn.ts';
+import { quoteName } from '../../../postgres/sql-text.ts';
+import { asTable } from '../derived/materialized-views.ts';
 import type { Parts } from '../parts.ts';
 import type { Activity } from '../source/probe.ts';
 import { ask, SourceBusy, SourceError } from '../source/sessions.ts';
 import type { SourceSnapshot } from '../source/snapshot.ts';
 import type { Moment } from '../source/visibility.ts';
+import { ChangeScan } from './change-scan.ts';
+import { KeylessTables } from './keyless-tables.ts';
+import { scanEnd } from './pending-changes.ts';
 import { isSmall } from './ranges.ts';
-import { allColumns, RowLoader } from './row-loader.ts';
-import { nameOf, RowSnapshot } from './row-snapshot.ts';
+import { type LoadingParts, RowLoader } from './row-loader.ts';
+import { nameOf, type Projection, RowSnapshot } from './row-snapshot.ts';
 import type { Rows } from './table-reader.ts';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
 const SNAPSHOT_MS_MAX = 500;
-/** After a copy that took longer, rows are streamed for a multiple of that time, so that no view stalls them. */
-const [SLOW_COPY_MS, PAUSE_FACTOR] = [5_000, 10];
+/** The rows wait for a view until both limits are reached. Less applies to a view that is already outdated. */
+const [PATIENCE_MS, MISSES_MAX, OUTDATED_MISSES_MAX] = [15_000, 3, 2];
+const RESTLESS_MS = 60_000;
 
 export interface ViewNeeds {
   readonly wanted: readonly SchemaObject[];
@@ -26,6 +35,19 @@ export interface ViewNeeds {
   readonly populated: readonly number[];
   /** The views that were refreshed concurrently, which keeps their storage. */
   readonly refreshed: ReadonlySet<number>;
+}
+
+type Patch = Pick<Rows, 'copy'> & { readonly write: (parts: LoadingParts) => Promise<void> };
+/** `unread` means that the view is too large for the snapshot, or that the snapshot had no time left. */
+type Found = Rows | Patch | 'empty' | 'unreadable' | 'unread' | 'busy' | 'abandoned';
+
+/** What the attempts of one synchronization have learned about a view that it must copy. */
+interface Need {
+  view: SchemaObject;
+  found: Found;
+  missCount: number;
+  sinceMs: number;
+  earlier?: { readonly rows: Rows; readonly signature: string; readonly scan: ChangeScan } | undefined;
 }
 
 export function isView({ kind }: SchemaObject): boolean {
@@ -43,49 +65,90 @@ export class ViewCopies {
   /** The storage of each view at the snapshot. */
   storages: Activity = {};
   readonly #parts: Parts;
-  readonly #found = new Map<string, Rows | 'empty' | 'busy' | 'unreadable'>();
-  #stagingMs = 0;
+  readonly #needs = new Map<string, Need>();
+  /** The views that were refreshed concurrently during a copy, and until when they are read from the snapshot. */
+  readonly #restless = new Map<string, number>();
+  readonly #remembered = new KeylessTables();
+  #schema = new Map<string, SchemaObject>();
+  #readMs = 0;
 
   constructor(parts: Parts) {
     this.#parts = parts;
   }
 
-  /** Finds the views that the plan does not keep, or that the source has refreshed, and reads the small ones. */
-  async read(snapshot: SourceSnapshot, { wanted, kept, populated, refreshed }: ViewNeeds): Promise<void> {
-    const [views, deadlineMs] = [wanted.filter(isView), performance.now() + SNAPSHOT_MS_MAX];
-    this.storages = await readViewStorages(snapshot.client, views);
-    for (const view of views) {
-      const copy = kept.has(view.key) && !refreshed.has(view.oid) ? this.#parts.state.get(view.key)!.copy : undefined;
-      if (copy?.storage === this.#storageOf(view) && copy.outdatedAtMs === undefined) continue;
-      const isPopulated = populated.includes(view.oid);
-      this.#found.set(view.key, isPopulated ? 'busy' : 'empty');
-      if (!isPopulated || performance.now() > deadlineMs) continue;
-      this.#found.set(view.key, await readIfSmall(new RowSnapshot(snapshot), view).catch(reasonOf));
+  /** Discards the rows that a concurrent refresh has outdated. See `PendingChanges.advance`. */
+  async advance(barrier?: Lsn): Promise<void> {
+    let end: Lsn | undefined;
+    for (const [key, need] of this.#needs) {
+      if (need.earlier === undefined) continue;
+      if ((await need.earlier.scan.until((end ??= await scanEnd(this.#parts, barrier))).next()).done) continue;
+      need.earlier = undefined;
+      this.#restless.set(key, Infinity);
+    }
+  }
+
+  /**
+   * A plain refresh destroys the rows that older snapshots need. This therefore reads the small views that earlier
+   * attempts have missed, and keeps their locks while `begin` takes the snapshot.
+   */
+  async around<T>(begin: () => Promise<T>): Promise<T> {
+    const missed = [...this.#needs.values()].filter((need) => need.found === 'busy' && !this.#isHopeless(need));
+    if (missed.length === 0) return begin();
+    const { snapshots } = this.#parts;
+    return snapshots.holding(async (client) => {
+      const read = async (): Promise<void> => {
+        for (const [i, need] of missed.entries())
+          await this.#readIfSmall(await snapshots.lockView(client, need.view, i === 0), need);
+      };
+      await read().catch(reasonOf);
+      return begin();
+    });
+  }
+
+  /** Returns false if it has ended the snapshot to stage views. The synchronization must then begin again. */
+  async read(snapshot: SourceSnapshot, needs: ViewNeeds): Promise<boolean> {
+    await this.advance(snapshot.barrier);
+    const open = await this.#findNeeds(snapshot.client, needs);
+    const deadlineMs = performance.now() + SNAPSHOT_MS_MAX;
+    const restless = open.filter(({ view }) => Date.now() < (this.#restless.get(view.key) ?? 0));
+    const calm = open.filter((need) => !restless.includes(need));
+    const attempt = async (need: Need, read: (source: RowSnapshot) => Promise<Found>): Promise<void> => {
+      need.found = await read(new RowSnapshot(snapshot)).catch(reasonOf);
+      if (isMissing(need)) need.missCount++;
       await snapshot.unlock();
+    };
+    for (const need of calm.sort((a, b) => b.missCount - a.missCount))
+      await attempt(need, async (source) =>
+        performance.now() > deadlineMs ? 'unread' : this.#readIfSmall(source, need),
+      );
+    if (!calm.some(isMissing))
+      for (const need of restless) await attempt(need, (source) => this.#readRestless(source, need.view));
+    if (!open.some(isMissing)) {
+      for (const need of this.#needs.values())
+        if (need.found !== 'abandoned') [need.missCount, need.sinceMs] = [0, Date.now()];
+      return true;
     }
+    snapshot[Symbol.dispose]();
+    for (const need of calm) if (need.found === 'unread') await this.#stage(need);
+    const busy = open.find(({ found, missCount }) => found === 'busy' && missCount > 1);
+    if (busy === undefined) return false;
+    throw new SourceBusy(`materialized view ${nameOf(busy.view)} is locked or changing in the source`);
   }
 
-  /** Reads the remaining views with snapshots of their own. */
-  async stageRest(wanted: readonly SchemaObject[]): Promise<void> {
-    const [schema, startedAtMs] = [new Map(wanted.map((object) => [object.key, object])), Date.now()];
-    for (const [key, found] of this.#found) {
-      if (found !== 'busy') continue;
-      this.#found.set(key, await this.#parts.staging.stageView(schema.get(key)!, schema).catch(reasonOf));
-    }
-    this.#stagingMs = Date.now() - startedAtMs;
+  /** Call this before the branch advances, because the scans cannot continue afterwards. */
+  endScans(): void {
+    for (const need of this.#needs.values()) need.earlier = undefined;
   }
 
-  /** Returns the notes on all views. */
+  /** Returns a note on each view that may not have the snapshot's rows. */
   async write({ visibility, barrier }: Moment): Promise<string[]> {
-    const [{ state, target }, notes, startedAtMs] = [this.#parts, [] as string[], Date.now()];
-    for (const [key, found] of this.#found) {
+    const [{ state, target }, notes] = [this.#parts, [] as string[]];
+    for (const [key, { found }] of this.#needs) {
       const view = state.get(key)!;
       if (view.failure !== undefined) continue;
-      const outdated = found === 'busy' && { outdatedAtMs: Date.now() };
+      const [outdated, what] = [found === 'abandoned' && { outdatedAtMs: Date.now() }, describeObject(view)];
       if (typeof found === 'object') {
-        await new RowLoader(this.#parts, view).replaceView(found);
-        await this.#parts.written.restore();
-        state.set({ ...view, copy: found.copy });
+        await this.#writeRows(view, found);
       } else if (outdated && view.copy !== undefined) {
         state.set({ ...view, copy: { ...outdated, ...view.copy } });
       } else {
@@ -93,29 +156,107 @@ export class ViewCopies {
         const error = await target.attempt(`SET LOCAL row_security = on;
           REFRESH MATERIALIZED VIEW ${nameOf(view)} WITH ${data}; SET LOCAL row_security = off`);
         // Without its `storage`, an unreadable view is tried again by each synchronization, as after a GRANT.
-        const storage = found === 'unreadable' ? '' : this.#storageOf(view);
+        const storage = found === 'unreadable' ? '' : this.storages[view.oid]!;
         if (error === undefined) state.set({ ...view, copy: { visibility, barrier, storage, ...outdated } });
-        else notes.push(`could not refresh ${describeObject(view)}: ${error.message}`);
+        else notes.push(`could not refresh ${what}: ${error.message}`);
       }
-      if (found !== 'unreadable') continue;
-      notes.push(
-        `the source's role cannot read ${describeObject(view)}, so Strata refreshes it, and its rows can differ`,
-      );
+      if (outdated) notes.push(`${what} is from another moment than the tables, because the source kept locking it`);
+      if (found === 'unreadable')
+        notes.push(`the source's role cannot read ${what}, so Strata refreshes it, and its rows can differ`);
     }
-    const copyMs = this.#stagingMs + Date.now() - startedAtMs;
-    if (copyMs > SLOW_COPY_MS) this.#parts.viewsDueAtMs = Date.now() + PAUSE_FACTOR * copyMs;
     return notes;
   }
 
-  #storageOf({ oid }: SchemaObject): string {
-    return this.storages[oid] ?? '';
+  /** Ends a synchronization that has committed. Returns the time for which it has read large views. */
+  finish(): number {
+    for (const [key, untilMs] of this.#restless) {
+      if (untilMs === Infinity) this.#restless.set(key, Date.now() + RESTLESS_MS);
+      else if (untilMs < Date.now()) this.#restless.delete(key);
+    }
+    const readMs = this.#readMs;
+    this.#readMs = 0;
+    this.#needs.clear();
+    return readMs;
+  }
+
+  /** Finds the views that the plan does not keep, or that the source has refreshed. Returns those yet to be read. */
+  async #findNeeds(snapshot: Client, { wanted, kept, populated, refreshed }: ViewNeeds): Promise<Need[]> {
+    const [{ state, staging }, views, known] = [this.#parts, wanted.filter(isView), new Map(this.#needs)];
+    this.#schema = new Map(wanted.map((object) => [object.key, object]));
+    this.storages = await readViewStorages(snapshot, views);
+    this.#needs.clear();
+    for (const view of views) {
+      const [copy, storage] = [kept.has(view.key) ? state.get(view.key)!.copy : undefined, this.storages[view.oid]!];
+      if (copy?.storage === storage && copy.outdatedAtMs === undefined && !refreshed.has(view.oid)) continue;
+      const need: Need = known.get(view.key) ?? { view, found: 'unread', missCount: 0, sinceMs: Date.now() };
+      const { rows, signature } = need.earlier ?? {};
+      need.view = copy === undefined ? view : { ...view, copy };
+      if (!populated.includes(view.oid)) need.found = 'empty';
+      else if (rows?.copy.storage === storage && signature === staging.signatureOf(view, this.#schema))
+        need.found = rows;
+      else if (need.found !== 'unreadable') need.found = this.#isHopeless(need) ? 'abandoned' : 'unread';
+      if (need.found !== rows) need.earlier = undefined;
+      this.#needs.set(view.key, need);
+    }
+    return [...this.#needs.values()].filter(isMissing);
+  }
+
+  #isHopeless({ view, missCount, sinceMs }: Need): boolean {
+    if (view.copy?.outdatedAtMs !== undefined) return missCount >= OUTDATED_MISSES_MAX;
+    return missCount >= MISSES_MAX && Date.now() - sinceMs >= PATIENCE_MS;
+  }
+
+  async #readIfSmall(source: RowSnapshot, need: Need): Promise<Found> {
+    const open = await source.open(need.view);
+    return isSmall(open) ? this.#keep(need, await this.#parts.staging.readView(source, need.view, open)) : 'unread';
+  }
+
+  /** The stream does not say which rows a concurrent refresh deletes, so this treats the view as a keyless table. */
+  async #readRestless(source: RowSnapshot, view: SchemaObject): Promise<Found> {
+    this.#restless.delete(view.key);
+    const [open, startedAtMs] = [await source.open(view), performance.now()];
+    const write = await this.#remembered.read(source, view, open, await columnsOf(source.client, view));
+    const found = write ? { copy: open.copy, write } : await this.#parts.staging.readView(source, view, open);
+    this.#readMs += performance.now() - startedAtMs;
+    this.#restless.set(view.key, Infinity);
+    return found;
+  }
+
+  async #stage(need: Need): Promise<void> {
+    const startedAtMs = performance.now();
+    const found = await this.#parts.staging.stageView(need.view, this.#schema).catch(reasonOf);
+    this.#readMs += performance.now() - startedAtMs;
+    if (found === undefined) this.#restless.set(need.view.key, Infinity);
+    else need.found = typeof found === 'object' ? this.#keep(need, found) : found;
+  }
+
+  #keep(need: Need, rows: Rows): Rows {
+    const scan = new ChangeScan(this.#parts, [{ ...need.view, copy: rows.copy }]);
+    need.earlier = { rows, scan, signature: this.#parts.staging.signatureOf(need.view, this.#schema) };
+    return rows;
+  }
+
+  async #writeRows(view: SchemaObject, found: Rows | Patch): Promise<void> {
+    const { state, target, written } = this.#parts;
+    const loader = new RowLoader(this.#parts, view, await columnsOf(target.client, view));
+    if ('write' in found) await asTable(target, nameOf(view), () => found.write(this.#parts));
+    else if (view.copy?.storage === found.copy.storage)
+      await asTable(target, nameOf(view), () => loader.replace(found));
+    // Applications can rely on the order of the rows after a plain refresh.
+    else await loader.replaceView(found);
+    await written.restore();
+    state.set({ ...view, copy: found.copy });
   }
 }
 
-async function readIfSmall(source: RowSnapshot, view: SchemaObject): Promise<Rows | 'busy'> {
-  const open = await source.open(view);
-  if (!isSmall(open)) return 'busy';
-  return { copy: open.copy, pieces: [[await readAll(source.read(view, allColumns(view), 'true'))]], corrections: [] };
+function isMissing({ found }: Need): boolean {
+  return found === 'unread' || found === 'busy';
+}
+
+async function columnsOf(client: Client, view: SchemaObject): Promise<Projection> {
+  const text = `SELECT attname FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 ORDER BY attnum`;
+  const rows = await ask<{ attname: string }>(client, { text, values: [nameOf(view)] });
+  return { list: rows.map(({ attname }) => quoteName(attname)).join(), format: 'text' };
 }
 
 function reasonOf(error: unknown): 'busy' | 'unreadable' {

@@ -42,7 +42,7 @@ test('the notes name the tables that behave differently in any logical copy', as
   await followed.settle();
   assert.deepEqual(
     followed.progress!.notes!.map((note) => note.split(': ').at(-1)),
-    ['public.events', 'public.early', 'public.unchecked'],
+    ['public.events'],
   );
 });
 

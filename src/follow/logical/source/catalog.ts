@@ -37,14 +37,11 @@ export const NOT_COPIED = {
   [COLUMNS_MOVE]: `SELECT name FROM followed c WHERE relkind = 'r' AND NOT relispartition
     AND CASE WHEN oid IN (SELECT inhrelid FROM pg_inherits) THEN (
       SELECT array_agg(attnum ORDER BY attnum) <> array_agg(attnum ORDER BY place, attnum)
-        AND (bool_or(attgenerated <> '') OR EXISTS (SELECT FROM pg_inherits
-          WHERE inhrelid = c.oid AND inhparent NOT IN (SELECT oid FROM followed WHERE relkind = 'r')))
+        AND EXISTS (SELECT FROM pg_inherits
+          WHERE inhrelid = c.oid AND inhparent NOT IN (SELECT oid FROM followed WHERE relkind = 'r'))
       FROM pg_attribute a, LATERAL (SELECT min(ARRAY[inhseqno, p.attnum]) AS place FROM pg_inherits
         JOIN pg_attribute p ON p.attrelid = inhparent AND p.attname = a.attname WHERE inhrelid = c.oid) AS inherited
       WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) END`,
-  'the branch enforces the constraints of these tables, whose triggers are disabled in the source': `SELECT name
-    FROM followed WHERE oid IN (SELECT tgrelid FROM pg_trigger
-      WHERE tgconstraint <> 0 AND tgisinternal AND tgenabled = 'D')`,
 };
 
 const LISTED_MAX = 20;

@@ -57,16 +57,18 @@ export class SourceSnapshot implements Disposable {
     return this.#client;
   }
 
-  /** If the schema is still that of `known`, its definitions are not read again. */
-  async take(known?: KnownCatalog): Promise<Catalog> {
+  /** If the schema is still that of `known`, its definitions are not read again. `around` runs the first query. */
+  async take(known?: KnownCatalog, around = <T>(begin: () => Promise<T>) => begin()): Promise<Catalog> {
     const client = (this.#client = await this.#sessions.reuse());
     if (this.#end.signal.aborted) this.#sessions.release(client);
     this.#end.signal.throwIfAborted();
-    const [row] = await ask<{ exported: string; visibility: string; fingerprint: string }>(
-      client,
-      `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+    const [row] = await around(() =>
+      ask<{ exported: string; visibility: string; fingerprint: string }>(
+        client,
+        `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
        SELECT pg_export_snapshot() AS exported, pg_current_snapshot()::text AS visibility,
          (${fingerprintQuery(this.#scope.exclusions)})`,
+      ),
     );
     ({ exported: this.#exported, visibility: this.visibility, fingerprint: this.fingerprint } = row!);
     this.barrier = await this.#probe.barrier();

@@ -1,0 +1,51 @@
+/** Records when a followed branch was not exactly one moment of its source, and warns the children of such moments. */
+import { isDeepStrictEqual } from 'node:util';
+import type { Deviation } from '../../api/follow/source-state.ts';
+import { Semaphore } from '../../base/concurrency/semaphore.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import type { ControlContext } from '../core/context.ts';
+import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
+import { followOfTimeline } from '../metadata/follows.ts';
+import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
+import type { FollowRecords } from './follow-records.ts';
+
+/** Beyond this number, the oldest two periods of a message are joined. */
+const PERIODS_MAX = 50;
+
+/** Returns a function that durably records each `FollowProgress.deviations` of a run. */
+export function deviationRecorder(context: ControlContext, records: FollowRecords, { id, timeline_id }: FollowRow) {
+  const [turn, recorded] = [new Semaphore(1), () => sourceRecordOf(context, records.find(id))];
+  let last: readonly string[] = (recorded().deviations ?? []).filter(isOpen).map(({ message }) => message);
+  return (messages: readonly string[] | undefined): Promise<void> =>
+    turn.run(async () => {
+      if (messages === undefined || isDeepStrictEqual(messages, last)) return;
+      const lsn = await context.storage.headLsn(timeline_id);
+      const record = recorded();
+      const deviations = continued(record.deviations ?? [], messages, lsn);
+      records.update(id, { sealed_settings: sealSourceRecord(context, id, { ...record, deviations }) });
+      last = messages;
+    });
+}
+
+/** Returns the field of an API response for a branch that was just created or restored. */
+export function sourceWarnings(context: ControlContext, branch: BranchRow): { source_warnings?: string[] } {
+  const { deviations = [] } = sourceRecordOf(context, followOfTimeline(context.metadata, branch.ancestor_timeline_id));
+  const lsn = branch.ancestor_lsn;
+  const found = deviations.filter(({ afterLsn, endLsn = Infinity }) => afterLsn < lsn && lsn < endLsn);
+  return found.length === 0 ? {} : { source_warnings: found.map(({ message }) => message) };
+}
+
+function continued(known: readonly Deviation[], messages: readonly string[], lsn: Lsn): Deviation[] {
+  const added = messages.filter((message) => !known.some((each) => isOpen(each) && each.message === message));
+  const all: Deviation[] = [
+    ...known.map((each) => (messages.includes(each.message) ? each : { endLsn: lsn, ...each })),
+    ...added.map((message) => ({ message, afterLsn: lsn })),
+  ];
+  return [...Map.groupBy(all, ({ message }) => message).values()].flatMap((periods) =>
+    periods.length <= PERIODS_MAX ? periods : [{ ...periods[1]!, afterLsn: periods[0]!.afterLsn }, ...periods.slice(2)],
+  );
+}
+
+function isOpen({ endLsn }: Deviation): boolean {
+  return endLsn === undefined;
+}
