@@ -129,10 +129,14 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   for (const step of ['s1/split', 'cleanup', 's2/undo']) await api.ok(200, 'POST', `${branch}/shards/${step}`);
   for (const method of ['GET', 'DELETE'] as const) await api.ok(200, method, `${branch}/shards`);
 
+  const { storage } = api.world;
+  const [cancelled, importTimeline] = [Promise.withResolvers<void>(), storage.importTimeline.bind(storage)];
+  storage.importTimeline = (timeline) => cancelled.promise.then(() => importTimeline(timeline));
   const begun = await api.ok(201, 'POST', '/projects/import', { import: { data_directory: '/srv/postgres' } });
   const path = `/imports/${(begun['import'] as { id: string }).id}`;
   await api.ok(200, 'GET', path);
   await api.ok(200, 'DELETE', path);
+  cancelled.resolve();
   await api.world.control.operations.idle();
 
   await api.ok(200, 'GET', `/timelines/${timeline}/data?method=getPages&params={}`);
