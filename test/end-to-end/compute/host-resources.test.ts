@@ -80,7 +80,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     impatient.connection.stream.destroy();
     await refused;
     await waitUntil(async () => !(await isWaiting()), 'the wake has left the queue');
-    assert.match(JSON.stringify(await get(`${project}/operations`)), /cancelled while it waited for memory/);
+    assert.match(JSON.stringify(await get(`${project}/operations`)), /cancelled while it was queued/);
     if (isLongRun) {
       await assert.rejects(platform.connect(b.uri), { code: '53200', message: /of the limit of 400 MB is reserved/ });
     }
