@@ -62,7 +62,7 @@ async function storm(
   };
   const [health, reads, commits, clients] = await Promise.all([
     probe(100, () => send(platform, '/health')),
-    probe(100, () => send(platform, `${project}/operations`)),
+    probe(100, () => send(platform, `${project}/operations?limit=10`)),
     probe(20, () => awake.query(INSERT)),
     Promise.all(workers.map(elapsedMs)).finally(() => end.abort()),
   ]).finally(() => awake.end());
