@@ -34,6 +34,7 @@ import { ingest } from './storage/ingest.ts';
 import { leaseCosts, leases } from './leases/leases.ts';
 import { majorUpgrade } from './branches/major-upgrade.ts';
 import { formatTable, type Row } from './harness/measure.ts';
+import { manyProjects } from './branches/many-projects.ts';
 import { masks } from './branches/masks.ts';
 import { mergeSchema } from './branches/merge-schema.ts';
 import { merging } from './branches/merging.ts';
@@ -95,6 +96,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'new-branch': newBranch,
   changes,
   masks,
+  'many-projects': manyProjects,
   merging,
   'merge-schema': mergeSchema,
   'fast-forward': fastForward,

@@ -41,9 +41,7 @@ async function assertNarrow(context: TestContext, work: () => Promise<unknown>):
   assert(statements.size > 0);
   using database = emptyDatabase(MIGRATIONS);
   // SQLite takes this maximum from one index entry.
-  const checked = [...statements].filter(
-    (sql) => !sql.includes('is_listed') && !sql.startsWith('select max("last_active")'),
-  );
+  const checked = [...statements].filter((sql) => !sql.startsWith('select max("last_active")'));
   const wide = checked.flatMap((sql) => {
     const steps = database
       .prepare(`EXPLAIN QUERY PLAN ${sql}`)

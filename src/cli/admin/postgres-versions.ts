@@ -1,7 +1,7 @@
 /** The Postgres minor versions that `status` and `doctor` show. */
 import type { PlatformFile } from '../../api/control.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { listBranches } from '../client/entities.ts';
+import { listBranches, ofAllProjects } from '../client/entities.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 
 export interface PostgresVersion {
@@ -20,8 +20,8 @@ export async function postgresVersions(
   { installations = [] }: Partial<PlatformFile>,
   projects: readonly Project[],
 ): Promise<PostgresVersion[]> {
-  const branches = await Promise.all(projects.map((project) => listBranches(api, project).catch(() => [])));
-  const used = new Set([...projects, ...branches.flat()].map((each) => each.pg_version));
+  const branches = await ofAllProjects(projects, (project) => listBranches(api, project).catch(() => []));
+  const used = new Set([...projects, ...branches].map((each) => each.pg_version));
   return installations
     .filter(({ pgVersion }) => projects.length === 0 || used.has(pgVersion))
     .map(({ pgVersion, fullVersion, binDir }) => ({ major: pgVersion, version: fullVersion, bin_directory: binDir }));

@@ -11,7 +11,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
 import { lostWalAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
 import { type PlatformClient, isLocal, type RunningPlatform } from '../client/platform.ts';
-import { branchNames, listEndpoints, listProjects } from '../client/entities.ts';
+import { branchNames, listEndpoints, listProjects, ofAllProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
@@ -47,7 +47,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
       const health = await api.health();
       const isStarted = health !== 'starting';
       const projects = isStarted ? await listProjects(api) : [];
-      const endpoints = (await Promise.all(projects.map((project) => listEndpoints(api, project)))).flat();
+      const endpoints = await ofAllProjects(projects, (project) => listEndpoints(api, project));
       const activeCount = endpoints.filter((endpoint) => endpoint.current_state === 'active').length;
       const probed = await probeServices(file);
       const [objectStore, { lags, silent }] = await Promise.all([
@@ -160,7 +160,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
 async function showRemoteStatus(context: CliContext, options: CommonOptions, api: PlatformClient): Promise<void> {
   const [health, { nodes }] = await Promise.all([api.health(), api.request('GET /nodes')]);
   const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
-  const endpoints = (await Promise.all(projects.map((project) => listEndpoints(api, project)))).flat();
+  const endpoints = await ofAllProjects(projects, (project) => listEndpoints(api, project));
   const follows = health === 'starting' ? [] : await listFollows(api);
   const [version, masked] = await Promise.all([readVersion(api), readMasked(api, projects)]);
   const status = {

@@ -168,11 +168,11 @@ async function resetSchema(
     ...branchParams(branch),
     body: { source_branch_id: sourceId, preserve_under_name: options.preserveUnderName },
   });
-  const source = await findBranch(api, project, reset.branch.schema_source_id);
+  const source = await lookUpBranch(api, project.id, reset.branch.schema_source_id);
   show(context, options, reset, () =>
     formatFields([
       ['reset', branch.name],
-      ['schema', `copied from ${source.name}`],
+      ['schema', `copied from ${source?.name ?? 'its source'}`],
       ...backupFields(branch, reset.backup),
     ]),
   );

@@ -4,12 +4,14 @@ import type { Branch, DeletedBranch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { DeletedProject, Project } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import type { PlatformClient } from './platform.ts';
 
 /** Maximum number of names listed in a "not found" error. */
 const SHOWN_NAMES = 20;
 /** For more branches than this, one list replaces the separate lookups. */
 const LOOKUPS_MAX = 8;
+const REQUESTS_AT_A_TIME = 8;
 
 export function listProjects(api: PlatformClient): Promise<Project[]> {
   return allProjects(api);
@@ -43,6 +45,18 @@ export async function listEndpoints(
   });
   // A platform before 0.9.0 ignores `lookup`.
   return endpoints.filter((each) => lookup === undefined || each.id === lookup || each.branch_id === lookup);
+}
+
+/** Joins one list per project. Only a few requests run at a time, because there can be thousands of projects. */
+export async function ofAllProjects<T>(
+  projects: readonly Project[],
+  list: (project: Project) => Promise<readonly T[]>,
+): Promise<T[]> {
+  const lists: (readonly T[])[] = [];
+  await forEachLimited(projects.entries(), REQUESTS_AT_A_TIME, async ([index, project]) => {
+    lists[index] = await list(project);
+  });
+  return lists.flat();
 }
 
 /**

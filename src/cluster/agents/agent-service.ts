@@ -3,7 +3,7 @@
  * each heartbeat.
  */
 import { maskerService } from '../../agent/masking/sent-refresh.ts';
-import type { AnyCompute, ComputeDirectories } from '../../agent/computes.ts';
+import type { AnyCompute } from '../../agent/computes.ts';
 import type { LocalAgent } from '../../agent/main.ts';
 import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
@@ -44,7 +44,6 @@ export interface Changed<Result> {
 
 export interface AgentServiceOptions {
   readonly agent: LocalAgent;
-  readonly directory: ComputeDirectories;
   readonly isDiskFull: () => boolean;
   /** Sends a report to the control plane immediately. */
   readonly notify: () => void;

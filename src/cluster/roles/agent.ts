@@ -72,7 +72,6 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   });
   const service = new AgentService({
     agent,
-    directory,
     isDiskFull: () => disk.level !== 'ok',
     notify: () => link.sendHeartbeat(),
     onStart: LOGS_TO_STDERR ? logCopier(directory.logsDir, stopped.signal) : undefined,

@@ -64,7 +64,16 @@ export function originalsOf(metadata: Metadata, branch: BranchRow): BranchRow[] 
 export function restrictCopies(metadata: Metadata, projectId: string): void {
   const branches = db.selectFrom('branches').selectAll().where('project_id', '=', projectId);
   if (!metadata.has(branches.where('restricted', '=', lit(1)))) return;
-  for (const row of metadata.all(branches)) {
+  // These are the branches for which `originalOf` can find an original.
+  const copies = branches.where((eb) =>
+    eb.or([
+      eb('kind', '<>', lit('branch')),
+      eb('copy_of', 'is not', null),
+      eb('restore_status', 'is not', null),
+      eb('id', 'in', db.selectFrom('restores').select('backup_id')),
+    ]),
+  );
+  for (const row of metadata.all(copies)) {
     const chain = originalsOf(metadata, row);
     // A copy can itself be copied. It is restricted if the branch at the start of that chain is, or a branch in the
     // chain that has a restriction of its own. A shard's protection only mirrors that of its home shard. A copy whose

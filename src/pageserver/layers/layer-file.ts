@@ -57,6 +57,8 @@ export class LayerCache {
   readonly #open = new Set<LayerFile>();
   /** A coarse clock that eviction.ts increments, so that a layer can record its last use cheaply. */
   tick = 0;
+  /** The last tick in which any layer was read or created. */
+  usedAtTick = 0;
   /**
    * Called before a read is aborted for data that is not on the local disk, to start its download. A read that looks
    * ahead can thus start many downloads, although it fails with only one error.
@@ -127,7 +129,7 @@ export class LayerFile implements ValueSource {
     this.description = description;
     this.#cache = cache;
     this.#number = ++layerCount;
-    this.usedAtTick = cache.tick;
+    this.usedAtTick = cache.usedAtTick = cache.tick;
   }
 
   collect(key: Key, lsn: Lsn, floor: Lsn, chain: Collector): boolean {
@@ -223,7 +225,7 @@ export class LayerFile implements ValueSource {
 
   #opened(): OpenLayer {
     this.#wasUsed = true;
-    this.usedAtTick = this.#cache.tick;
+    this.usedAtTick = this.#cache.usedAtTick = this.#cache.tick;
     if (this.#open !== undefined) return this.#open;
     const opened = this.#openFile();
     try {

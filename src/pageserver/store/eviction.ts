@@ -28,6 +28,11 @@ export interface EvictionOptions {
 
 const PERIOD_MS = 2_000;
 /**
+ * Adding up the cache's size visits every timeline. While no layer is read or created, only a download that was already
+ * running can add to it, so one period in this many is enough.
+ */
+const IDLE_TICKS = 15;
+/**
  * Eviction reduces the local layers to this fraction of their size limit, so that not every periodic check has to
  * evict.
  */
@@ -37,6 +42,7 @@ export class Eviction {
   readonly #options: EvictionOptions;
   #timer: NodeJS.Timeout | undefined;
   #running: Promise<void> | undefined;
+  #wasWithinLimit = false;
 
   constructor(options: EvictionOptions) {
     this.#options = options;
@@ -57,7 +63,10 @@ export class Eviction {
   async run(): Promise<void> {
     const { timelines, limitBytes, log } = this.#options;
     const tick = timelines.layerCache.tick++;
-    if (this.#localBytes() <= limitBytes) return;
+    const isIdle = tick - timelines.layerCache.usedAtTick > IDLE_TICKS;
+    if (isIdle && this.#wasWithinLimit && tick % IDLE_TICKS !== 0) return;
+    this.#wasWithinLimit = this.#localBytes() <= limitBytes;
+    if (this.#wasWithinLimit) return;
     await timelines.compaction.exclusively(async () => {
       let localBytes = this.#localBytes();
       let evictedBytes = 0;

@@ -38,7 +38,7 @@ import { startLinkServer } from '../../harness/link-pair.ts';
 export async function testAgentContract(context: TestContext, cluster: TestCluster): Promise<void> {
   const cleanup = new Cleanup();
   try {
-    const { agent, directory, newSpec } = await startLocalAgent(cluster, cleanup);
+    const { agent, newSpec } = await startLocalAgent(cluster, cleanup);
     await context.test('an in-process agent satisfies the agent contract', async () =>
       checkContract(agent, agent, await newSpec()),
     );
@@ -51,7 +51,7 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
     table.follow(() => true);
     const own = await pair.dial('agent');
-    const service = new AgentService({ agent, directory, isDiskFull: () => false, notify: () => own.sendHeartbeat() });
+    const service = new AgentService({ agent, isDiskFull: () => false, notify: () => own.sendHeartbeat() });
     own.offer({ services: service.services, report: () => service.report() });
     await link.until(() => link.nodes()[0]?.state === 'up', context.signal);
     await context.test('a remote agent satisfies the agent contract', async () =>
@@ -157,5 +157,5 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
     const endpointId = `ep-${timelineId.slice(0, 8)}`;
     return { endpointId, projectId: 'contract', branchId: 'br-contract', tenantId, timelineId, pgVersion: 17 };
   };
-  return { agent, directory, newSpec };
+  return { agent, newSpec };
 }
