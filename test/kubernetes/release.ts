@@ -287,7 +287,7 @@ export class Release {
     const probes = {
       api: () => this.projectIds(),
       sql: async () => {
-        const socket = createConnection(55_432, `strata-proxy.${this.namespace}.svc`);
+        const socket = createConnection(5432, `strata-proxy.${this.namespace}.svc`);
         await once(socket, 'connect', { signal: AbortSignal.timeout(TIMEOUT_MS) }).finally(() => socket.destroy());
       },
     };

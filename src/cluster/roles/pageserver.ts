@@ -1,8 +1,10 @@
 /** `strata run pageserver`. Every start needs the control plane, which attaches the projects. */
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
-import { generationsOver } from '../../api/generations.ts';
+import { type Generations, generationsOver } from '../../api/generations.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
+import { toStrataError } from '../../base/errors.ts';
 import { provideInstallation, reachableInstallation } from '../../compute/process/installation.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
@@ -18,6 +20,7 @@ import type { RoleContext, RunningRole } from './role.ts';
 
 /** Time allowed for moving projects away at shutdown. Any projects left afterwards fail over. */
 const DRAIN_TIMEOUT_MS = 60_000;
+const RETRY_MS = 500;
 const UNSEEN_XID_CLUSTER_VERSION = 8;
 
 export async function startPageserver(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
@@ -45,7 +48,7 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     identity: link.identity,
     remote: {
       store,
-      generations: generationsOver(link),
+      generations: patientGenerations(generationsOver(link), context.signal),
       ...(options.cacheBytes === undefined ? {} : { cacheBytes: options.cacheBytes }),
     },
     libraryDirs: [directory.path, directory.runDir],
@@ -70,6 +73,20 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     link.withdraw();
   });
   return { resting: pageserver.resting, isReady: () => link.isAnnounced };
+}
+
+/** Lets the start outlast a change of leader. Asking again is safe, because it only skips a generation. */
+function patientGenerations(generations: Generations, signal: AbortSignal): Generations {
+  const next = async (above: number): Promise<number> => {
+    for (; ; await sleep(RETRY_MS, undefined, { signal })) {
+      try {
+        return await generations.next(above);
+      } catch (error) {
+        if (toStrataError(error).code !== 'unavailable') throw error;
+      }
+    }
+  };
+  return { ...generations, next };
 }
 
 function templateService({ directory: { runDir }, user }: Node, { progress, signal }: RoleContext): TemplateService {
