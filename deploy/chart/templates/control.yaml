@@ -35,7 +35,7 @@
 {{- end }}
 {{- end }}
 
-{{- with merge (dict "component" "control" "replicas" .Values.control.replicas "ports" (list 55400 55480) "graceSeconds" 60) . }}
+{{- with merge (dict "component" "control" "replicas" .Values.control.replicas "ports" (list 55400 55480) "graceSeconds" 90) . }}
 {{ include "strata.deployment" . }}
 ---
 {{ include "strata.disruptionBudget" . }}

@@ -4,7 +4,7 @@ import type { LinkServer } from '../link/link-server.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
 import { LABELS, type Pod } from './objects.ts';
 import type { PodListing, Reconciler } from './pod-monitor.ts';
-import { labelLeader, labelProxies } from './role-pods.ts';
+import { labelLeader, labelProxies, untilReplaced } from './role-pods.ts';
 
 const api = {
   patch: async (path: string, { metadata }: Pod) => `${path} ${Object.values(metadata.labels!)[0]}`,
@@ -25,6 +25,16 @@ test('the previous leader keeps its label until the new one has it', async () =>
   const reconcile = labelLeader(api, 'new');
   assert.deepEqual(await patches(reconcile, pod('old', leader), pod('new', standby)), ['pods/new true']);
   assert.deepEqual(await patches(reconcile, pod('old', leader), pod('new', leader)), ['pods/old null']);
+});
+
+test('a leader that has resigned waits until it has lost its label, unless no other pod can lead', async () => {
+  const [old, next] = [pod('old', { [LABELS.leader]: 'true' }), pod('new', {})];
+  for (const last of [[pod('old', {}), next], [old]]) {
+    const listings = [[old, next], last, []];
+    const get = async () => ({ items: listings.shift() });
+    await untilReplaced({ get } as unknown as KubernetesApi, { name: 'strata', podName: 'old' });
+    assert.equal(listings.length, 1);
+  }
 });
 
 test('a proxy that is down leaves its Service only if another one is ready and in the Service', async () => {

@@ -2,11 +2,16 @@
  * Reconcilers (pod-monitor.ts) that point the Kubernetes Services at working pods, and remove a Strata node from the
  * cluster when its pod is gone.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { KubernetesOptions } from '../../api/cluster-options.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { KubernetesApi } from './kubernetes-api.ts';
 import { componentOf, conditionOf, isClaimed, LABELS, type Pod } from './objects.ts';
 import type { Reconciler } from './pod-monitor.ts';
+
+const REPLACEMENT_MS = 30_000;
+const REPLACEMENT_POLL_MS = 500;
 
 /** Labels this pod before it removes the label of the previous leader, because an empty Service refuses connections. */
 export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
@@ -17,6 +22,21 @@ export function labelLeader(api: KubernetesApi, podName: string): Reconciler {
     const others = [...pods.values()].filter((pod) => componentOf(pod) === 'control' && pod !== own);
     return others.flatMap((pod) => setLabel(api, pod, LABELS.leader, undefined));
   };
+}
+
+/** Waits, for a limited time, until the next leader has removed this pod's label, or none is left to do so. */
+export async function untilReplaced(
+  api: KubernetesApi,
+  { name, podName }: Pick<KubernetesOptions, 'name' | 'podName'>,
+): Promise<void> {
+  const selector = encodeURIComponent(`${LABELS.cluster}=${name},${LABELS.component}=control`);
+  const deadlineMs = performance.now() + REPLACEMENT_MS;
+  for (; performance.now() < deadlineMs; await sleep(REPLACEMENT_POLL_MS)) {
+    const listed = await api.get<{ items: Pod[] }>(`pods?labelSelector=${selector}`).catch(() => undefined);
+    const pods = listed?.items.map(({ metadata }) => metadata) ?? [];
+    if (!pods.some((pod) => pod.name === podName && pod.labels?.[LABELS.leader] === 'true')) return;
+    if (!pods.some((pod) => pod.name !== podName && pod.deletionTimestamp === undefined)) return;
+  }
 }
 
 /**

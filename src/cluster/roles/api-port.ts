@@ -26,7 +26,7 @@ import { drainTraffic } from './drain.ts';
 
 const WAIT_MS = 30_000;
 const WAITING_MAX = 4096;
-/** These three limits together must be shorter than the grace period in the Helm chart. */
+/** The grace period in the Helm chart must cover these three limits and that of `untilReplaced`. */
 const FINISH_MS = 10_000;
 const TAKEOVER_MS = 10_000;
 const DRAIN_MS = 30_000;
@@ -87,11 +87,15 @@ export class ApiPort {
     while ((hasWork(this.#running) || isBusy()) && performance.now() < deadlineMs) await sleep(FINISH_POLL_MS);
   }
 
-  /** Closes the port. Until then, forwards requests to whichever of `successors` takes over. */
-  async close(successors: readonly ServiceAddress[]): Promise<void> {
+  /**
+   * Closes the port. Until then, forwards requests to whichever of `successors` takes over. `untilReplaced` waits until
+   * the load balancer has been told of the new leader.
+   */
+  async close(successors: readonly ServiceAddress[], untilReplaced?: () => Promise<void>): Promise<void> {
     if (this.#stopListening === undefined) return;
     [this.#phase, this.#successors] = ['resigned', successors];
     this.#changes.emit('change');
+    if (successors.length > 0) await untilReplaced?.();
     const leader = await this.#forwarding.connect(successors, AbortSignal.timeout(TAKEOVER_MS)).catch(() => undefined);
     leader?.destroy();
     const isBusy = (): boolean => hasWork(this.#delayed);

@@ -32,6 +32,7 @@ import {
 import { remoteAgent } from '../agents/remote-agent.ts';
 import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { IdentityForPods } from '../kubernetes/pod-tokens.ts';
+import { untilReplaced } from '../kubernetes/role-pods.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { LinkServer } from '../link/link-server.ts';
 import { watchHealth } from '../link/node-health.ts';
@@ -88,7 +89,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   // At shutdown, the API port closes after the metadata database, whose closing lets a standby take over.
   const apiPort = new ApiPort(new ApiForwarding(identity, secrets.platformSecret));
   let successors: readonly ServiceAddress[] = [];
-  cleanup.add(() => apiPort.close(successors));
+  cleanup.add(() => apiPort.close(successors, kubernetes && (() => untilReplaced(kubernetes.api, kubernetes))));
   const open = () => openClusterMetadata(directory.path, options.state, secrets, context);
   const { metadata, lost } = await standBy({ ...location, isDiskFull: () => disk.level !== 'ok' }, open, context);
   cleanup.add(() => {

@@ -14,7 +14,10 @@ const POLL_MS = 250;
 /** Waits until clients have stopped arriving and all have been served, but at most for `timeoutMs`. */
 export async function drainTraffic({ isBusy, lastArrivalAtMs }: Traffic, timeoutMs: number): Promise<void> {
   const deadlineMs = performance.now() + timeoutMs;
-  await sleep(Math.min(timeoutMs, DRAIN_MS_MIN));
-  const isQuiet = (): boolean => !isBusy() && performance.now() - lastArrivalAtMs() >= QUIET_MS;
-  while (!isQuiet() && performance.now() < deadlineMs) await sleep(POLL_MS);
+  // The quiet time begins after the last response, because a client that waited for it may then send another request.
+  let endMs = performance.now() + DRAIN_MS_MIN;
+  for (; performance.now() < deadlineMs; await sleep(POLL_MS)) {
+    endMs = Math.max(endMs, (isBusy() ? performance.now() : lastArrivalAtMs()) + QUIET_MS);
+    if (performance.now() >= endMs) return;
+  }
 }
