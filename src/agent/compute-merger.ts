@@ -92,10 +92,12 @@ export class LocalComputeMerger implements ComputeMerger {
         isCommitting || withAdminSession(ours.address, 'template1', (admin) => interruptMerge(admin, progress));
       return await interruptible(signal, merged, stop);
     } catch (error) {
-      if (!(error instanceof WorkerLost)) throw error;
+      // An interrupted merge has lost the sessions with which it would roll back its prepared transactions.
+      if (!(error instanceof WorkerLost) && (isCommitting || !signal?.aborted)) throw error;
       const target = this.#computes.requireWriter(endpointId);
       const outcomes = await endLostMerge((database) => target.openSession(database), progress);
       if (outcomes !== undefined) return outcomes;
+      if (!(error instanceof WorkerLost)) throw error;
       const hint = 'try again, and if memory ran out, cherry-pick fewer tables at a time';
       throw new StrataError('unavailable', `${error.message}, so nothing was merged: ${hint}`, { cause: error });
     }

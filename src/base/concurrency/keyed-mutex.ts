@@ -12,6 +12,7 @@ export class KeyedMutex {
   run<T>(key: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
     if (signal === undefined) return this.#enqueue(key, work);
     return new Promise((resolve, reject) => {
+      signal.throwIfAborted();
       const leave = () => reject(signal.reason as Error);
       signal.addEventListener('abort', leave);
       this.#enqueue(key, () => {

@@ -222,15 +222,19 @@ export class MaskedBranches {
     return { run: await run.finally(() => this.#running.delete(id)), operationId };
   }
 
-  /** Cancelling keeps the previous status, or removes a new branch. Neon's API creates its branch separately. */
+  /** Cancelling keeps the previous status, or removes a new branch. Neon's clients would take that for a success. */
   #end(id: string, failure?: Error): void {
     const { metadata, now } = this.#parts.context;
     const branch = metadata.byId('branches', id);
     let error = failure === undefined ? null : this.#isClosed ? INTERRUPTED : failure.message;
-    if (failure instanceof JobCancelled && branch?.deleted_at === null) {
+    if (
+      failure instanceof JobCancelled &&
+      branch?.deleted_at === null &&
+      metadata.byId('masking_rules', id)!.neon_rules === null
+    ) {
       const before = metadata.byId('masked_branches', id)!.error;
       if (branch.state !== 'init') error = before === INTERRUPTED ? null : before;
-      else if (metadata.byId('masking_rules', id)!.neon_rules === null) this.#parts.branches.remove(branch);
+      else this.#parts.branches.remove(branch);
     }
     updateMask(metadata, id, { operation_id: null, ended_at: now(), error });
   }

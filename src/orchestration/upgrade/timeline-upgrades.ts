@@ -123,7 +123,7 @@ export class LocalUpgrades implements TimelineUpgrades {
     const { pageserver, log } = this.#options;
     const source = await pageserver.timelineStatus(request.ancestor.timelineId);
     const cleanup = new Cleanup();
-    const report = this.#locks.run(source.tenantId, async () => {
+    const work = async () => {
       const run = await this.#prepare(request, source.pgVersion, cleanup);
       const startMs = performance.now();
       await this.#writeDirectories(run, request);
@@ -134,7 +134,8 @@ export class LocalUpgrades implements TimelineUpgrades {
       const stepsMs = [writtenMs - startMs, upgradedMs - writtenMs, performance.now() - upgradedMs].map(Math.round);
       log.info({ timelineId: source.timelineId, pgVersion: request.pgVersion, stepsMs }, 'pg_upgrade finished');
       return { notes: await notesOf(run) };
-    });
+    };
+    const report = this.#locks.run(source.tenantId, work, request.signal);
     // Clean up the work directory in the background, so that clients waiting for the major upgrade are not delayed.
     this.#inBackground(Promise.allSettled([report]).then(() => cleanup.run((message) => log.warn(message))));
     return report;

@@ -45,10 +45,9 @@ for (const [kind, { steps = [], right }] of Object.entries(JOB_KINDS) as [JobKin
       const assertUndone = async (): Promise<void> => {
         assert.equal(await trial.isDone(), false);
         await settled();
-        assert.deepEqual(
-          (await storedBranches(stage)).filter((each) => !known.includes(each)),
-          [],
-        );
+        // Copies that the job has only read stay cached for a while.
+        const isClean = async () => (await storedBranches(stage)).every((each) => known.includes(each));
+        await waitUntil(isClean, 'the branches of the job are removed', TIMEOUT_MS);
       };
 
       let { id, cancellable, request } = await pauseAt(trial, kind, point);
