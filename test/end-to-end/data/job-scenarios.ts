@@ -314,7 +314,7 @@ export const SCENARIOS: Readonly<Record<JobKind, Scenario>> = {
       const { postgres } = (await sourceOf(s)).source;
       await postgres.stop();
       return createsProject(s, () =>
-        s.api('POST', '/imports', { import: { name: s.other, data_directory: postgres.dataDir } }),
+        s.api('POST', '/projects/import', { import: { name: s.other, data_directory: postgres.dataDir } }),
       );
     },
   },
