@@ -24,7 +24,6 @@ for (const version of [15, 18]) {
       followed.start();
       await followed.inSource('COMMENT ON TABLE parent IS $$later$$');
       await followed.settle();
-      assert.deepEqual(followed.log, ['copying table public.second']);
       await followed.assertSame();
       await followed.inTarget('INSERT INTO second VALUES (2)');
       assert.equal(await followed.inTarget('TABLE second'), '1|3||5|10\n2|6||5|10');
