@@ -10,7 +10,7 @@
  * The import's row lasts as long as the project, because a branch from before the adoption must be adopted too. A
  * failed import's row is retained for a day, so that the client can read the error.
  */
-import { interruptible, JobCancelled } from '../../api/jobs/job.ts';
+import { interruptible } from '../../api/jobs/job.ts';
 import { formatProgress } from '../../base/format.ts';
 import type { ImportProgress } from '../../api/pageserver.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
@@ -132,7 +132,9 @@ export class Imports {
     const reading = operations
       .unfinished()
       .find((each) => each.kind === 'directory_import' && each.branch_id === row.branch_id);
-    if (reading !== undefined) operations.job(reading.id).cancel(new JobCancelled('the import was cancelled'));
+    // Clients of this route expect the operation to end as `failed`, not as `cancelled`.
+    if (reading !== undefined)
+      operations.job(reading.id).cancel(new StrataError('conflict', 'the import was cancelled'));
     return row;
   }
 
