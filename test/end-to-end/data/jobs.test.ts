@@ -140,6 +140,48 @@ test('an import that a command runs shows its progress, and cancelling it remove
   assert.equal(await stage.find('projects'), undefined);
 });
 
+test('a cancelled merge of several databases leaves no prepared transaction', async () => {
+  await using stage = await createStage('joint');
+  const inSecond = async (text: string, branch?: string) =>
+    platform.psql(text, (await stage.url(branch)).replace('/stratadb?', '/second?'));
+  await stage.sql('CREATE DATABASE second');
+  await inSecond(SCHEMA);
+  const trial = await SCENARIOS.merge.prepare(stage);
+  await inSecond(`UPDATE items SET note = 'new'`, stage.other);
+  const client = await platform.connect(await stage.url());
+  stage.defer(() => client.end());
+  const isPrepared = async () => (await client.query('TABLE pg_prepared_xacts')).rowCount !== 0;
+  const { id, request } = await pauseAt(trial, 'merge', 'merge');
+  const merge = { hasEnded: false };
+  void request.then(() => (merge.hasEnded = true));
+  rmSync(pauseFile);
+  // The cancellation races with the commit, and either may win.
+  while (!merge.hasEnded && !(await isPrepared()));
+  await Promise.all([platform.api('POST', `/operations/${id}/cancel`), request]);
+  assert.equal(await isPrepared(), false);
+  const note = (await statusOf(id)) === 'finished' ? 'new' : 'old';
+  assert.deepEqual([await stage.note(), await inSecond('SELECT DISTINCT note FROM items')], [note, note]);
+});
+
+test('a cancelled anonymization does not report that its rules apply', async () => {
+  await using stage = await createStage('anonymized');
+  const rule = { database_name: 'stratadb', schema_name: 'public', table_name: 'items', column_name: 'note' };
+  await stage.api('POST', `${await stage.find('projects', 'first')}/branch_anonymized`, {
+    branch_create: { branch: { name: stage.other } },
+    masking_rules: [{ ...rule, masking_value: "'x'" }],
+    start_anonymization: true,
+  });
+  const path = await stage.find('branches');
+  const state = async () => (await stage.api<{ state: string }>('GET', `${path}/anonymized_status`)).state;
+  await waitUntil(async () => (await state()) === 'anonymized', 'the first copy has ended', TIMEOUT_MS);
+  await stage.api('PATCH', `${path}/masking_rules`, { masking_rules: [{ ...rule, masking_value: 'NULL' }] });
+  const { id } = await pauseAt({ run: () => stage.api('POST', `${path}/anonymize`) }, 'mask_refresh', 'start');
+  await stage.api('POST', `/operations/${id}/cancel`);
+  rmSync(pauseFile);
+  await settled();
+  assert.equal(await state(), 'error');
+});
+
 async function createStage(name: string): Promise<Stage> {
   const stage = new Stage(platform, directory, name);
   stage.defer(() => rmSync(pauseFile, { force: true }));
@@ -147,7 +189,7 @@ async function createStage(name: string): Promise<Stage> {
   return stage;
 }
 
-async function pauseAt(trial: Trial, kind: JobKind, point: Point) {
+async function pauseAt(trial: Pick<Trial, 'run'>, kind: JobKind, point: Point) {
   writeFileSync(pauseFile, `${kind}:${point}`);
   let failure: unknown;
   const request = trial.run().catch((error: unknown) => (failure = error));
