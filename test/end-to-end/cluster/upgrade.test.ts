@@ -25,6 +25,7 @@ import { generator, History, prepare, startWriters } from '../../harness/checked
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
+import { InternalBranches } from './internal-branches.ts';
 import { stopwatch, until, whileChecked } from './sick-cluster.ts';
 
 const ROOT = join(import.meta.dirname, '../../..');
@@ -105,7 +106,8 @@ test(
     assert(existsSync(PREVIOUS_MAIN!), `${PREVIOUS_MAIN} does not exist`);
     const current = { STRATA_MAIN: process.env['STRATA_MAIN'] ?? 'src/main.ts' };
     // The earlier release must also initialize the cluster, which otherwise has a version that it does not support.
-    process.env['STRATA_MAIN'] = relative(ROOT, PREVIOUS_MAIN!);
+    const earlier = { STRATA_MAIN: relative(ROOT, PREVIOUS_MAIN!) };
+    Object.assign(process.env, earlier);
     const cluster = await TestCluster.start({ pageservers: 2, agents: 2 }).finally(() =>
       Object.assign(process.env, current),
     );
@@ -113,12 +115,15 @@ test(
     const { version } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { version: string };
     const upgraded = async () => (await cluster.nodes()).filter((node) => node.version === version).length;
     assert.equal(await upgraded(), 0);
+    const internal = new InternalBranches(cluster);
+    await internal.create();
     const main = await cluster.connectionString();
     await prepare(() => cluster.connect(main));
     // Upgrade the control plane midway, so that the old and the new control plane each manage nodes of both releases.
     const order = ['safekeeper-1', 'pageserver-1', 'agent-1', 'control', 'safekeeper-2', 'agent-2', 'proxy-1'];
     await whileChecked(cluster, main, new History(), async (committing) => {
       for (const name of new Set([...order, ...cluster.processes.keys()])) {
+        if (name === 'control') await internal.takeTurns(earlier, current);
         const elapsed = stopwatch(context);
         await cluster.stop(name);
         await cluster.start(name, current);
@@ -133,5 +138,6 @@ test(
     assert.equal(await cluster.http('GET', '/health?strict'), '{"status":"ready"}');
     await cluster.cli(['branches', 'create', 'upgraded']);
     assert.equal(await cluster.sql(await cluster.connectionString('upgraded'), 'SELECT count(*) FROM bank'), '10');
+    await internal.check();
   },
 );

@@ -32,12 +32,19 @@ function isConsistent(row: StoredBranch): boolean {
 }
 
 function corrected(row: StoredBranch): KindColumns {
-  // An earlier release sets `kept_for` only in a new row. It clears it to remove a branch or to give it to the user.
-  const isEarlierWrite = row.kind === 'branch' ? row.holder === null : row.kept_for === null;
   const decoded = decode(row.kept_for);
-  if (isEarlierWrite && isConsistent({ ...row, ...decoded })) return decoded;
+  if (isEarlierWrite(row) && isConsistent({ ...row, ...decoded })) return decoded;
   // This text is also stored in `kept_for`, where it makes an earlier release keep the branch too.
   return { kind: 'unknown', holder: `kind ${row.kind}, holder ${row.holder}, kept_for ${row.kept_for}` };
+}
+
+/**
+ * An earlier release sets `kept_for` only in a new row. It clears it to give a temporary branch to the user, or to
+ * remove a branch. A removed snapshot or shard also gets its label as its name.
+ */
+function isEarlierWrite({ kind, holder, name, kept_for: keptFor }: StoredBranch): boolean {
+  if (kind === 'branch') return holder === null;
+  return keptFor === null && (!['snapshot', 'shard'].includes(kind) || name.startsWith(`${kind} `));
 }
 
 function encode({ kind, holder }: KindColumns): string | null {
