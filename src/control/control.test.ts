@@ -242,7 +242,7 @@ test('a branch name is unique under concurrent requests, and reusable after dele
   const refused = both.filter((result) => result.status === 'rejected');
   assert.equal(made.length, 1);
   assert(fails('conflict', '"dev"', made[0]!.value.branch.id)(refused[0]!.reason));
-  world.control.branches.delete(created.project.id, made[0]!.value.branch.id);
+  world.control.deletedBranches.remove(created.project.id, made[0]!.value.branch.id);
   await newBranch(world, created, { name: 'dev' });
 });
 
@@ -251,7 +251,7 @@ test('the default branch, a protected branch and a parent cannot be deleted', as
   const created = await world.control.projects.create({});
   const { branch: parent } = await newBranch(world, created, { name: 'parent' });
   const { branch: child } = await newBranch(world, created, { name: 'child', parent_id: parent.id, protected: true });
-  const remove = (branch: BranchRow) => world.control.branches.delete(created.project.id, branch.id);
+  const remove = (branch: BranchRow) => world.control.deletedBranches.remove(created.project.id, branch.id);
   assert.throws(() => remove(created.branch), fails('conflict', 'main', 'default'));
   assert.throws(() => remove(parent), fails('conflict', 'child'));
   assert.throws(() => remove(child), fails('conflict', 'protected'));
@@ -268,7 +268,7 @@ test('deleting a branch stops its compute and removes its files and metadata row
   const created = await world.control.projects.create({});
   const { branch, endpoint } = await newBranch(world, created);
   await world.control.endpoints.lifecycle.wake(endpoint.id);
-  world.control.branches.delete(created.project.id, branch.id);
+  world.control.deletedBranches.remove(created.project.id, branch.id);
   await assert.rejects(world.control.endpoints.lifecycle.wake(endpoint.id), fails('not-found', endpoint.id));
   await world.control.operations.idle();
   assert(world.computes.calls.includes(`kill ${endpoint.id} and forget`));
@@ -320,7 +320,7 @@ test('a branch deletion is retried while storage is unavailable', async () => {
   const created = await world.control.projects.create({});
   const { branch } = await newBranch(world, created);
   world.storage.failures.push(new StrataError('unavailable', 'away'), new StrataError('unavailable', 'away'));
-  const { operationIds } = world.control.branches.delete(created.project.id, branch.id);
+  const { operationIds } = world.control.deletedBranches.remove(created.project.id, branch.id);
   await world.control.operations.idle();
   assert(!world.storage.timelines.has(branch.timeline_id));
   const operation = world.control.operations.get(created.project.id, operationIds[0]!);
@@ -354,7 +354,7 @@ test('recovery resumes an interrupted deletion and abandons an interrupted compu
   const lost = new Promise<never>(() => {});
   world.storage.deleteTimeline = () => lost;
   world.computes.start = () => lost;
-  world.control.branches.delete(created.project.id, branch.id);
+  world.control.deletedBranches.remove(created.project.id, branch.id);
   const start = world.control.endpoints.lifecycle.start(created.project.id, other.endpoint.id);
   await new Promise((resolve) => setTimeout(resolve, 20));
   world.die();
@@ -472,7 +472,7 @@ test('a client is routed by endpoint ID, by address, or to the default branch', 
   );
   await assert.rejects(wake({ endpointId: 'ep-no-such-1' }), fails('not-found', 'ep-no-such-1'));
 
-  control.branches.delete(first.project.id, branch.id);
+  control.deletedBranches.remove(first.project.id, branch.id);
   await control.operations.idle();
   const next = await newBranch(world, first);
   assert.notEqual(next.endpoint.address, endpoint.address, 'an address is never given out again');

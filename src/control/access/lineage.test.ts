@@ -16,7 +16,7 @@ test('rows are traced through a removed branch, but not into states from before 
   recordTransfer(metadata, project, at(staging.branch, 10), at(hub, 100));
   recordTransfer(metadata, project, at(hub, 100), at(early, 0));
   recordTransfer(metadata, project, at(hub, 101), at(late, 0));
-  for (const id of [staging.branch, hub]) control.branches.delete(project, id);
+  for (const id of [staging.branch, hub]) control.deletedBranches.remove(project, id);
   await control.operations.idle();
   const holders = holdersOf(metadata, project, [at(main.branch, 0)]);
   assert.deepEqual(holders.map(({ name }) => name).toSorted(), ['late', 'main']);

@@ -425,21 +425,6 @@ export class Branches {
   }
 
   /**
-   * Deletes a branch permanently. Users stop seeing it at once, and its computes and timeline are removed in the
-   * background. The API instead uses the recoverable deletion in deleted-branches.ts.
-   */
-  delete(projectId: string, branchId: string): BranchChange {
-    const { metadata, operations } = this.#context;
-    const endpoints = this.#endpoints.records.ofBranch(branchId);
-    const { branch, operationId } = metadata.transaction(() => {
-      const row = this.deletable(projectId, branchId);
-      return { branch: row, operationId: this.hide(row) };
-    });
-    operations.inBackground(`deletion of branch ${branchId}`, this.finishDelete(operationId, branch));
-    return { branch, endpoints, operationIds: [operationId] };
-  }
-
-  /**
    * Checks that the branch can be deleted, and reassigns its children to its parent. Call it in the transaction that
    * deletes the branch. `access` is the caller, if a request deletes it.
    */
@@ -458,20 +443,18 @@ export class Branches {
   }
 
   /**
-   * Removes an internal or already deleted branch in the background. `why` describes the branch, and is added to the
-   * message that is logged if the removal fails.
+   * Removes a branch permanently, and returns the ID of that operation. Its computes and timeline are destroyed in the
+   * background, and only if the caller's transaction commits. `why` describes the branch in the log if that fails.
    */
-  remove(branch: BranchRow, why = ''): void {
-    const removal = this.finishDelete(this.hide(branch), branch);
-    this.#context.operations.inBackground(`removal of branch ${branch.id}${why}`, removal);
+  remove(branch: BranchRow, why = ''): string {
+    return this.#context.metadata.transaction(() => {
+      this.#hide(branch);
+      return this.#beginRemoval(branch, why);
+    });
   }
 
-  /**
-   * Marks the branch as deleted in the metadata, and returns the ID of the new deletion operation. Call it in a
-   * transaction.
-   */
-  hide(branch: BranchRow): string {
-    const { metadata, operations, now } = this.#context;
+  #hide(branch: BranchRow): void {
+    const { metadata, now } = this.#context;
     // An internal branch loses its kind here, so its label becomes its name.
     const name = labelOf(metadata, branch);
     const hidden = { deleted_at: now(), recoverable_until: null, ...ORDINARY, is_default: 0 } as const;
@@ -484,11 +467,10 @@ export class Branches {
         .where('branch_id', '=', branch.id)
         .where('deleted_at', 'is', null),
     );
-    return operations.begin('delete_timeline', { projectId: branch.project_id, branchId: branch.id });
   }
 
   /** Destroys the computes and the timeline of a deleted branch, and then deletes its metadata rows. */
-  async finishDelete(operationId: string, branch: BranchRow): Promise<void> {
+  async #finishDelete(operationId: string, branch: BranchRow): Promise<void> {
     const { metadata, operations, storage } = this.#context;
     const { tenant_id: tenantId } = metadata.byId('projects', branch.project_id)!;
     const work = async (): Promise<boolean> => {
@@ -575,11 +557,14 @@ export class Branches {
     if (branch !== undefined && !this.#hasChildTimelines(branch)) this.#beginRemoval(branch);
   }
 
-  #beginRemoval(branch: BranchRow): void {
-    const { operations } = this.#context;
-    const refs = { projectId: branch.project_id, branchId: branch.id };
-    const operationId = operations.begin('delete_timeline', refs);
-    operations.inBackground(`deletion of branch ${branch.id}`, this.finishDelete(operationId, branch));
+  #beginRemoval(branch: BranchRow, why = ''): string {
+    const { metadata, operations } = this.#context;
+    return metadata.transaction(() => {
+      const id = operations.begin('delete_timeline', { projectId: branch.project_id, branchId: branch.id });
+      const what = `deletion of branch ${branch.id}${why}`;
+      metadata.afterCommit(() => operations.inBackground(what, this.#finishDelete(id, branch)));
+      return id;
+    });
   }
 
   /** Returns true if another branch was created from this branch's timeline. */

@@ -2,7 +2,7 @@
  * Recoverable deletion of branches.
  *
  * A deleted branch is hidden at once, and its computes stop. Its metadata rows, endpoints and timeline are retained
- * until `recoverable_until`. It is removed permanently (`Branches.hide`) after that time, or earlier on request.
+ * until `recoverable_until`. It is removed permanently (`Branches.remove`) after that time, or earlier on request.
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';
@@ -71,13 +71,10 @@ export class DeletedBranches {
     branchId: string,
     access?: Access,
   ): { readonly branch: BranchRow; readonly operationIds: readonly string[] } {
-    const { metadata, operations } = this.#context;
-    const { branch, operationId } = metadata.transaction(() => {
+    return this.#context.metadata.transaction(() => {
       const branch = this.#row(projectId, branchId) ?? this.#branches.deletable(projectId, branchId, access);
-      return { branch, operationId: this.#branches.hide(branch) };
+      return { branch: { ...branch, recoverable_until: null }, operationIds: [this.#branches.remove(branch)] };
     });
-    operations.inBackground(`deletion of branch ${branch.id}`, this.#branches.finishDelete(operationId, branch));
-    return { branch: { ...branch, recoverable_until: null }, operationIds: [operationId] };
   }
 
   /**

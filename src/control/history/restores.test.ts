@@ -109,7 +109,7 @@ test('after a restore, a past timestamp finds the old data, but an LSN finds the
   assert.equal(dev.branch.parent_id, main.id);
   assert.equal(dev.branch.ancestor_timeline_id, first.backup.timeline_id);
 
-  control.branches.delete(project.id, first.backup.id);
+  control.deletedBranches.remove(project.id, first.backup.id);
   await assert.rejects(at(main, two.at), fails('history-gone', 'main', 'replaced by the restore', 'deleted'));
   assert.equal((await at(main, one.at))[1], one.lsn);
 });
@@ -152,7 +152,7 @@ test('after restores, branches can be deleted in any order and leave no unused t
     const { control, storage } = world;
     for (const name of order) {
       const { id } = control.branches.all(project.id).find((each) => each.name === name)!;
-      control.branches.delete(project.id, id);
+      control.deletedBranches.remove(project.id, id);
       await control.operations.idle();
       await world.restart();
       await world.control.operations.idle();
@@ -183,9 +183,9 @@ test('a branch can be deleted if its only remaining child is the default branch'
   const fixed = await child(world, created, 'fixed');
   const other = await child(world, created, 'other');
   control.branches.setDefault(project.id, fixed.id);
-  assert.throws(() => control.branches.delete(project.id, main.id), fails('conflict', 'other'));
-  control.branches.delete(project.id, other.id);
-  control.branches.delete(project.id, main.id);
+  assert.throws(() => control.deletedBranches.remove(project.id, main.id), fails('conflict', 'other'));
+  control.deletedBranches.remove(project.id, other.id);
+  control.deletedBranches.remove(project.id, main.id);
   await control.operations.idle();
   assert.deepEqual(
     control.branches.all(project.id).map(({ name, parent_id }) => [name, parent_id]),
@@ -218,7 +218,7 @@ test('a restore that a crash interrupts at any step is finished at the next star
     await sleep(50);
     const { control } = world;
     await assert.rejects(restore(main, { source_lsn: good.lsn }), fails('locked', 'being restored'));
-    assert.throws(() => control.branches.delete(project.id, main.id), fails('conflict', 'default'));
+    assert.throws(() => control.deletedBranches.remove(project.id, main.id), fails('conflict', 'default'));
     assert.throws(() => control.deletedProjects.delete(project.id), fails('locked'));
     assert.equal(row(main).timeline_id, before.timeline_id);
     world.die();

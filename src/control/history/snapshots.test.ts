@@ -70,7 +70,7 @@ test("finalizing a snapshot restore moves the original branch's endpoint to the 
   assert.equal(storage.timelines.get(branch.timeline_id)!.head, lsn);
   await assert.rejects(control.snapshots.finalize(project, branch.id, undefined), fails('conflict', 'already'));
   await assert.rejects(control.snapshots.finalize(project, main.id, undefined), fails('conflict', 'not restored'));
-  control.branches.delete(project.id, main.id);
+  control.deletedBranches.remove(project.id, main.id);
   await control.operations.idle();
   assert.deepEqual(branches(), ['main']);
 });
@@ -114,7 +114,7 @@ test('finalizing a snapshot restore moves children and snapshots to the restored
   await world.control.snapshots.finalize(project, second.id, 'old-2');
   assert.deepEqual([parentOf(dev.id), world.control.branches.defaultBranch(project.id).id], [second.id, second.id]);
 
-  for (const old of [main, first]) world.control.branches.delete(project.id, old.id);
+  for (const old of [main, first]) world.control.deletedBranches.remove(project.id, old.id);
   await world.control.operations.idle();
   const { branch: third } = await world.control.snapshots.restore(project, id, { finalize_restore: true });
   assert.deepEqual([third.name, third.restored_as, parentOf(dev.id)], ['main', second.id, third.id]);

@@ -144,13 +144,8 @@ export class Snapshots {
 
   /** Deletes a snapshot. Branches that were restored from it are not affected. */
   delete(projectId: string, snapshotId: string): SnapshotChange {
-    const { metadata, operations } = this.#context;
-    const { row, operationId } = metadata.transaction(() => {
-      const row = this.get(projectId, snapshotId);
-      return { row, operationId: this.#branches.hide(row) };
-    });
-    operations.inBackground(`deletion of snapshot ${snapshotId}`, this.#branches.finishDelete(operationId, row));
-    return { snapshot: row, operationIds: [operationId] };
+    const snapshot = this.get(projectId, snapshotId);
+    return { snapshot, operationIds: [this.#branches.remove(snapshot, `, snapshot ${snapshotId},`)] };
   }
 
   /** Returns the ID of the branch that a restore of the snapshot replaces once it is finalized. */

@@ -29,7 +29,7 @@ export async function purgeDerived(
   { preview: isPreview = false, all: isAll = false, confirmed_ids: confirmedIds }: PurgeOptions,
   { onProgress, onDestroyed }: PurgeSteps,
 ): Promise<Omit<MaskPurge, 'operations'> & { readonly operationIds: readonly string[] }> {
-  const { metadata, operations } = parts.context;
+  const { metadata } = parts.context;
   const { origins, changedRules } = findOrigins(parts, branch, isAll);
   const plan = () => {
     const found = planPurge(metadata, branch, origins);
@@ -44,13 +44,10 @@ export async function purgeDerived(
   if (first.needsCopy) await parts.masks.refresh(branch, { isFull: true, onProgress });
   const { destroyed, kept, doomed } = plan();
   const operationIds = metadata.transaction(() => {
-    const begun = doomed.map((each) => hide(parts, each));
+    const begun = doomed.map((each) => remove(parts, each));
     destroyed.forEach(onDestroyed);
     return begun;
   });
-  for (const [at, each] of doomed.entries()) {
-    operations.inBackground(`purge of branch ${each.id}`, parts.branches.finishDelete(operationIds[at]!, each));
-  }
   return { ...summary, destroyed, kept, operationIds };
 }
 
@@ -127,8 +124,8 @@ function holdersThroughMasks(metadata: Metadata, projectId: string, first: reado
   }
 }
 
-/** Hides a branch permanently, and returns the ID of the deletion. Its remaining children move to its parent. */
-function hide({ context: { metadata }, branches }: MaskParts, { id }: BranchRow): string {
+/** Removes a branch permanently, and returns the ID of the deletion. Its remaining children move to its parent. */
+function remove({ context: { metadata }, branches }: MaskParts, { id }: BranchRow): string {
   const branch = metadata.byId('branches', id)!;
   if (hasUnknownKind(branch)) {
     throw new StrataError('conflict', `${branch.name} is of unknown kind, so nothing was destroyed: run strata doctor`);
@@ -140,7 +137,7 @@ function hide({ context: { metadata }, branches }: MaskParts, { id }: BranchRow)
   if (branch.deleted_at === null) branches.shardLocks.rejectBusy(branches.ready(branch.project_id, id));
   const children = db.updateTable('branches').where('parent_id', '=', id).where('kind', '=', lit('branch'));
   metadata.run(children.set({ parent_id: branch.parent_id, parent_lsn: null, parent_timestamp_us: null }));
-  return branches.hide(branch);
+  return branches.remove(branch);
 }
 
 function reasonToKeep(branch: BranchRow): MaskPurge['kept'][number]['reason'] | undefined {

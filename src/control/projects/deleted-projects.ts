@@ -70,17 +70,13 @@ export class DeletedProjects {
    * background.
    */
   remove(projectId: string): ProjectRow {
-    const { metadata, operations, now } = this.#context;
-    const { row, removals } = metadata.transaction(() => {
+    const { metadata, now } = this.#context;
+    return metadata.transaction(() => {
       const row = this.#change(projectId, { deleted_at: now(), recoverable_until: null });
       // Delete the newest branches first, so that child branches are deleted before their parents.
-      const branches = this.#branches.kept(projectId).toReversed();
-      return { row, removals: branches.map((branch) => ({ branch, operationId: this.#branches.hide(branch) })) };
+      for (const branch of this.#branches.kept(projectId).toReversed()) this.#branches.remove(branch);
+      return row;
     });
-    for (const { branch, operationId } of removals) {
-      operations.inBackground(`deletion of branch ${branch.id}`, this.#branches.finishDelete(operationId, branch));
-    }
-    return row;
   }
 
   removeExpired(): void {
