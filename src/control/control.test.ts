@@ -352,11 +352,12 @@ test('recovery resumes an interrupted deletion and abandons an interrupted compu
   const { branch } = await newBranch(world, created);
   const other = await newBranch(world, created);
   const lost = new Promise<never>(() => {});
-  world.storage.deleteTimeline = () => lost;
-  world.computes.start = () => lost;
+  const [deleting, starting] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  world.storage.deleteTimeline = () => (deleting.resolve(), lost);
+  world.computes.start = () => (starting.resolve(), lost);
   world.control.deletedBranches.remove(created.project.id, branch.id);
   const start = world.control.endpoints.lifecycle.start(created.project.id, other.endpoint.id);
-  await new Promise((resolve) => setTimeout(resolve, 20));
+  await Promise.all([deleting.promise, starting.promise]);
   world.die();
 
   Reflect.deleteProperty(world.storage, 'deleteTimeline');
