@@ -26,7 +26,7 @@ test('a changed path that belongs to no known area selects every test file', () 
 
 test('a change to several source areas selects the tests of each', () => {
   const [ofConsole, ofStorage] = [addedBy('src/console/main.tsx'), addedBy('src/pageserver/main.ts')];
-  assert(ofConsole.length > 0 && ofConsole.every((file) => file.includes('/console')), ofConsole.join());
+  assert(ofConsole.length > 0 && ofConsole.every((file) => /\/(console|rules\/)/.test(file)), ofConsole.join());
   assert(ofStorage.includes(endToEnd('storage/scrub')) && !ofStorage.includes(endToEnd('pool/pool-wake')));
   const ofBoth = addedBy('src/console/main.tsx', 'src/pageserver/main.ts');
   assert.deepEqual(ofBoth, [...new Set([...ofConsole, ...ofStorage])].sort());

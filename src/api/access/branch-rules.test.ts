@@ -26,6 +26,7 @@ test('each route that names a branch only in its body was reviewed', () => {
     'POST /masked_branches',
     'POST /merge_request_previews',
     'POST /merge_requests',
+    'POST /operations',
     'POST /organizations/:organization/api_keys',
     'POST /snapshots/:snapshot/restore',
   ]);

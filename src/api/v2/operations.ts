@@ -47,7 +47,11 @@ export const operationRoutes = {
     summary: 'List the running operations of all projects, and the latest operations of the whole platform',
     response: record({ operations }),
   },
-  'GET /operations/:operation': { action: 'project.read', response: operationResponse },
+  'GET /operations/:operation': {
+    action: 'project.read',
+    summary: 'Get an operation of any project, or of the whole platform',
+    response: operationResponse,
+  },
   'POST /operations/:operation/cancel': {
     action: 'branch.manage',
     summary: 'Cancel an operation. This requires the right to start it. Poll the operation until it has ended.',

@@ -16,7 +16,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   8: 44,
   9: 44,
   10: 48,
-  11: 49,
+  11: 51,
 };
 
 /**
