@@ -15,10 +15,7 @@ const char *__asan_default_options(void)
 }
 
 /* The option log_path would call the shim's mkdir before AddressSanitizer is initialized. */
-void __asan_on_error(void)
-{
-	__sanitizer_set_report_path(REPORT_DIRECTORY "/address");
-}
+void __asan_on_error(void) { __sanitizer_set_report_path(REPORT_DIRECTORY "/address"); }
 
 /* GCC's UBSan ignores that path when it runs together with AddressSanitizer. */
 void __ubsan_on_report(void)
