@@ -1,11 +1,12 @@
 /** Tests a host with memory for two computes, and 256 MB for their caches. */
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync, readFileSync, utimesSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { Client } from 'pg';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
+import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
 import { NO_BORROWING, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
@@ -108,6 +109,10 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     const cacheDir = join(platform.dataDir, 'computes', b.endpointId);
     const instance = readdirSync(cacheDir).find((name) => name.startsWith('instance-'))!;
     execFileSync('fallocate', ['-l', '260M', join(cacheDir, instance, 'ballast')]);
+    // Remove the recorded size, which lacks the ballast. A cache of an earlier release has none either.
+    const [mark, markFile] = [readCacheMark(cacheDir)!, join(cacheDir, CACHE_FILE)];
+    writeFileSync(markFile, JSON.stringify({ ...mark, sizeBytes: undefined }));
+    utimesSync(markFile, mark.keptAtMs / 1000, mark.keptAtMs / 1000);
     await platform.start();
     const isCounted = async (): Promise<boolean> => {
       const { caches } = await resources();
