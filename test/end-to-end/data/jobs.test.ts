@@ -143,7 +143,7 @@ test('an import that a command runs shows its progress, and cancelling it remove
 test('a cancelled merge of several databases leaves no prepared transaction', async () => {
   await using stage = await createStage('joint');
   const inSecond = async (text: string, branch?: string) =>
-    platform.psql(text, (await stage.url(branch)).replace('/stratadb?', '/second?'));
+    platform.psql(text, Object.assign(new URL(await stage.url(branch)), { pathname: '/second' }).href);
   await stage.sql('CREATE DATABASE second');
   await inSecond(SCHEMA);
   const trial = await SCENARIOS.merge.prepare(stage);
