@@ -32,5 +32,5 @@ test("the control plane's tests also pass with the metadata in Postgres", async 
   });
   const [output, [exitCode]] = await Promise.all([text(tests.stdout), once(tests, 'exit')]);
   assert.equal(exitCode, 0, output);
-  assert.match(output, /^[1-9]\d* passed/m);
+  assert.match(output, /^Tests: [1-9]\d* passed/m);
 });
