@@ -4,7 +4,7 @@ import type { Deviation } from '../../api/follow/source-state.ts';
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
-import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
+import { sourceRecordOf } from '../endpoints/adoption-notes.ts';
 import { followOfTimeline } from '../metadata/follows.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import type { FollowRecords } from './follow-records.ts';
@@ -14,15 +14,15 @@ const PERIODS_MAX = 50;
 
 /** Returns a function that durably records each `FollowProgress.deviations` of a run. */
 export function deviationRecorder(context: ControlContext, records: FollowRecords, { id, timeline_id }: FollowRow) {
-  const [turn, recorded] = [new Semaphore(1), () => sourceRecordOf(context, records.find(id))];
-  let last: readonly string[] = (recorded().deviations ?? []).filter(isOpen).map(({ message }) => message);
+  const [turn, recorded] = [new Semaphore(1), () => records.recorded(id).deviations ?? []];
+  let last: readonly string[] = recorded()
+    .filter(isOpen)
+    .map(({ message }) => message);
   return (messages: readonly string[] | undefined): Promise<void> =>
     turn.run(async () => {
       if (messages === undefined || isDeepStrictEqual(messages, last)) return;
       const lsn = await context.storage.headLsn(timeline_id);
-      const record = recorded();
-      const deviations = continued(record.deviations ?? [], messages, lsn);
-      records.update(id, { sealed_settings: sealSourceRecord(context, id, { ...record, deviations }) });
+      records.record(id, { deviations: continued(recorded(), messages, lsn) });
       last = messages;
     });
 }

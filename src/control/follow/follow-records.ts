@@ -1,8 +1,10 @@
 /** The rows of `follows`, and the source's connection parameters, which are stored only encrypted. */
 import { randomBytes } from 'node:crypto';
 import type { FollowExclusions, FollowMethod, SourceConnection } from '../../api/follow/follower.ts';
+import type { RecordedSource } from '../../api/follow/source-state.ts';
 import type { ServerIdentity } from '../../follow/source/source-objects.ts';
 import type { ControlContext } from '../core/context.ts';
+import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
@@ -86,6 +88,15 @@ export class FollowRecords {
 
   sourceOf({ id, sealed_source: sealed }: Pick<FollowRow, 'id' | 'sealed_source'>): SourceConnection {
     return JSON.parse(this.#context.secrets.open(sealed!, sealedFor(id))) as SourceConnection;
+  }
+
+  recorded(id: string): RecordedSource {
+    return sourceRecordOf(this.#context, this.find(id));
+  }
+
+  /** Replaces the given parts of what is recorded about the source. */
+  record(id: string, parts: RecordedSource): void {
+    this.update(id, { sealed_settings: sealSourceRecord(this.#context, id, { ...this.recorded(id), ...parts }) });
   }
 
   sourceColumns(id: string, { connection, label }: FollowedSource) {

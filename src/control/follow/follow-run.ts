@@ -17,13 +17,11 @@ import {
   type FollowSpec,
   type SourceConnection,
 } from '../../api/follow/follower.ts';
-import type { RecordedSource } from '../../api/follow/source-state.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatProgress } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
-import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
 import { deviationRecorder } from './deviations.ts';
@@ -182,7 +180,7 @@ export class FollowRun {
       if (this.contentNotes === undefined) this.inspectContents().catch(() => {});
       return this.#run(spec);
     }
-    if (this.#recorded().xidEpochMin === undefined) {
+    if (this.#records.recorded(this.#row.id).xidEpochMin === undefined) {
       // If this fails, the engine reports the cause, and its first progress repeats the check.
       await this.#checkXidEpoch(source).catch(() => (this.#epochCheckedAtMs = 0));
     }
@@ -203,21 +201,12 @@ export class FollowRun {
   async #checkXidEpoch(source: SourceConnection): Promise<void> {
     this.#epochCheckedAtMs = this.#parts.context.now();
     const { epochForCopy } = await loadSourceCode();
-    const before = this.#recorded().xidEpochMin ?? 0;
+    const before = this.#records.recorded(this.#row.id).xidEpochMin ?? 0;
     const xidEpochMin = await epochForCopy(source, before);
     if (xidEpochMin === before || this.#stopping.signal.aborted) return;
-    this.#record({ xidEpochMin });
+    this.#records.record(this.#row.id, { xidEpochMin });
     this.#needsRestart = true;
     this.#interrupting.abort(new StrataError('unavailable', 'the branch restarts to advance its transaction IDs'));
-  }
-
-  #recorded(): RecordedSource {
-    return sourceRecordOf(this.#parts.context, this.#records.find(this.#row.id));
-  }
-
-  #record(parts: RecordedSource): void {
-    const sealed = sealSourceRecord(this.#parts.context, this.#row.id, { ...this.#recorded(), ...parts });
-    this.#records.update(this.#row.id, { sealed_settings: sealed });
   }
 
   async #run(spec: FollowSpec): Promise<FollowHalt> {
@@ -225,8 +214,8 @@ export class FollowRun {
     const observer: FollowObserver = {
       progress: (progress) => recordDeviations(progress.deviations).then(() => this.#noteProgress(progress)),
       copied: (lsn) => this.#noteCopied(lsn),
-      recordSource: async (parts) => this.#record(parts),
-      recordedSource: async () => this.#recorded(),
+      recordSource: async (parts) => this.#records.record(this.#row.id, parts),
+      recordedSource: async () => this.#records.recorded(this.#row.id),
       failedOver: () => this.#watch.noteFailover(),
     };
     this.#stopping.signal.throwIfAborted();

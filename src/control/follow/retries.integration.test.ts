@@ -48,13 +48,13 @@ test('following stops if its first copy keeps failing after partial progress', {
     method: 'physical',
     copied_at: null,
     slot_server: null,
-    sealed_settings: null,
     exclusions: '{}',
   } as FollowRow;
   const stops: string[] = [];
   const records = {
     find: () => row,
     update() {},
+    recorded: () => ({}),
     sourceOf: () => readSourceConnection(source.url()),
     stop: (...words: string[]) => stops.push(words.join(' ')),
   } as unknown as FollowRecords;
