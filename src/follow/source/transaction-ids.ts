@@ -7,25 +7,28 @@ import { readCatalogs } from './connect.ts';
 
 const NEXT_XID = 'pg_snapshot_xmax(pg_current_snapshot())::text::int8';
 const HALF_EPOCH = 2 ** 31;
-const XID_FUNCTION = `'txid_current[[:space:]]*[(]|pg_current_xact_id'`;
+const XID_CALL = '(txid_current|pg_current_xact_id)(_if_assigned)?"?[[:space:]]*[(][[:space:]]*[)]';
+const INTEGER_CAST = '(::text)?[[:space:]]*(::|as)[[:space:]]*int(4|eger)?[[:>:]]';
+const IS_INTEGER = `atttypid IN (SELECT oid FROM pg_type WHERE typoutput = 'int4out'::regproc)`;
 
 /**
  * Names the objects that work only while a transaction ID fits 32 bits: integer columns that a default or a function
- * fills with it, and functions that compare it with `xmin`. A later epoch would break them. The catalogs do not
- * describe a function's body, so this query searches its text.
+ * fills with it, and functions that cast it to an integer or compare it with `xmin`. A later epoch would break them.
+ * An integer lasts for half an epoch. The catalogs do not describe a function's body, so this query searches its text.
  */
-export const NEEDS_FIRST_EPOCH = `SELECT * FROM (
-  WITH users AS MATERIALIZED (SELECT oid, prosrc FROM pg_proc WHERE oid >= 16384 AND prosrc ~* ${XID_FUNCTION})
-  SELECT attrelid::regclass::text FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
-    WHERE atttypid = 'int4'::regtype AND adbin::text ~ format(':funcid (%s|%s) ',
+export const NEEDS_FIRST_EPOCH = `SELECT name FROM (
+  WITH users AS MATERIALIZED (SELECT oid, prosrc FROM pg_proc WHERE oid >= 16384 AND prosrc ~* '${XID_CALL}')
+  SELECT attrelid::regclass::text, 1 FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+    WHERE ${IS_INTEGER} AND adbin::text ~ format(':funcid (%s|%s) ',
       'txid_current'::regproc::oid, 'pg_current_xact_id'::regproc::oid)
-  UNION SELECT c.oid::regclass::text FROM users u, pg_class c JOIN pg_attribute ON attrelid = c.oid
-    WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND atttypid = 'int4'::regtype
+  UNION SELECT c.oid::regclass::text, 1 FROM users u, pg_class c JOIN pg_attribute ON attrelid = c.oid
+    WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND ${IS_INTEGER}
       AND attname ~* '(^|_)(txn?|xid|txid|xact|transaction)(_?id)?$'
       AND (strpos(lower(prosrc), lower(relname)) > 0 OR (c.oid, u.oid) IN (SELECT tgrelid, tgfoid FROM pg_trigger))
-  UNION SELECT oid::regprocedure::text FROM users
+  UNION SELECT oid::regprocedure::text, 1 FROM users WHERE prosrc ~* '${XID_CALL}${INTEGER_CAST}'
+  UNION SELECT oid::regprocedure::text, 2 FROM users
     WHERE prosrc ~* '[[:<:]]xmin[[:>:]]' AND prosrc !~* '32|429496729|ffffffff|::xid[[:>:]]'
-) AS objects WHERE ${NEXT_XID} < ${HALF_EPOCH}`;
+) AS objects (name, halves) WHERE ${NEXT_XID} < halves * ${HALF_EPOCH} GROUP BY name`;
 
 /**
  * Returns the epoch that a copy needs, which is at least `current`. It rises half an epoch before the source would
