@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import { FollowedSource } from '../../../test/harness/follow/followed-source.ts';
-import { readCatalogs } from '../source/connect.ts';
 import { readSourceConnection } from '../source/source-connection.ts';
+import { visitDatabase } from '../source/visit.ts';
 import { checkPhysical } from './check.ts';
 import { findLz4 } from './lz4.ts';
 
@@ -76,5 +76,5 @@ test('the check finds LZ4 values that no setting reveals', { skip: !existsSync(`
   await other.sql(`CREATE TABLE plain AS SELECT repeat('long ', 5000);
     SET default_toast_compression = lz4; CREATE TABLE pages AS SELECT repeat('long ', 5000)`);
   await (await other.connect()).query('BEGIN; LOCK plain');
-  assert.deepEqual(await readCatalogs(readSourceConnection(other.url()), findLz4), ['rows of shop.public.pages']);
+  assert.deepEqual(await visitDatabase(readSourceConnection(other.url()), findLz4), ['rows of shop.public.pages']);
 });

@@ -2,7 +2,7 @@
  * Finds what a physical copy has, but Strata's Postgres cannot use as the source does. That can change at any time, so
  * both the check and the cutover ask. A physical copy has every database of the source, so each one is read.
  */
-import { type Client, DatabaseError } from 'pg';
+import { DatabaseError } from 'pg';
 import type { IcuCollations } from '../../api/agent.ts';
 import type { FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
@@ -15,8 +15,8 @@ import {
   USED_COLLATIONS,
   type UsedCollation,
 } from '../source/collations.ts';
-import { readCatalogs } from '../source/connect.ts';
 import { type WeakenedCode, weakenedCode, weakenedFindings } from '../source/superuser-code.ts';
+import { type CatalogSessions, visitDatabase } from '../source/visit.ts';
 import { findLz4 } from './lz4.ts';
 import { UNLOGGED_SEQUENCES } from './unlogged-sequences.ts';
 
@@ -75,20 +75,20 @@ export async function inspectContents(
   platform: PlatformBuilds,
 ): Promise<Inspection> {
   const [{ rows: databases }, hasLz4, installed] = await Promise.all([
-    readCatalogs(source, (client) => client.query<Collation & { isOpen: boolean }>(DATABASES)),
+    visitDatabase(source, (visit) => visit.read((client) => client.query<Collation & { isOpen: boolean }>(DATABASES))),
     platform.hasLz4(major),
     platform.extensions(major),
   ]);
-  const read = async (client: Client): Promise<Contents> => ({
-    ...(await client.query<Contents>(CONTENTS)).rows[0]!,
-    weakened: await weakenedCode(client, 'physical'),
-    lz4: hasLz4 ? [] : await findLz4(client),
+  const read = async (visit: CatalogSessions): Promise<Contents> => ({
+    ...(await visit.read((client) => client.query<Contents>(CONTENTS))).rows[0]!,
+    weakened: await visit.read((client) => weakenedCode(client, 'physical')),
+    lz4: hasLz4 ? [] : await findLz4(visit),
   });
   const names = databases.filter(({ isOpen }) => isOpen).map(({ name }) => name);
   const found = new Map<string, Contents>();
   await forEachLimited(names, DATABASES_AT_ONCE, async (dbname) => {
     try {
-      found.set(dbname, await readCatalogs({ ...source, dbname }, read));
+      found.set(dbname, await visitDatabase({ ...source, dbname }, read));
     } catch (error) {
       if (!(error instanceof DatabaseError) || dbname === source['dbname']) throw error;
     }

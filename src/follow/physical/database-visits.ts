@@ -6,9 +6,10 @@ import { DatabaseError } from 'pg';
 import type { SourceConnection } from '../../api/follow/follower.ts';
 import type { SequenceValue } from '../../api/follow/source-state.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
-import { NOT_ADMITTED, readCatalogs } from '../source/connect.ts';
+import { NOT_ADMITTED } from '../source/connect.ts';
 import { ExtensionSettings } from '../source/extension-settings.ts';
 import { ANSWER_TIMEOUT_MS, CODE_VERSION, readCustomNames, SETTINGS_VERSION } from '../source/settings.ts';
+import { visitDatabase } from '../source/visit.ts';
 import { readUnloggedSequences } from './unlogged-sequences.ts';
 
 export interface ServerState {
@@ -78,13 +79,13 @@ export class DatabaseVisits {
 
   async #visit(dbname: string, state: ServerState): Promise<Visit> {
     const source = { ...this.#source, dbname };
-    const { code, sequences, extensions = new ExtensionSettings(source) } = this.#visits.get(dbname) ?? {};
+    const { code, sequences, extensions = new ExtensionSettings() } = this.#visits.get(dbname) ?? {};
     try {
-      return await readCatalogs(source, async (client) => {
+      return await visitDatabase(source, async (visit) => {
         const query = { text: `SELECT ${CODE_VERSION} AS version`, query_timeout: ANSWER_TIMEOUT_MS };
-        const { version } = (await client.query<{ version: string }>(query)).rows[0]!;
-        const names = version === code?.version ? code.names : await readCustomNames(client, extensions);
-        return { state, extensions, code: { version, names }, sequences: await readUnloggedSequences(client, dbname) };
+        const { version } = (await visit.read((client) => client.query<{ version: string }>(query))).rows[0]!;
+        const names = version === code?.version ? code.names : await readCustomNames(visit, extensions);
+        return { state, extensions, code: { version, names }, sequences: await readUnloggedSequences(visit, dbname) };
       });
     } catch (error) {
       if (dbname === this.#source['dbname']) throw error;

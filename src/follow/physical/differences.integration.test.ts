@@ -5,10 +5,10 @@ import { FollowedSource } from '../../../test/harness/follow/followed-source.ts'
 import type { FollowSpec, SourceConnection } from '../../api/follow/follower.ts';
 import type { RecordedSource } from '../../api/follow/source-state.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
-import { withSource } from '../source/connect.ts';
 import { ExtensionSettings } from '../source/extension-settings.ts';
 import { readCustomNames, readSettings } from '../source/settings.ts';
 import { readSourceConnection } from '../source/source-connection.ts';
+import { visitDatabase } from '../source/visit.ts';
 import { inspectContents } from './contents.ts';
 import { cutOver } from './cutover.ts';
 import { SourceWatch } from './source-watch.ts';
@@ -60,8 +60,8 @@ async function cutoverNotes(): Promise<string> {
 }
 
 test("an installed extension's settings are read without access to the configuration files", async () => {
-  const extensions = new ExtensionSettings(source);
-  const names = () => withSource(source, (client) => readCustomNames(client, extensions));
+  const extensions = new ExtensionSettings();
+  const names = () => visitDatabase(source, (visit) => readCustomNames(visit, extensions));
   const read = async () => (await readSettings(source, 'database', await names())).values;
   assert.equal((await read()).get(THRESHOLD), undefined);
   await server.sql('CREATE EXTENSION pg_trgm');

@@ -1,7 +1,7 @@
 /** Finds where a database uses LZ4. A physical copy keeps such values, and only a build with LZ4 can read them. */
-import type { Client } from 'pg';
 import { literal } from '../../postgres/sql-text.ts';
 import { glance } from '../source/connect.ts';
+import type { CatalogSessions } from '../source/visit.ts';
 
 const SAMPLE_BYTES = 1024 * 1024;
 const SAMPLING_MS = 3_000;
@@ -24,15 +24,19 @@ const CANDIDATES = `
   GROUP BY c.oid, relpages ORDER BY relpages DESC`;
 
 /** A value keeps its compression after the settings have changed, so this also samples the tables, largest first. */
-export async function findLz4(client: Client): Promise<string[]> {
-  const places = (await client.query<{ place: string }>(DECLARED)).rows.map(({ place }) => place);
+export async function findLz4(visit: CatalogSessions): Promise<string[]> {
+  const declared = await visit.read((client) => client.query<{ place: string }>(DECLARED));
+  const places = declared.rows.map(({ place }) => place);
   if (places.length > 0) return places;
   const deadlineMs = performance.now() + SAMPLING_MS;
-  for (const { name, methods } of (await client.query<{ name: string; methods: string }>(CANDIDATES)).rows) {
+  const { rows } = await visit.read((client) => client.query<{ name: string; methods: string }>(CANDIDATES));
+  for (const { name, methods } of rows) {
     if (performance.now() > deadlineMs) break;
     const percent = `100.0 * ${SAMPLE_BYTES} / greatest(pg_relation_size(${literal(name)}), ${SAMPLE_BYTES})`;
     const sample = `SELECT FROM ONLY ${name} TABLESAMPLE SYSTEM (${percent}) WHERE 'lz4' IN (${methods}) LIMIT 1`;
-    if ((await glance(client, sample)).length > 0) places.push(`rows of ${client.database}.${name}`);
+    await visit.read(async (client) => {
+      if ((await glance(client, sample)).length > 0) places.push(`rows of ${client.database}.${name}`);
+    });
   }
   return places;
 }

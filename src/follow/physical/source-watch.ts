@@ -5,8 +5,8 @@ import { ACCESS, type Access, LOCKOUT_NOTE_MS, lockoutNote, undoLockouts } from 
 import type { FollowObserver, SourceConnection } from '../../api/follow/follower.ts';
 import type { RecordedSource } from '../../api/follow/source-state.ts';
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
-import { readCatalogs } from '../source/connect.ts';
 import { ANSWER_TIMEOUT_MS, hiddenSettingsNotes, readSettings, type SourceSettings } from '../source/settings.ts';
+import { visitDatabase } from '../source/visit.ts';
 import { DatabaseVisits, SERVER_STATE, type ServerState } from './database-visits.ts';
 
 type Observer = Pick<FollowObserver, 'recordSource' | 'recordedSource'>;
@@ -51,8 +51,8 @@ export class SourceWatch {
 
   recordChange(databases: 'some' | 'all' = 'all'): Promise<void> {
     return this.#turns.run(async () => {
-      const { rows } = await readCatalogs(this.#source, (client) =>
-        client.query<ServerState & { access: Access }>(STATE),
+      const { rows } = await visitDatabase(this.#source, (visit) =>
+        visit.read((client) => client.query<ServerState & { access: Access }>(STATE)),
       );
       const { access, ...state } = rows[0]!;
       await this.#visits.refresh(state, databases);

@@ -11,11 +11,7 @@ export interface SourceSessionOptions {
 }
 
 const SETTINGS = `SET statement_timeout = 0; SET idle_in_transaction_session_timeout = '20s'; SET lc_monetary = 'C'`;
-// A server that is too old to be followed lacks some settings, and must still tell its version.
-const BEGIN_READING = `BEGIN READ ONLY; SET LOCAL search_path = pg_catalog; SET LOCAL lock_timeout = 80;
-  SET LOCAL statement_timeout = '15s';
-  SELECT set_config(name, CASE name WHEN 'jit' THEN 'off' ELSE '10s' END, true) FROM pg_settings
-  WHERE name IN ('jit', 'idle_in_transaction_session_timeout', 'tcp_user_timeout')`;
+const [STATEMENT_MS_MAX, SILENCE_MS_MAX] = [15_000, 10_000];
 const GLANCE_MS = 150;
 /** The SQLSTATE classes of a connection that pg_hba.conf or a missing privilege forbids. */
 export const NOT_ADMITTED = /^(?:28|42501)/;
@@ -44,15 +40,24 @@ export async function withSource<T>(source: SourceConnection, use: (client: Clie
 export async function readCatalogs<T>(source: SourceConnection, read: (client: Client) => Promise<T>): Promise<T> {
   const client = await connectToSource(source, { settings: '' });
   try {
-    await client.query(BEGIN_READING);
+    await client.query(beginReading(STATEMENT_MS_MAX, SILENCE_MS_MAX));
     return await read(client);
   } finally {
     await client.end().catch(() => {});
   }
 }
 
+/** Returns the SQL that begins a transaction for reading catalogs, with limits that the server enforces. */
+export function beginReading(statementMs: number, silenceMs: number): string {
+  // A server that is too old to be followed lacks some settings, and must still tell its version.
+  return `BEGIN READ ONLY; SET LOCAL search_path = pg_catalog; SET LOCAL lock_timeout = 80;
+    SET LOCAL statement_timeout = ${statementMs};
+    SELECT set_config(name, CASE name WHEN 'jit' THEN 'off' ELSE '${silenceMs}' END, true) FROM pg_settings
+    WHERE name IN ('jit', 'idle_in_transaction_session_timeout', 'tcp_user_timeout')`;
+}
+
 /**
- * Runs a query that locks tables, inside `readCatalogs`. The server releases the locks before the application could
+ * Runs a query that locks tables, after `beginReading`. The server releases the locks before the application could
  * notice them. Returns no rows if a table is locked or gone, or if the query is too slow.
  */
 export async function glance<Row>(client: Client, query: string): Promise<Row[]> {

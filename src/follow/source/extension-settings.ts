@@ -3,8 +3,7 @@
  * LOAD needs a superuser, but any role that may call one of its functions may validate it, which loads it too.
  */
 import { type Client, DatabaseError } from 'pg';
-import type { SourceConnection } from '../../api/follow/follower.ts';
-import { withSource } from './connect.ts';
+import type { CatalogSessions } from './visit.ts';
 
 const ONE_FUNCTION_PER_LIBRARY = `SELECT min(p.oid) AS oid FROM pg_depend JOIN pg_proc p ON p.oid = objid
   WHERE refclassid = 'pg_extension'::regclass AND classid = 'pg_proc'::regclass AND deptype = 'e'
@@ -12,23 +11,18 @@ const ONE_FUNCTION_PER_LIBRARY = `SELECT min(p.oid) AS oid FROM pg_depend JOIN p
 const NAMES = `SELECT lower(name) AS name FROM pg_settings
   WHERE name ~ '[.]' AND context = 'user' OR name = 'plpgsql.variable_conflict'`;
 const TIMEOUT_MS = 60_000;
-/** The SQLSTATE classes of failures that are not the library's. */
-const TRANSIENT = /^(?:08|53|57)/;
+/** The SQLSTATEs of failures that are not the library's. */
+const TRANSIENT = /^(?:08|25P03|53|57)/;
 
 export class ExtensionSettings {
-  readonly #source: SourceConnection;
   /** By the OID of a function of each library. */
   readonly #names = new Map<number, string[]>();
 
-  constructor(source: SourceConnection) {
-    this.#source = source;
-  }
-
-  /** `client` is a session of the same database. Each library is loaded once, in a session of its own. */
-  async names(client: Client): Promise<string[]> {
-    const { rows } = await client.query<{ oid: number }>(timed(ONE_FUNCTION_PER_LIBRARY));
+  /** Each library is loaded once, in a session of its own. */
+  async names(sessions: CatalogSessions): Promise<string[]> {
+    const { rows } = await sessions.read((client) => client.query<{ oid: number }>(timed(ONE_FUNCTION_PER_LIBRARY)));
     for (const { oid } of rows) {
-      if (!this.#names.has(oid)) this.#names.set(oid, await withSource(this.#source, (own) => namesIn(own, oid)));
+      if (!this.#names.has(oid)) this.#names.set(oid, await sessions.readAlone((own) => namesIn(own, oid)));
     }
     return [...new Set(rows.flatMap(({ oid }) => this.#names.get(oid)!))];
   }
@@ -36,13 +30,14 @@ export class ExtensionSettings {
 
 async function namesIn(client: Client, functionOid: number): Promise<string[]> {
   try {
-    await client.query(timed(`SET search_path = pg_catalog; SELECT fmgr_c_validator(${Number(functionOid)})`));
+    const sql = `SET search_path = pg_catalog; SELECT fmgr_c_validator(${Number(functionOid)}); ${NAMES}`;
+    const { rows } = [await client.query<{ name: string }>(timed(sql))].flat().at(-1)!;
+    return rows.map(({ name }) => name);
   } catch (error) {
     // The settings of a library that cannot be loaded have no effect.
     if (error instanceof DatabaseError && !TRANSIENT.test(error.code ?? '')) return [];
     throw error;
   }
-  return (await client.query<{ name: string }>(timed(NAMES))).rows.map(({ name }) => name);
 }
 
 function timed(text: string) {

@@ -9,6 +9,7 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { connectToSource } from './connect.ts';
 import type { ExtensionSettings } from './extension-settings.ts';
+import type { CatalogSessions } from './visit.ts';
 
 export interface SourceSettings {
   /** The names are in lower case. A value can be a secret. */
@@ -47,14 +48,14 @@ type Setting = Readonly<Record<'name' | 'value', string>>;
 type Shown = Setting & Readonly<Record<'setting' | 'boot_val' | 'category' | 'context' | 'source', string>>;
 
 /** Returns the settings that Postgres does not list, but the database's code or extensions read, as `app.region`. */
-export async function readCustomNames(client: Client, extensions: ExtensionSettings): Promise<string[]> {
+export async function readCustomNames(sessions: CatalogSessions, extensions: ExtensionSettings): Promise<string[]> {
   const calls = (catalog: string, text: string, pattern: string): string =>
     `SELECT (regexp_matches((${text})::text, $$${pattern}$$, 'gi'))[1] AS found
      FROM ${catalog} c WHERE oid >= ${FIRST_NORMAL_OID}`;
   const queries = Object.entries(EXPRESSIONS).map(([catalog, tree]) => calls(catalog, tree, PARSED_CALL));
   queries.push(calls('pg_proc', 'prosrc', String.raw`current_setting\s*\(\s*'+([^']+)'`));
-  const ofExtensions = await extensions.names(client);
-  return (await rowsOf<{ found: string }>(client, queries.join(' UNION ')))
+  const ofExtensions = await extensions.names(sessions);
+  return (await sessions.read((client) => rowsOf<{ found: string }>(client, queries.join(' UNION '))))
     .map(({ found }) => (/^\d/.test(found) ? Buffer.from(found.split(' ').map(Number)).toString() : found))
     .map((name) => name.toLowerCase())
     .filter((name) => CUSTOM_NAME.test(name))

@@ -15,6 +15,7 @@ import {
   type SourceSettings,
 } from '../../source/settings.ts';
 import { ExtensionSettings } from '../../source/extension-settings.ts';
+import { sessionsBeside } from '../../source/visit.ts';
 import type { BranchState } from '../branch-state.ts';
 import type { Scope } from '../source/probe.ts';
 import { ask, sourceError } from '../source/sessions.ts';
@@ -32,7 +33,7 @@ export class FollowedSettings {
   readonly #target: TargetSession;
   readonly #state: BranchState;
   readonly #scope: Scope;
-  readonly #extensions: ExtensionSettings;
+  readonly #extensions = new ExtensionSettings();
   #writers: readonly Writer[] | undefined;
   #version = '';
   #customNames: readonly string[] = [];
@@ -43,14 +44,14 @@ export class FollowedSettings {
 
   constructor(source: SourceConnection, probe: Client, target: TargetSession, state: BranchState, scope: Scope) {
     [this.#source, this.#probe, this.#target, this.#state, this.#scope] = [source, probe, target, state, scope];
-    this.#extensions = new ExtensionSettings(source);
   }
 
   /** Applies any change in a transaction of its own. `hasNewCode` says that the source's schema may have changed. */
   async follow(hasNewCode = false): Promise<void> {
     const fail = (error: unknown): Promise<never> => Promise.reject(sourceError(error));
+    const sessions = sessionsBeside(this.#probe, this.#source);
     if (hasNewCode || this.#version === '')
-      this.#customNames = await readCustomNames(this.#probe, this.#extensions).catch(fail);
+      this.#customNames = await readCustomNames(sessions, this.#extensions).catch(fail);
     const rows = await ask(this.#probe, { name: 'settings', text: `SELECT ${SETTINGS_VERSION}` });
     const [version, { fingerprint }] = [JSON.stringify([rows, this.#customNames]), this.#state.summary];
     if (version === this.#version && fingerprint === this.#fingerprint) return;
