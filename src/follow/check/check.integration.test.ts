@@ -104,6 +104,8 @@ test('the check warns of long snapshots, collations, idle slots and WAL position
      INSERT INTO wide SELECT '' FROM generate_series(1, 13000);
      CREATE SCHEMA other; CREATE TABLE other.tags (id int PRIMARY KEY, body char(1000)) WITH (fillfactor = 10);
      INSERT INTO other.tags SELECT generate_series(1, 4000), ''; CREATE MATERIALIZED VIEW totals AS SELECT 1;
+     CREATE TABLE staff (LIKE other.tags INCLUDING ALL) WITH (fillfactor = 10); INSERT INTO staff TABLE other.tags;
+     GRANT SELECT (id) ON staff TO PUBLIC;
      SELECT count(lo_create(0)) FROM generate_series(0, 1000);
      CREATE TABLE tags (tag text COLLATE "und-x-icu"); CREATE TABLE names (name text COLLATE "de-x-icu");
      CREATE FUNCTION pg_current_wal_insert_lsn() RETURNS pg_lsn RETURN 'FF/0'::pg_lsn;
@@ -115,6 +117,7 @@ test('the check warns of long snapshots, collations, idle slots and WAL position
   await source.sql(`SELECT pg_drop_replication_slot('strata_0123456789abcdef')`);
   assert.match(text, /warning: .* long snapshot, .* CREATE INDEX CONCURRENTLY .*: public.wide \([^)]*\) -> /);
   assert.match(text, /warning: .* repeated GRANTs .* long snapshot, .*: other.tags \(/);
+  assert.match(text, /warning: .* GRANTs on their columns .*: public.staff \(/);
   assert.match(text, /warning: .* from another moment, .*: public.totals -> /);
   assert.match(text, /warning: the large objects are too many/);
   assert.match(text, /warning: the collation und-x-icu uses the ICU collator [\d.]+, and Strata has 1.1/);

@@ -83,6 +83,7 @@ export function* longSnapshotFindings(relations: readonly WholeRelation[]): Gene
       'tables, whose names also occur in other schemas, get repeated GRANTs on their schema',
       'pause such GRANTs',
     ],
+    ['granted', 'tables are rewritten, and get repeated GRANTs on their columns', 'pause such GRANTs'],
   ] as const;
   for (const [kind, what, fix] of kinds) {
     const large = relations.filter((each) => each.kind === kind && each.bytes > LARGE_BYTES);

@@ -168,7 +168,7 @@ export async function readDependents(
 /** A relation that must be read under one snapshot if it changes during a copy. */
 export interface WholeRelation {
   readonly oid: number;
-  readonly kind: 'table' | 'view' | 'namesake';
+  readonly kind: 'table' | 'view' | 'namesake' | 'granted';
   readonly name: string;
   readonly bytes: number;
 }
@@ -189,6 +189,7 @@ export function readWholeRelations(source: SourceConnection, exclusions: FollowE
             WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> '')) THEN 'table'
       WHEN EXISTS (SELECT FROM pg_class
         WHERE relname = c.relname AND oid <> c.oid AND relkind IN ('r', 'm') AND relpersistence = 'p') THEN 'namesake'
+      WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attacl IS NOT NULL) THEN 'granted'
       END AS kind) AS kinds
     WHERE kind IS NOT NULL ORDER BY name`;
   return readCatalogs(source, async (client) => {

@@ -50,7 +50,7 @@ export interface EngineOptions {
   readonly target: Target;
   readonly observer: FollowObserver;
   readonly log: (text: string) => void;
-  /** A fixed interval between checks for changes that the stream omits. */
+  /** A fixed interval between checks for changes that the stream omits. It also turns off the pacing of views. */
   readonly scheduleMs?: number;
 }
 
@@ -59,8 +59,6 @@ const IDLE_WAIT_MS = 200;
 const IDLE_CHECK_MS = 1_000;
 const [SCHEDULE_MS_MIN, SCHEDULE_MS_MAX] = [2_000, 60_000];
 const READ_PAUSE_MS_MIN = 500;
-/** A longer read of materialized views does not lengthen the pause, during which all rows wait. */
-const VIEW_READ_MS_MAX = 2_500;
 /**
  * To limit the load on the source, each pause is at least a multiple of the preceding work. The factors are for work
  * that a batch waits for, for a scheduled copy, and for the check whether such a copy is needed.
@@ -225,7 +223,8 @@ export class LogicalEngine implements Following {
     this.#startLsn = await probe.barrier();
     if (state.position === 0) await this.#createSlot(sessions, target, state);
     this.parts = await assembleParts({ scope: spec, sessions, probe, target, state, log }, path!.encoding);
-    this.#views = new ViewCopies(this.parts);
+    const isUrgent = (): boolean => this.#cutover !== undefined || this.#options.scheduleMs !== undefined;
+    this.#views = new ViewCopies(this.parts, isUrgent);
     const { scratch, staging, spool } = this.parts;
     await scratch.delete([COMPARED]);
     const staged = await staging.recover();
@@ -381,7 +380,8 @@ export class LogicalEngine implements Following {
     else if (!(await synchronization.run(() => this.#announceDeviations()))) return;
     if (this.#due!.isScheduled && this.#options.scheduleMs === undefined)
       this.#scheduledAtMs += PAUSE_FACTOR * (Date.now() - startedAtMs);
-    this.#lastRead = { endedAtMs: Date.now(), durationMs: Math.min(this.#views.finish(), VIEW_READ_MS_MAX) };
+    this.#views.finish();
+    this.#lastRead = { endedAtMs: Date.now(), durationMs: 0 };
     this.#finishReading();
   }
 
@@ -474,7 +474,7 @@ export class LogicalEngine implements Following {
         ...{ schema, name },
         copiedAtMs: Math.round(rows!.outdatedAtMs ?? Date.now() - lagMs),
       })),
-      notes: [probe.obstacle ?? this.#obstacle ?? [], notes].flat(),
+      notes: [probe.obstacle ?? this.#views.obstacle ?? this.#obstacle ?? [], notes].flat(),
       deviations,
     };
   }

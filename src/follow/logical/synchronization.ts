@@ -9,6 +9,7 @@
  *
  * The first copy does steps 1 and 2 in many transactions, so that it can resume.
  */
+import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import type { Table } from '../../pg-tools/schema/catalog.ts';
 import { describeObject, isIndex, relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
@@ -78,7 +79,7 @@ export class Synchronization implements Disposable {
     this.snapshot[Symbol.dispose]();
     await backlog.secure(this.snapshot.barrier);
     await this.#addLabels();
-    const isInDoubt = this.#keepSchemaVersions();
+    const isInDoubt = this.#keepVersions();
     // Ranges can contain a row twice, so a table that is copied again must lose its indexes.
     const indexed = new Set(state.objects().flatMap((object) => (isIndex(object) ? object.needs : [])));
     const stale = this.#staleTables(this.#plan());
@@ -110,7 +111,7 @@ export class Synchronization implements Disposable {
     await state.commit();
   }
 
-  /** Returns false if it has only staged tables or views. Another synchronization must then load them. */
+  /** Returns false if it has only staged tables or views, or must pause. Another synchronization must then follow. */
   async run(beforeCommit: () => Promise<void>): Promise<boolean> {
     const { state, sequences, staging, applier, privileges } = this.#parts;
     const [{ phase, activity }, { diverged }] = [state.summary, this.#request];
@@ -185,6 +186,7 @@ export class Synchronization implements Disposable {
     // allowed if a table was altered, because it must be verified before any commit.
     const canPause = phase === 'loaded' && !writer.altersAnything;
     for (const [i, object] of this.#wanted.entries()) {
+      if (isIndex(object) && state.get(object.key) === undefined) await this.#views.writeBefore(object);
       if (object.isPostData && !indexes.has(object)) await writer.add(object);
       if (canPause && i % OBJECTS_PER_COMMIT === 0) await this.#checkpoint(mark);
     }
@@ -233,17 +235,22 @@ export class Synchronization implements Disposable {
   }
 
   /**
-   * Keeps GRANT on a schema from restarting the first copy. Finished tables keep the schema's older version, so that
-   * a synchronization verifies their changes. Returns true if there is such a table.
+   * Keeps GRANT on a schema or a column from restarting the first copy. Finished tables keep the older versions, so
+   * that a synchronization verifies their changes. Returns true if there is such a table.
    */
-  #keepSchemaVersions(): boolean {
+  #keepVersions(): boolean {
     const { state } = this.#parts;
     const [current, namesakes] = [this.#wanted, Map.groupBy(this.#catalog.tables, ({ ownName }) => ownName)];
     const older = current.map((object) => {
       const [{ table }, old] = [object, state.get(object.key)];
-      if (!table || !old?.copy || old.table!.schemaVersion === table.schemaVersion) return object;
-      if (namesakes.get(table.ownName)!.length > 1) return object;
-      return { ...object, table: { ...table, schemaVersion: old.table!.schemaVersion } };
+      if (!table || !old?.copy) return object;
+      const { schemaVersion, columnsVersion, key } = old.table!;
+      const kept = {
+        ...table,
+        ...(namesakes.get(table.ownName)!.length === 1 && { schemaVersion }),
+        ...(hasSameColumns(old.table!, table) && { columnsVersion, key }),
+      };
+      return streamedForm(kept) === streamedForm(table) ? object : { ...object, table: kept };
     });
     this.#wanted = older;
     // A table that is copied again for another reason needs its current version.
@@ -340,6 +347,11 @@ export class Synchronization implements Disposable {
     const rest = all.splice(FAILURES_SHOWN).length;
     return rest === 0 ? all : [...all, `${rest} more objects are missing`];
   }
+}
+
+function hasSameColumns(...tables: [Table, Table]): boolean {
+  const [before, after] = tables.map(({ file, key, columnCount, columns }) => [file, key?.oid, columnCount, columns]);
+  return isDeepStrictEqual(before, after);
 }
 
 /** Returns the tables whose schema is new or may have been renamed, and those that are no longer followed. */

@@ -73,7 +73,7 @@ export class Corrector {
     await probe.fingerprint([...new Set(this.#pending.values())]); // Waits until these commits are visible.
     try {
       return await snapshots.use(object, async (snapshot) => {
-        const open = await snapshot.open(object);
+        const open = await snapshot.openLocked(object);
         await assertSame(open);
         const isLast = (await backlog.reachesSoon(snapshot.barrier)) && (await this.#gather(snapshot.barrier));
         await snapshot.assertSameForm(object, open, this.#scan.hasNamesake);

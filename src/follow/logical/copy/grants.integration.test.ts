@@ -13,10 +13,17 @@ const ROWS = 4_000;
 const BIG = `CREATE TABLE big (id int PRIMARY KEY CHECK (id <> ${ROWS} OR ${GATE}), v char(500)) WITH (fillfactor = 10);
   INSERT INTO big SELECT generate_series(1, ${ROWS}), ''`;
 
-for (const what of ['TABLE big', 'SCHEMA public']) {
-  test(`a first copy stays in ranges beside GRANT ON ${what}`, async () => {
-    await using followed = await pair.database(`on_${what.split(' ')[1]}`, BIG);
-    const grant = `GRANT ALL ON ${what} TO app; UPDATE big SET v = md5(v) WHERE id = 1`;
+const GRANTS = [
+  ['ALL ON TABLE big', 2],
+  ['ALL ON SCHEMA public', 1],
+  ['SELECT (v) ON big', 1],
+  ['SELECT (id, v) ON big', 2],
+] as const;
+
+for (const [i, [what, starts]] of GRANTS.entries()) {
+  test(`a first copy stays in ranges beside GRANT ${what}`, async () => {
+    await using followed = await pair.database(`granted_${i}`, BIG);
+    const grant = `GRANT ${what} TO app; UPDATE big SET v = md5(v) WHERE id = 1`;
     const gate = await stopAtGate(followed, ROWS, () => followed.start());
     let startCount = 0;
     await followed.until('the copy ends', async () => {
@@ -29,7 +36,7 @@ for (const what of ['TABLE big', 'SCHEMA public']) {
     await gate.end();
     await followed.settle();
     await followed.assertSame();
-    assert.deepEqual([startCount, followed.log, followed.errors], [what === 'TABLE big' ? 2 : 1, [], []]);
+    assert.deepEqual([startCount, followed.log, followed.errors], [starts, [], []]);
   });
 }
 
@@ -54,6 +61,27 @@ for (const [name, change] of Object.entries(DISGUISED)) {
     await followed.settle();
     await followed.assertSame();
     assert.deepEqual(followed.errors, []);
+  });
+}
+
+for (const name of ['id', 'v']) {
+  test(`a copy misses no change while the column ${name} has swapped its name with another`, async () => {
+    const setup = `CREATE TABLE a (id int PRIMARY KEY, v text, w int); INSERT INTO a VALUES (1, '', 2), (2, '', 1);
+      ${BIG}; ALTER TABLE big ADD w int DEFAULT 7`;
+    await using followed = await pair.database(`swapped_${name}`, setup);
+    const gate = await stopAtGate(followed, ROWS, () => followed.start());
+    await followed.until('a table is complete', async () => (await followed.inTarget('TABLE a')) !== '');
+    const file = () => followed.inTarget(`SELECT pg_relation_filenode('a')`);
+    const [before, key] = [await file(), name === 'id' ? 'w' : 'id'];
+    for (const table of ['a', 'big']) {
+      const swap = [`${name} TO x`, `w TO ${name}`, 'x TO w'].map((each) => `ALTER TABLE ${table} RENAME ${each};`);
+      const update = `UPDATE ${table} SET v = '5' WHERE ${key} IN (1, ${ROWS});`;
+      await followed.inSource([...swap, update, ...swap].join(''));
+    }
+    await gate.end();
+    await followed.settle();
+    await followed.assertSame();
+    assert.deepEqual([await file(), followed.errors], [before, []]);
   });
 }
 

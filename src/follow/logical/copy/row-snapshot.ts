@@ -7,7 +7,7 @@ import { copyOut } from '../../../pg-tools/copy-out.ts';
 import { columnsVersion, STORAGE, type Table, tablesQuery } from '../../../pg-tools/schema/catalog.ts';
 import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
-import { literal, quoteName } from '../../../postgres/sql-text.ts';
+import { arrayLiteral, literal, quoteName } from '../../../postgres/sql-text.ts';
 import { hasYielded, LOCK_TIMEOUT_MS } from '../../source/guard.ts';
 import type { Probe } from '../source/probe.ts';
 import { ask, disconnect, SourceBusy, SourceError, sourceError, type SourceSessions } from '../source/sessions.ts';
@@ -42,10 +42,18 @@ const FIRST_LOCK_MS_MAX = 2_000;
 const BUFFERED_BYTES_MAX = 64 * 1024 * 1024;
 /** An undefined table or schema, or a materialized view that is not populated. */
 const IS_GONE = ['42P01', '3F000', '55000'];
+const COLUMN_FORMS = `ARRAY(SELECT concat_ws(' ', attnum, attname, atttypid, atttypmod, attcollation, attnotnull::text,
+  (attgenerated <> '')::text) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+  ORDER BY attnum)`;
 
 /** Returns the quoted name of a table or materialized view. */
 export function nameOf({ table, schema, name }: SchemaObject): string {
   return table?.name ?? quoteName(schema, name);
+}
+
+/** Describes the columns on which a table's copied rows depend. Unlike `columnsVersion`, it survives a GRANT. */
+export function columnForms({ columns }: Table): string[] {
+  return columns.map((each) => [each.number, each.name, each.typeId, each.isNotNull, each.isGenerated].join(' '));
 }
 
 export function changingError(object: SchemaObject): SourceBusy {
@@ -121,8 +129,28 @@ export class RowSnapshot {
    * Locks a table or materialized view. Throws `SourceBusy` if it has another name or other columns than `object`, or
    * was rewritten after the snapshot. Unless the table was locked first, the caller must also check for later DDL.
    */
-  async open(object: SchemaObject): Promise<OpenTable> {
-    const [{ oid, table }, name] = [object, nameOf(object)];
+  open(object: SchemaObject): Promise<OpenTable> {
+    const { table } = object;
+    if (table === undefined) return this.#open(object, 'true', '(SELECT xmin FROM pg_type WHERE oid = reltype)');
+    return this.#open(object, `${columnsVersion('c.oid')} = ${literal(table.columnsVersion)}`, 'xmin');
+  }
+
+  /**
+   * Like `open` for a table that was locked first, but accepts a GRANT on a column. That looks like altering the column
+   * and altering it back, which changes no value without a rewrite. Corrections find the key's columns in the stream by
+   * their names, however, so `version` covers those columns.
+   */
+  openLocked(object: SchemaObject): Promise<OpenTable> {
+    const { table } = object;
+    if (table === undefined) return this.open(object);
+    const isSame = `relnatts = ${table.columnCount} AND ${COLUMN_FORMS} = ${arrayLiteral(columnForms(table))}`;
+    const keyVersion = `ARRAY(SELECT xmin FROM pg_attribute
+      WHERE attrelid = c.oid AND attnum = ANY ('{${table.key?.columns.join() ?? ''}}') ORDER BY attnum)`;
+    return this.#open(object, isSame, `xmin, ${keyVersion}`);
+  }
+
+  async #open(object: SchemaObject, hasSameColumns: string, versions: string): Promise<OpenTable> {
+    const [{ oid }, name] = [object, nameOf(object)];
     const [row] = await askAbout<Omit<OpenTable, 'copy'> & { storage: string }>(
       object,
       this.client,
@@ -130,11 +158,10 @@ export class RowSnapshot {
        SELECT FROM ONLY ${name} LIMIT 0;
        SELECT (pg_relation_size(oid) / current_setting('block_size')::int)::float8 AS "pageCount",
          pg_table_size(oid)::float8 AS "sizeBytes", relam = 2 AS "isHeap",
-         concat_ws(' ', relfilenode, ${table ? 'xmin' : '(SELECT xmin FROM pg_type WHERE oid = reltype)'}) AS version,
+         concat_ws(' ', relfilenode, ${versions}) AS version,
          current_setting('server_version_num')::int / 10000 AS major, ${STORAGE} AS storage
        FROM pg_class c WHERE oid = '${oid}' AND oid = to_regclass(${literal(name)})
-         AND relfilenode = pg_relation_filenode(oid)
-         AND ${table ? `${columnsVersion('c.oid')} = ${literal(table.columnsVersion)}` : 'true'}`,
+         AND relfilenode = pg_relation_filenode(oid) AND ${hasSameColumns}`,
     );
     if (row === undefined) throw changingError(object);
     const { storage, ...extent } = row;
@@ -150,7 +177,7 @@ export class RowSnapshot {
 
   /**
    * Throws `SourceBusy` unless the stream still has the table under the name and with the key of `object`. A changed
-   * schema matters only with `ChangeScan.hasNamesake`.
+   * schema matters only with `ChangeScan.hasNamesake`. Opening the table has checked its columns.
    */
   async assertSameForm(object: SchemaObject, { major }: Extent, hasNamesake = false): Promise<void> {
     if (object.table === undefined) return;
@@ -158,7 +185,8 @@ export class RowSnapshot {
       WHERE c.oid = '${object.oid}')`;
     const [table] = await ask<Table>(this.client, tablesQuery(from, major));
     const { schemaVersion } = hasNamesake ? table! : object.table;
-    if (streamedForm({ ...table!, schemaVersion }) !== streamedForm(object.table)) throw changingError(object);
+    const form = streamedForm({ ...table!, schemaVersion, columnsVersion: object.table.columnsVersion });
+    if (form !== streamedForm(object.table)) throw changingError(object);
   }
 
   /** Returns the output of COPY for the rows of an open table that meet `condition`. */

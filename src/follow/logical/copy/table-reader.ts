@@ -19,6 +19,7 @@ import { allRanges, inRange, isSmall, type Range, Ranges } from './ranges.ts';
 import {
   askAbout,
   changingError,
+  columnForms,
   nameOf,
   type OpenTable,
   type Projection,
@@ -89,8 +90,8 @@ export class TableReader {
   async readBriefly(read: Read): Promise<Rows | undefined> {
     const { object } = read;
     if (!this.#startCounts.has(attemptOf(read))) return this.#readBriefly(read, async () => false);
-    // In the catalogs, GRANT looks like changing the replica identity and changing it back. Only the latter needs a
-    // lock, so a second start holds a lock throughout.
+    // In the catalogs, GRANT looks like changing the replica identity or a key column, and changing it back. Only the
+    // latter needs a lock, so a second start holds a lock throughout.
     return this.#parts.snapshots.holding(async (client) => {
       await askAbout(object, client, `LOCK TABLE ONLY ${nameOf(object)} IN ACCESS SHARE MODE`);
       const sql = `SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = '${object.oid}'`;
@@ -127,7 +128,9 @@ export class TableReader {
   async #resumable(read: Read): Promise<Started | Finished | undefined> {
     const [record, { object }] = [await this.#recall(read), read];
     if (record?.start === undefined) return record;
-    const open = await this.#turns.run(() => this.#parts.snapshots.use(object, (snapshot) => snapshot.open(object)));
+    const open = await this.#turns.run(() =>
+      this.#parts.snapshots.use(object, (snapshot) => snapshot.openLocked(object)),
+    );
     return open.version === record.start.version ? record : undefined;
   }
 
@@ -226,7 +229,7 @@ export class TableReader {
       sink(path === read.path, async (writer) => {
         read.signal?.throwIfAborted();
         const { record, barrier } = await snapshots.use(object, async (snapshot) => ({
-          record: await work(snapshot, await snapshot.open(object), writer),
+          record: await work(snapshot, await snapshot.openLocked(object), writer),
           barrier: snapshot.barrier,
         }));
         await backlog.secure(barrier);
@@ -238,7 +241,7 @@ export class TableReader {
 }
 
 function attemptOf({ path, object: { table } }: Read): string {
-  return [path, table?.file, table?.columnsVersion].join();
+  return [path, table?.file, table?.columnCount, table && columnForms(table)].join();
 }
 
 function isCorrectable({ object, isAggregate }: Read): boolean {

@@ -71,3 +71,34 @@ test('a view that stays locked stops delaying the tables, and is reported until 
   await followed.until('the view catches up', () => followed.progress!.deviations!.length === 0);
   assert.deepEqual([await followed.inTarget(STATE), followed.progress!.notes, followed.errors], ['1|2', [], []]);
 });
+
+test('a new unique index on a view is built on the rows of the same moment', async () => {
+  const duplicates = `CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0);
+    CREATE MATERIALIZED VIEW m AS TABLE t`;
+  await using followed = await pair.database('indexed', duplicates);
+  followed.start();
+  await followed.settle();
+  await followed.inSource(`UPDATE t SET n = id; ${REFRESH} m; CREATE UNIQUE INDEX ON m (n)`);
+  await followed.settle();
+  assert.deepEqual([followed.log, followed.progress!.notes, followed.errors], [[], [], []]);
+  await followed.assertSame();
+});
+
+test('after a slow copy of a view, only its next refresh pauses the branch, until a cutover', async () => {
+  await using followed = await pair.database('paced', setup(1500));
+  Object.assign(followed, { scheduleMs: undefined });
+  followed.start();
+  await followed.settle();
+  await followed.inTarget(`CREATE SEQUENCE strata_follow.writes; ALTER TABLE strata_follow.state ADD CHECK (CASE
+    WHEN key !~ '^scratch staged' THEN true
+    WHEN nextval('strata_follow.writes') = 1 THEN pg_sleep(5) IS NOT NULL END)`);
+  await followed.inSource(`UPDATE t SET n = 1; ${REFRESH} m`);
+  await followed.settle();
+  await followed.inSource(`${REFRESH} other`);
+  await followed.settle();
+  await followed.inSource(`UPDATE t SET n = 2; ${REFRESH} m`);
+  await followed.until('it pauses', () => /pausing .* view m /.test(String(followed.progress!.notes)));
+  assert.deepEqual([await followed.inTarget(STATE), await followed.inTarget('TABLE other')], ['1|2', '1']);
+  await followed.cutover();
+  assert.deepEqual([await followed.inTarget(STATE), followed.errors], ['2|2', []]);
+});

@@ -5,6 +5,7 @@
  * A synchronization needs each view as its snapshot has it. Rows from an earlier snapshot count if the view has kept
  * its storage, which a plain refresh replaces, and the stream has no concurrent refresh since.
  */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { describeObject, type SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
@@ -19,6 +20,7 @@ import { ChangeScan } from './change-scan.ts';
 import { KeylessTables } from './keyless-tables.ts';
 import { scanEnd } from './pending-changes.ts';
 import { isSmall } from './ranges.ts';
+import { nextReadAtMs } from './read-budget.ts';
 import { type LoadingParts, RowLoader } from './row-loader.ts';
 import { nameOf, type Projection, RowSnapshot } from './row-snapshot.ts';
 import type { Rows } from './table-reader.ts';
@@ -28,6 +30,7 @@ const SNAPSHOT_MS_MAX = 500;
 /** The rows wait for a view until both limits are reached. Less applies to a view that is already outdated. */
 const [PATIENCE_MS, MISSES_MAX, OUTDATED_MISSES_MAX] = [15_000, 3, 2];
 const RESTLESS_MS = 60_000;
+const POLL_MS = 100;
 
 export interface ViewNeeds {
   readonly wanted: readonly SchemaObject[];
@@ -64,16 +67,23 @@ export async function readViewStorages(source: Client, views: readonly SchemaObj
 export class ViewCopies {
   /** The storage of each view at the snapshot. */
   storages: Activity = {};
+  /** Explains a pause while it lasts. */
+  obstacle: string | undefined;
   readonly #parts: Parts;
+  readonly #isUrgent: () => boolean;
   readonly #needs = new Map<string, Need>();
   /** The views that were refreshed concurrently during a copy, and until when they are read from the snapshot. */
   readonly #restless = new Map<string, number>();
   readonly #remembered = new KeylessTables();
   #schema = new Map<string, SchemaObject>();
+  /** The views whose reads count against the budget, and the time that this synchronization has spent on them. */
+  readonly #costly = new Set<string>();
   #readMs = 0;
+  #nextReadAtMs = 0;
 
-  constructor(parts: Parts) {
-    this.#parts = parts;
+  /** While `isUrgent` returns true, large views are read without pauses. */
+  constructor(parts: Parts, isUrgent: () => boolean) {
+    [this.#parts, this.#isUrgent] = [parts, isUrgent];
   }
 
   /** Discards the rows that a concurrent refresh has outdated. See `PendingChanges.advance`. */
@@ -105,10 +115,16 @@ export class ViewCopies {
     });
   }
 
-  /** Returns false if it has ended the snapshot to stage views. The synchronization must then begin again. */
+  /** Returns false if it has ended the snapshot to stage views or to pause. The synchronization then begins again. */
   async read(snapshot: SourceSnapshot, needs: ViewNeeds): Promise<boolean> {
     await this.advance(snapshot.barrier);
     const open = await this.#findNeeds(snapshot.client, needs);
+    const costly = open.find(({ view }) => this.#costly.has(view.key) && isCurrent(view));
+    if (costly !== undefined && this.#mustPause) {
+      snapshot[Symbol.dispose]();
+      await this.#pause(costly.view);
+      return false;
+    }
     const deadlineMs = performance.now() + SNAPSHOT_MS_MAX;
     const restless = open.filter(({ view }) => Date.now() < (this.#restless.get(view.key) ?? 0));
     const calm = open.filter((need) => !restless.includes(need));
@@ -140,6 +156,16 @@ export class ViewCopies {
     for (const need of this.#needs.values()) need.earlier = undefined;
   }
 
+  /** Writes the view to which a new index belongs, because its previous rows can violate that index. */
+  async writeBefore(index: SchemaObject): Promise<void> {
+    for (const key of index.needs) {
+      const [view, found] = [this.#parts.state.get(key), this.#needs.get(key)?.found];
+      if (view?.copy === undefined || typeof found !== 'object') continue;
+      await this.#writeRows(view, found);
+      this.#needs.delete(key);
+    }
+  }
+
   /** Returns a note on each view that may not have the snapshot's rows. */
   async write({ visibility, barrier }: Moment): Promise<string[]> {
     const [{ state, target }, notes] = [this.#parts, [] as string[]];
@@ -167,16 +193,34 @@ export class ViewCopies {
     return notes;
   }
 
-  /** Ends a synchronization that has committed. Returns the time for which it has read large views. */
-  finish(): number {
+  /** Ends a synchronization that has committed. */
+  finish(): void {
+    const nowMs = Date.now();
+    this.#nextReadAtMs = nextReadAtMs(this.#nextReadAtMs, this.#readMs, nowMs);
     for (const [key, untilMs] of this.#restless) {
-      if (untilMs === Infinity) this.#restless.set(key, Date.now() + RESTLESS_MS);
-      else if (untilMs < Date.now()) this.#restless.delete(key);
+      if (untilMs === Infinity) this.#restless.set(key, Math.max(nowMs, this.#nextReadAtMs) + RESTLESS_MS);
+      else if (untilMs < nowMs) this.#restless.delete(key);
     }
-    const readMs = this.#readMs;
+    for (const key of this.#costly) if (!this.#schema.has(key)) this.#costly.delete(key);
     this.#readMs = 0;
     this.#needs.clear();
-    return readMs;
+  }
+
+  get #mustPause(): boolean {
+    return Date.now() < this.#nextReadAtMs && !this.#isUrgent();
+  }
+
+  async #pause(view: SchemaObject): Promise<void> {
+    this.obstacle = `pausing before the next copy of ${describeObject(view)}, to limit the load on the source`;
+    while (this.#mustPause) await sleep(POLL_MS, undefined, { signal: this.#parts.sessions.signal });
+    this.obstacle = undefined;
+    this.#needs.clear(); // The pause must not count as waiting for a lock.
+  }
+
+  #charge(view: SchemaObject, startedAtMs: number): void {
+    if (!isCurrent(view)) return;
+    this.#readMs += performance.now() - startedAtMs;
+    this.#costly.add(view.key);
   }
 
   /** Finds the views that the plan does not keep, or that the source has refreshed. Returns those yet to be read. */
@@ -217,7 +261,7 @@ export class ViewCopies {
     const [open, startedAtMs] = [await source.open(view), performance.now()];
     const write = await this.#remembered.read(source, view, open, await columnsOf(source.client, view));
     const found = write ? { copy: open.copy, write } : await this.#parts.staging.readView(source, view, open);
-    this.#readMs += performance.now() - startedAtMs;
+    this.#charge(view, startedAtMs);
     this.#restless.set(view.key, Infinity);
     return found;
   }
@@ -225,7 +269,7 @@ export class ViewCopies {
   async #stage(need: Need): Promise<void> {
     const startedAtMs = performance.now();
     const found = await this.#parts.staging.stageView(need.view, this.#schema).catch(reasonOf);
-    this.#readMs += performance.now() - startedAtMs;
+    this.#charge(need.view, startedAtMs);
     if (found === undefined) this.#restless.set(need.view.key, Infinity);
     else need.found = typeof found === 'object' ? this.#keep(need, found) : found;
   }
@@ -247,6 +291,11 @@ export class ViewCopies {
     await written.restore();
     state.set({ ...view, copy: found.copy });
   }
+}
+
+/** False for a new view, and for an outdated one, whose copies the schedule already limits. */
+function isCurrent({ copy }: SchemaObject): boolean {
+  return copy !== undefined && copy.outdatedAtMs === undefined;
 }
 
 function isMissing({ found }: Need): boolean {
