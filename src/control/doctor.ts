@@ -16,21 +16,14 @@ import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.t
 import { formatCount } from '../base/format.ts';
 import type { Access } from './access/access.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
-import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
-import type { Endpoints } from './endpoints/endpoints.ts';
 import { examineMasks } from './masks/mask-status.ts';
 import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
 import { labelOf } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
 import type { BranchRow, OperationRow } from './metadata/metadata.ts';
 import { hasUnknownKind } from './metadata/kinds/branch-kinds.ts';
-
-export interface DoctorParts {
-  readonly context: ControlContext;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
+import type { BranchParts } from './branches/branch-parts.ts';
 
 const PAGESERVER = 'pageserver';
 const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writable' } as const;
@@ -41,7 +34,7 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
 const GRACE_PERIOD_MS = 5 * 60_000;
 
 /** With `access`, the findings omit the stored errors that this caller may not see. */
-export async function examine(parts: DoctorParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
+export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
   const { metadata, storage } = parts.context;
   const live = db
     .selectFrom('branches')
@@ -91,7 +84,7 @@ export async function examine(parts: DoctorParts, repair: boolean, access?: Acce
  * Describes the checks that `strata doctor` has to skip at the moment. The only checks that can be skipped are the
  * comparisons of a reference table's copies across shards.
  */
-export function unexamined(parts: DoctorParts): string[] {
+export function unexamined(parts: BranchParts): string[] {
   const { metadata } = parts.context;
   const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;
   return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} ` + `of project ${projectOf(row)}`);
@@ -110,7 +103,7 @@ function examineDisk({ disk, config }: ControlContext): readonly Finding[] {
   return [{ about: shortage.path, problem, next_step: FREE_SPACE_ADVICE, is_mended: false }];
 }
 
-function examineMemory({ context, endpoints }: DoctorParts): readonly Finding[] {
+function examineMemory({ context, endpoints }: BranchParts): readonly Finding[] {
   const { rejectedCount, lastRejectedAtMs = -Infinity } = endpoints.lifecycle.wakes.status;
   if (lastRejectedAtMs < context.now() - GRACE_PERIOD_MS) return [];
   const failed = formatCount(rejectedCount, 'wake has', 'wakes have');
@@ -188,7 +181,7 @@ async function examineUnknown(
     }));
 }
 
-function examineDeletions(parts: DoctorParts, nameOf: (row: BranchRow) => string, repair: boolean): readonly Finding[] {
+function examineDeletions(parts: BranchParts, nameOf: (row: BranchRow) => string, repair: boolean): readonly Finding[] {
   const interrupted = parts.branches.interruptedDeletions();
   if (repair) parts.branches.resumeDeletions();
   return interrupted.map((row) => ({
@@ -198,7 +191,7 @@ function examineDeletions(parts: DoctorParts, nameOf: (row: BranchRow) => string
   }));
 }
 
-function examineEndpoints(parts: DoctorParts, repair: boolean): readonly Finding[] {
+function examineEndpoints(parts: BranchParts, repair: boolean): readonly Finding[] {
   const { metadata, computes, now } = parts.context;
   const rows = metadata.all(
     db.selectFrom('endpoints').selectAll().where('deleted_at', 'is', null).where('pending_state', 'is', null),
@@ -219,7 +212,7 @@ function examineEndpoints(parts: DoctorParts, repair: boolean): readonly Finding
     });
 }
 
-function examineSizes({ endpoints }: DoctorParts): readonly Finding[] {
+function examineSizes({ endpoints }: BranchParts): readonly Finding[] {
   const refusal = endpoints.lifecycle.sizes?.refusal;
   if (refusal === undefined) return [];
   const sized = endpoints.records.active().filter((row) => row.size_cu !== null);
@@ -230,7 +223,7 @@ function examineSizes({ endpoints }: DoctorParts): readonly Finding[] {
   }));
 }
 
-function examineOperations(parts: DoctorParts, access: Access | undefined): readonly Finding[] {
+function examineOperations(parts: BranchParts, access: Access | undefined): readonly Finding[] {
   const { now } = parts.context;
   const since = ({ created_at }: OperationRow): number => Math.round((now() - created_at) / 60_000);
   return parts.context.operations

@@ -7,18 +7,17 @@
  * redacted here.
  */
 import { Readable } from 'node:stream';
-import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../base/errors.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
 import { readableLogLine, withoutPassword } from '../../base/log-line.ts';
 import type { Access } from '../access/access.ts';
-import type { Control } from '../control.ts';
-import { serve } from '../routes/serve.ts';
+import type { ApiScope } from '../routes/serve.ts';
 import { isPastCopy } from '../metadata/shard-layouts.ts';
 
 const LINES_DEFAULT = 200;
 
-export function registerLogs(api: FastifyInstance, { context: { metadata } }: Control, logs: LogSource): void {
+export function registerLogs({ serve, control }: ApiScope, logs: LogSource): void {
+  const { metadata } = control.context;
   const namesFor = async (access: Access) =>
     (await logs.names()).filter((name) => {
       if (access.isUnlimited) return true;
@@ -30,8 +29,8 @@ export function registerLogs(api: FastifyInstance, { context: { metadata } }: Co
       const mayBeInternal = isPastCopy(metadata, branch) || branch.deleted_at !== null;
       return !mayBeInternal || access.mayOnProject('rows.read', branch.project_id);
     });
-  serve(api, 'GET /logs', async ({ access }) => ({ logs: await namesFor(access) }));
-  serve(api, 'GET /logs/:log', async (request, reply) => {
+  serve('GET /logs', async ({ access }) => ({ logs: await namesFor(access) }));
+  serve('GET /logs/:log', async (request, reply) => {
     const { log } = request.params;
     const { lines = LINES_DEFAULT, follow } = request.query;
     const leave = new AbortController();

@@ -1,19 +1,13 @@
 /** API routes for the nodes of a cluster and for the pageserver that serves a project. */
-import type { FastifyInstance } from 'fastify';
 import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Control } from '../control.ts';
-import { serve } from '../routes/serve.ts';
+import type { ApiScope } from '../routes/serve.ts';
 
 /**
  * Registers the routes that manage a cluster's nodes. On a single machine, `nodes` is undefined and the routes respond
  * with an error.
  */
-export function registerNodes(
-  api: FastifyInstance,
-  { projects }: Pick<Control, 'projects'>,
-  nodes: NodeAdmin | undefined,
-): void {
+export function registerNodes({ serve, control: { projects } }: ApiScope, nodes: NodeAdmin | undefined): void {
   const cluster = (): NodeAdmin => {
     if (nodes !== undefined) return nodes;
     throw new StrataError(
@@ -21,16 +15,16 @@ export function registerNodes(
       'this needs a cluster: a platform on one machine has one pageserver and no nodes',
     );
   };
-  serve(api, 'GET /nodes', () => nodes?.list() ?? { nodes: [] });
-  serve(api, 'POST /nodes/finalize', () => {
+  serve('GET /nodes', () => nodes?.list() ?? { nodes: [] });
+  serve('POST /nodes/finalize', () => {
     cluster().finalize();
     return cluster().list();
   });
-  serve(api, 'DELETE /nodes/:node', async ({ params }) => {
+  serve('DELETE /nodes/:node', async ({ params }) => {
     await cluster().remove(params.node);
     return cluster().list();
   });
-  serve(api, 'POST /projects/:project/move', async ({ params, body: { pageserver } }) => {
+  serve('POST /projects/:project/move', async ({ params, body: { pageserver } }) => {
     const project = projects.get(params.project);
     await cluster().moveProject(project.tenant_id, pageserver);
     return { project_id: project.id, pageserver };

@@ -1,21 +1,20 @@
 /** API routes that list the safekeepers, change their membership and rebuild lost WAL. Neon's API has no equivalent. */
-import type { FastifyInstance } from 'fastify';
 import type { SafekeeperAdmin, SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
 import type { RebuildReport, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { serve } from '../routes/serve.ts';
+import type { ApiScope } from '../routes/serve.ts';
 
-export function registerSafekeepers(api: FastifyInstance, safekeepers: SafekeeperAdmin): void {
-  serve(api, 'GET /safekeepers', async () => shown(await safekeepers.list()));
-  serve(api, 'POST /safekeepers/change', async (request) => ({
-    members: await safekeepers.change(request.body.change),
+export function registerSafekeepers({ serve }: ApiScope, safekeepers: SafekeeperAdmin): void {
+  serve('GET /safekeepers', async () => shown(await safekeepers.list()));
+  serve('POST /safekeepers/change', async ({ body }) => ({
+    members: await safekeepers.change(body.change),
   }));
-  serve(api, 'DELETE /safekeepers/change', async () => {
+  serve('DELETE /safekeepers/change', async () => {
     await safekeepers.cancel();
     return shown(await safekeepers.list());
   });
-  serve(api, 'POST /safekeepers/rebuild', async (request) =>
-    shownRebuild(await safekeepers.rebuild(request.body.ids, request.body.accept_loss ?? false)),
+  serve('POST /safekeepers/rebuild', async ({ body }) =>
+    shownRebuild(await safekeepers.rebuild(body.ids, body.accept_loss ?? false)),
   );
 }
 

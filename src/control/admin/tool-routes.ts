@@ -1,11 +1,11 @@
 /** The API routes that give CLI commands access to the storage services of a multi-host cluster. */
 import { once } from 'node:events';
 import { PassThrough } from 'node:stream';
-import type { FastifyInstance, FastifyReply } from 'fastify';
+import type { FastifyReply } from 'fastify';
 import type { StorageTools } from '../../api/cluster/storage-tools.ts';
 import { publicCode, StrataError, toStrataError } from '../../base/errors.ts';
 import { parsedLsn } from '../branches/branch-points.ts';
-import { serve } from '../routes/serve.ts';
+import { type ApiScope, apiOf } from '../routes/serve.ts';
 
 const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
 /**
@@ -18,7 +18,7 @@ const PROGRESS_MS = 1_000;
  * Registers the routes through which the CLI's tools reach a cluster's storage. On a single machine, `tools` is
  * undefined and those that need it respond with an error.
  */
-export function registerTools(api: FastifyInstance, tools: StorageTools | undefined): void {
+export function registerTools({ server, control }: ApiScope, tools: StorageTools | undefined): void {
   const cluster = (): StorageTools => {
     if (tools !== undefined) return tools;
     throw new StrataError(
@@ -26,19 +26,20 @@ export function registerTools(api: FastifyInstance, tools: StorageTools | undefi
       'this platform is not a cluster: run the command on its machine, with --data-dir',
     );
   };
-  api.register(async (scope) => {
+  server.register(async (scope) => {
     scope.addHook('onRoute', (route) => void (route.bodyLimit = BODY_LIMIT_BYTES));
-    registerScrub(scope, cluster);
-    registerReads(scope, cluster);
+    const scoped = apiOf(scope, control);
+    registerScrub(scoped, cluster);
+    registerReads(scoped, cluster);
     // This route exists only to be audited: the CLI calls it when it reads a branch's storage directly.
-    serve(scope, 'GET /timelines/:timeline/local/:command', () => ({}));
-    serve(scope, 'POST /uploads', () => cluster().uploads.begin());
-    serve(scope, 'PATCH /uploads/:id', ({ params, body }) =>
+    scoped.serve('GET /timelines/:timeline/local/:command', () => ({}));
+    scoped.serve('POST /uploads', () => cluster().uploads.begin());
+    scoped.serve('PATCH /uploads/:id', ({ params, body }) =>
       cluster()
         .uploads.write(params.id, body.entries)
         .then(() => ({})),
     );
-    serve(scope, 'DELETE /uploads/:id', ({ params }) =>
+    scoped.serve('DELETE /uploads/:id', ({ params }) =>
       cluster()
         .uploads.discard(params.id)
         .then(() => ({})),
@@ -46,8 +47,8 @@ export function registerTools(api: FastifyInstance, tools: StorageTools | undefi
   });
 }
 
-function registerScrub(api: FastifyInstance, cluster: () => StorageTools): void {
-  serve(api, 'POST /scrub', ({ body }, reply) => {
+function registerScrub({ serve }: ApiScope, cluster: () => StorageTools): void {
+  serve('POST /scrub', ({ body }, reply) => {
     const tools = cluster();
     return sendLines(reply, async (send, signal) => {
       let progress = 'waiting for the pageservers';
@@ -68,8 +69,8 @@ function registerScrub(api: FastifyInstance, cluster: () => StorageTools): void 
   });
 }
 
-function registerReads(api: FastifyInstance, cluster: () => StorageTools): void {
-  serve(api, 'GET /timelines/:timeline/wal', async ({ params, query: { start_lsn: start } }, reply) => {
+function registerReads({ serve }: ApiScope, cluster: () => StorageTools): void {
+  serve('GET /timelines/:timeline/wal', async ({ params, query: { start_lsn: start } }, reply) => {
     const { chunks, ...range } = await cluster().openWal(
       params.timeline,
       start === undefined ? start : parsedLsn(start),
@@ -79,11 +80,11 @@ function registerReads(api: FastifyInstance, cluster: () => StorageTools): void 
       for await (const { lsn, bytes } of chunks) await send({ lsn, data: bytes.toString('base64') });
     });
   });
-  serve(api, 'GET /timelines/:timeline/data', ({ params, query }, reply) => {
+  serve('GET /timelines/:timeline/data', ({ params, query }, reply) => {
     reply.header('cache-control', 'no-store');
     return cluster().callPageserver(params.timeline, query.method, parseParams(query.params));
   });
-  serve(api, 'POST /timelines/:timeline/lease', ({ params, body }) =>
+  serve('POST /timelines/:timeline/lease', ({ params, body }) =>
     cluster().callPageserver(params.timeline, body.lsn === undefined ? 'releaseLsn' : 'leaseLsn', body),
   );
 }

@@ -6,28 +6,19 @@
 import type { RestrictionReport } from '../../api/v2/branches.ts';
 import { holdersOf } from '../access/lineage.ts';
 import { originalsOf } from '../access/restriction.ts';
-import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
-import type { Branches } from './branches.ts';
+import type { BranchParts } from './branch-parts.ts';
 
 const NAMES_SHOWN = 20;
-
-export interface RestrictingParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
 
 /**
  * Restricts a branch by calling `restrict`. In the same transaction, marks the unrestricted branches that still have
  * its credentials, so that those credentials are replaced.
  */
 export async function restrictBranch(
-  { context: { metadata }, catalog, branches, endpoints }: RestrictingParts,
+  { context: { metadata }, catalog, branches, endpoints }: BranchParts,
   branch: BranchRow,
   restrict: () => void,
 ): Promise<RestrictionReport> {

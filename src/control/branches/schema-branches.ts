@@ -54,6 +54,7 @@ export class SchemaBranches {
     project: ProjectRow,
     options: BranchCreateOptions,
     endpointOptions: readonly EndpointOptions[],
+    temporary?: Pick<BranchRow, 'id' | 'kind' | 'holder'>,
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
     const { metadata, operations, now } = this.#context;
@@ -62,7 +63,7 @@ export class SchemaBranches {
     const source = this.#branches.ready(project.id, sourceId ?? this.#branches.defaultBranch(project.id).id);
     await this.#endpoints.catalogSync.look(source.id);
     const point = await this.#branches.points.find(source, { lsn, timestamp });
-    const id = newBranchId();
+    const id = temporary?.id ?? newBranchId();
     const at = now();
     const expiry = expiryAt(options.expires_at, at);
     const begun = metadata.transaction(() => {
@@ -89,6 +90,7 @@ export class SchemaBranches {
         annotation: JSON.stringify(options.annotation ?? {}),
         ...ownerOf(options.owner ?? source),
         ...expiry,
+        ...temporary,
         created_at: at,
       });
       metadata.insert('branches', branch);
@@ -119,6 +121,9 @@ export class SchemaBranches {
     const row = () => metadata.byId('branches', branchId)!;
     const original = metadata.get(heldBy('schema_source', branchId))!;
     const project = metadata.byId('projects', original.project_id)!;
+    // A crash has ended the scope of a temporary branch. The sweeper must not remove it while this copy writes to it.
+    using scope = this.#branches.temporary.scope('read');
+    if (isAgain && row().kind === 'temporary') scope.adopt(row());
     await operations.run(operationId, (job) => this.copy(job, project, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
         const at = now();

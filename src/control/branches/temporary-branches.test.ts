@@ -55,6 +55,53 @@ test("a failed removal does not replace the work's error, and the next sweep rep
   assert.deepEqual(await areStoredAfter(world, 0, copy!), [false]);
 });
 
+test('a branch that cannot be removed keeps no other, and only a full sweep visits it again', async (context) => {
+  await using world = new World();
+  const { branches, projects } = world.control;
+  const point = branchPointOf((await projects.create({})).branch);
+  const scope = branches.temporary.scope('read');
+  const stuck = await branches.createAt(point, scope.reserve());
+  const other = await branches.createAt(point, scope.reserve());
+  const remove = branches.remove.bind(branches);
+  const { mock } = context.mock.method(branches, 'remove', (row: BranchRow) =>
+    row.id === stuck.id ? assert.fail('damaged') : remove(row),
+  );
+  scope[Symbol.dispose]();
+  branches.temporary.scope('read')[Symbol.dispose]();
+  assert.equal(mock.callCount(), 2);
+  assert.deepEqual(await areStoredAfter(world, 0, stuck, other), [true, false]);
+});
+
+test('a branch that leaves the full cache is removed at once', async () => {
+  await using world = new World();
+  const { project, branch } = await world.control.projects.create({});
+  const read = () => world.control.pastBranches.use(project.id, { branchId: branch.id }, () => Promise.resolve());
+  await Promise.all(Array.from({ length: 6 }, read));
+  assert.equal(world.metadata.all(temporaryIds()).length, 4);
+});
+
+for (const end of ['its scope', 'a crash during the copy']) {
+  test(`a temporary schema-only branch leaves nothing after ${end}`, async (context) => {
+    await using world = new World();
+    const { branches, projects, schemaBranches } = world.control;
+    const { project } = await projects.create({});
+    const timelineCount = world.storage.timelines.size;
+    const scope = branches.temporary.scope('read');
+    if (end !== 'its scope') context.mock.method(schemaBranches, 'finish', () => Promise.resolve());
+    const { branch } = await schemaBranches.create(project, {}, [], scope.reserve());
+    assert.match(labelOf(world.metadata, branch), /^temporary copy of main/);
+    assert.deepEqual([branch.kind, branches.count(project.id)], ['temporary', 1]);
+    if (end === 'its scope') scope[Symbol.dispose]();
+    else {
+      world.die();
+      await world.restart();
+    }
+    await world.control.operations.idle();
+    assert.equal(world.control.branches.stored(project.id).length, 1);
+    assert.equal(world.storage.timelines.size, timelineCount);
+  });
+}
+
 test('a cached branch gets the label of its next use, and does not expire during it', async () => {
   await using world = new World();
   const { projects, pastBranches } = world.control;

@@ -17,7 +17,7 @@ export interface TemporaryScope extends Disposable {
   insert(parent: BranchRow, columns: Pick<BranchRow, 'pg_version'> & Partial<BranchRow>): BranchRow;
   /** Takes the branch out of this scope, and keeps it until a sweep finds that `isNeeded` returns false. */
   keepWhile(branch: BranchRow, isNeeded: () => boolean): void;
-  /** Moves a branch that `keepWhile` has kept into this scope. */
+  /** Moves an existing temporary branch into this scope. */
   adopt(branch: BranchRow): BranchRow;
 }
 
@@ -39,7 +39,9 @@ export class TemporaryBranches {
   scope(purpose: Purpose): TemporaryScope {
     const { metadata, now } = this.#context;
     let isOpen = true;
+    const ids: string[] = [];
     const reserve = (id = newBranchId()) => {
+      ids.push(id);
       this.#holds.set(id, () => isOpen);
       return { id, kind: 'temporary', holder: purpose } as const;
     };
@@ -62,21 +64,30 @@ export class TemporaryBranches {
       },
       [Symbol.dispose]: () => {
         isOpen = false;
-        this.sweep();
+        this.sweep(ids);
       },
     };
   }
 
-  /** Never throws, because that would replace the outcome of a scope's work. The next sweep tries again. */
-  sweep(): void {
+  /**
+   * Removes the branches among `ids` that nothing holds. A failure is only logged, because it must neither replace the
+   * outcome of a scope's work nor keep other branches. The next full sweep tries again.
+   */
+  sweep(ids: Iterable<string> = this.#allIds()): void {
     const { metadata, log } = this.#context;
-    try {
-      for (const [id, isNeeded] of this.#holds) if (!isNeeded()) this.#holds.delete(id);
-      for (const { id } of metadata.all(temporaryIds())) {
-        if (!this.#holds.has(id)) this.#remove(metadata.byId('branches', id)!);
+    for (const id of ids) {
+      try {
+        if (this.#holds.get(id)?.() === true) continue;
+        this.#holds.delete(id);
+        const branch = metadata.byId('branches', id);
+        if (branch?.kind === 'temporary' && branch.is_default === 0) this.#remove(branch);
+      } catch (error) {
+        log.error({ err: error, branchId: id }, 'could not remove a temporary branch');
       }
-    } catch (error) {
-      log.error({ err: error }, 'could not remove temporary branches');
     }
+  }
+
+  #allIds(): Set<string> {
+    return new Set([...this.#holds.keys(), ...this.#context.metadata.all(temporaryIds()).map(({ id }) => id)]);
   }
 }

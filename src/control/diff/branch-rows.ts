@@ -9,21 +9,16 @@ import type { ComparisonQuery } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { currentLayout } from '../metadata/shard-layouts.ts';
 import { changedPages } from './changed-pages.ts';
 import { changedInRange, shardRanges } from './shard-ranges.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 
 /** The parts of the control plane that a comparison of two branches uses. */
-export interface DiffParts {
-  readonly context: ControlContext;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
+export interface DiffParts extends BranchParts {
   readonly pastBranches: PastBranches;
 }
 

@@ -5,7 +5,6 @@
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from 'diff';
 import type { DescribedTable } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { DiffParts } from './branch-rows.ts';
@@ -13,16 +12,12 @@ import type { DiffParts } from './branch-rows.ts';
 /** Limits the time for the text diff, which is slow for schemas that have little in common. */
 const COMPARE_TIMEOUT_MS = 30_000;
 
-export interface SchemaParts extends DiffParts {
-  readonly catalog: Catalog;
-}
-
 export interface SchemaOf extends PointOfBranch {
   readonly database: string;
 }
 
 export function readSchema(
-  parts: SchemaParts,
+  parts: DiffParts,
   projectId: string,
   wanted: SchemaOf,
   signal?: AbortSignal,
@@ -33,18 +28,14 @@ export function readSchema(
   });
 }
 
-export function readTables(
-  parts: SchemaParts,
-  projectId: string,
-  wanted: SchemaOf,
-): Promise<readonly DescribedTable[]> {
+export function readTables(parts: DiffParts, projectId: string, wanted: SchemaOf): Promise<readonly DescribedTable[]> {
   const { computeAdmin } = parts.context;
   return withDatabase(parts, projectId, wanted, (endpointId) => computeAdmin.tables(endpointId, wanted.database));
 }
 
 /** Returns a unified diff of the two schemas, or an empty string if they are equal. */
 export async function compareSchemas(
-  parts: SchemaParts,
+  parts: DiffParts,
   projectId: string,
   base: SchemaOf,
   changed: SchemaOf,
@@ -73,7 +64,7 @@ export async function compareSchemas(
  * `read` with its endpoint ID.
  */
 async function withDatabase<T>(
-  { branches, pastBranches, endpoints, catalog }: SchemaParts,
+  { branches, pastBranches, endpoints, catalog }: DiffParts,
   projectId: string,
   wanted: SchemaOf,
   read: (endpointId: string) => Promise<T>,

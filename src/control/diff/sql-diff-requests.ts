@@ -13,14 +13,14 @@ import { countSessionDenial, recordSessionRead } from '../audit/session-audit.ts
 import type { PointOfBranch } from '../history/past-branches.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { beginningOf } from './branch-rows.ts';
-import { compareSchemas, type SchemaParts } from './branch-schemas.ts';
+import { beginningOf, type DiffParts } from './branch-rows.ts';
+import { compareSchemas } from './branch-schemas.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 
 const NAMES_SHOWN = 10;
 
-export interface QuestionParts extends SchemaParts {
+export interface QuestionParts extends DiffParts {
   /** Runs the requests of the SQL diff functions one at a time per project. */
   readonly questions: KeyedMutex;
 }

@@ -32,14 +32,15 @@ import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
 import { exclusionsOf, FollowRecords, type NewCopy, slotServerOf } from './follow-records.ts';
 import { describeFinding, type FollowRun, targetDatabase } from './follow-run.ts';
-import { type NewCopyParts, replaceTimeline } from './new-copy.ts';
+import { replaceTimeline } from './new-copy.ts';
 import { platformFacts } from './platform-facts.ts';
 import { loadSourceCode } from './source-code.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 
 const CLUSTER_VERSION = 8;
 const OLD_SOURCE_TIMEOUT_MS = 10_000;
 
-export interface FollowParts extends NewCopyParts {
+export interface FollowParts extends BranchParts {
   readonly projects: Projects;
   readonly deletedProjects: DeletedProjects;
   readonly pastBranches: PastBranches;

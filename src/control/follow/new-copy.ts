@@ -3,23 +3,13 @@
  * after a restore, so its child branches and its history remain usable.
  */
 import { StrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { backupName } from '../history/restores.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
-
-export interface NewCopyParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
+import type { BranchParts } from '../branches/branch-parts.ts';
 
 export interface EmptyTimeline {
   readonly pgVersion: number;
@@ -29,7 +19,7 @@ export interface EmptyTimeline {
 }
 
 /** Replaces the timeline of a followed branch with an empty one. The engine must have stopped. */
-export async function replaceTimeline(parts: NewCopyParts, follow: FollowRow, empty: EmptyTimeline): Promise<void> {
+export async function replaceTimeline(parts: BranchParts, follow: FollowRow, empty: EmptyTimeline): Promise<void> {
   const { metadata, storage } = parts.context;
   const branch = metadata.byId('branches', follow.branch_id)!;
   const { pgVersion } = empty;
@@ -50,7 +40,7 @@ export async function replaceTimeline(parts: NewCopyParts, follow: FollowRow, em
   );
 }
 
-function swap({ context, catalog, branches }: NewCopyParts, follow: FollowRow, other: BranchRow, empty: EmptyTimeline) {
+function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, other: BranchRow, empty: EmptyTimeline) {
   const { metadata, now } = context;
   const at = now();
   const branch = branches.get(follow.project_id, follow.branch_id);

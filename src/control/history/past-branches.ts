@@ -4,11 +4,7 @@
  */
 import { formatLsn, parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
-import type { Branches } from '../branches/branches.ts';
 import type { CopyPoint, ShardCut } from '../branches/shard-cuts.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasSeparateBranches } from '../endpoints/isolation.ts';
 import type { Projects } from '../projects/projects.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -16,6 +12,7 @@ import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 
 const CACHE_TTL_MS = 60_000;
 /** Maximum number of internal branches that are cached for later diffs and merges. Each has running computes. */
@@ -61,12 +58,8 @@ export interface PointOfBranch extends PointOptions {
   readonly isBeginning?: true;
 }
 
-export interface PastBranchesParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
+export interface PastBranchesParts extends BranchParts {
   readonly projects: Projects;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
 }
 
 interface CachedBranch {
@@ -113,9 +106,11 @@ export class PastBranches {
     const used = await (isBeforeMerge ? endpoints.specs.withoutJointCommits(branch, run) : run());
     if (!isAsBefore(used)) return used;
     const [entry, untilMs] = [{ branch, variant }, context.now() + CACHE_TTL_MS];
-    this.#retained = [...this.#retained, entry].slice(-CACHE_SIZE_MAX);
+    const all = [...this.#retained, entry];
+    this.#retained = all.slice(-CACHE_SIZE_MAX);
     const isCached = () => this.#retained.includes(entry) && context.now() < untilMs;
     scope.keepWhile(branch, () => isCached() && context.disk?.shortage() === undefined);
+    branches.temporary.sweep(all.map((each) => each.branch.id));
     return used;
   }
 

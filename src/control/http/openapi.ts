@@ -4,19 +4,18 @@
  *
  * own-api.test.ts checks each response against the document, and that no route is missing.
  */
-import type { FastifyInstance } from 'fastify';
 import { findRoute } from '../../api/v2/routes.ts';
 import { errorResponse, text } from '../../api/v2/values.ts';
-import { serve } from '../routes/serve.ts';
+import type { ApiScope } from '../routes/serve.ts';
 
 /**
  * Registers the route that serves the OpenAPI document. Call it before registering any other route, because it collects
  * the others through Fastify's `onRoute` hook.
  */
-export function registerOpenApi(api: FastifyInstance): void {
+export function registerOpenApi({ server, serve }: ApiScope): void {
   const paths: Record<string, Record<string, object>> = {};
-  api.addHook('onRoute', ({ method, url }) => {
-    const path = url.slice(api.prefix.length);
+  server.addHook('onRoute', ({ method, url }) => {
+    const path = url.slice(server.prefix.length);
     const route = findRoute(`${String(method)} ${path}`);
     if (route?.summary === undefined) return;
     const { body, query } = route;
@@ -38,14 +37,14 @@ export function registerOpenApi(api: FastifyInstance): void {
     };
   });
 
-  serve(api, 'GET /openapi.json', () => ({
+  serve('GET /openapi.json', () => ({
     openapi: '3.1.0',
     info: {
       title: 'Strata',
       version: '2',
       description: 'The routes that Strata provides in addition to those of Neon’s API v2.',
     },
-    servers: [{ url: api.prefix }],
+    servers: [{ url: server.prefix }],
     security: [{ key: [] }],
     paths,
     components: {

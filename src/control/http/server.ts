@@ -25,7 +25,7 @@ import { registerAuditLog } from '../audit/routes/audit-routes.ts';
 import { registerBackups } from '../admin/backup-routes.ts';
 import { registerFollows } from '../follow/routes/follow-routes.ts';
 import { examineFollows } from '../follow/follow-status.ts';
-import { serve } from '../routes/serve.ts';
+import { apiOf } from '../routes/serve.ts';
 import type { Consumption } from '../usage/consumption.ts';
 import { registerConsumption } from '../usage/routes/consumption-routes.ts';
 import type { Control } from '../control.ts';
@@ -44,16 +44,14 @@ import { assertRepresentable, assertShallow } from './request-limits.ts';
 import { registerMcp } from './mcp-route.ts';
 import { registerOpenApi } from './openapi.ts';
 import { registerExtensions } from '../projects/routes/extension-routes.ts';
-import { registerPreloadLibraries } from '../projects/routes/preload-routes.ts';
 import { registerRestriction } from '../access/routes/restriction-routes.ts';
 import { registerRestores } from '../history/routes/restore-routes.ts';
 import { registerUser } from '../users/routes/user-routes.ts';
 import { registerProjects } from '../projects/routes/project-routes.ts';
 import { registerBranches } from '../branches/routes/branch-routes.ts';
-import { registerDeletedBranches } from '../history/routes/deleted-branch-routes.ts';
 import { registerSnapshots } from '../history/routes/snapshot-routes.ts';
 import { registerUpgrades } from '../upgrade/routes/upgrade-routes.ts';
-import { registerCatalog } from '../branches/routes/catalog-routes.ts';
+import { registerDatabases, registerRoles } from '../branches/routes/catalog-routes.ts';
 import { registerEndpoints } from '../endpoints/routes/endpoint-routes.ts';
 import { registerOperations } from '../core/routes/operation-routes.ts';
 import { registerMasks } from '../masks/routes/mask-routes.ts';
@@ -70,6 +68,8 @@ import { Accounts } from '../users/accounts.ts';
 import { registerUsers } from '../users/routes/member-routes.ts';
 import { recordSeenPasswords } from '../access/seen-passwords.ts';
 import { registerSignIn } from '../users/routes/sign-in-routes.ts';
+import { registerMergeRequests } from '../merge/routes/request-routes.ts';
+import { registerAnonymizedBranches } from '../masks/routes/neon-routes.ts';
 
 /** `AjvCompiler` caches one validator compiler per set of options. */
 const compiler = AjvCompiler();
@@ -168,9 +168,9 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
   registerMcp(server, control, isReady);
   registerSignIn(server, control, accounts);
   server.register(
-    async (api) => {
-      queueRequests(api);
-      api.addHook('onRequest', async (request, reply) => {
+    async (scope) => {
+      queueRequests(scope);
+      scope.addHook('onRequest', async (request, reply) => {
         // `/nodes` is served during startup, because it shows what a starting cluster is waiting for.
         if (!isReady() && request.routeOptions.url !== '/api/v2/nodes') {
           throw new StrataError('unavailable', 'the platform is starting: try again in a moment');
@@ -178,50 +178,52 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         admit(request, reply, control);
         admitOnFullDisk(request, disk);
       });
-      api.addHook('preHandler', async (request) => assertRepresentable(request));
-      api.addHook('onSend', (request, _reply, _payload, done) => {
+      scope.addHook('preHandler', async (request) => assertRepresentable(request));
+      scope.addHook('onSend', (request, _reply, _payload, done) => {
         // Delay the response until proxies and agents have the change, so that the client's next connection sees it,
         // for example a new `allowed_ips`.
         const published = request.method === 'GET' ? undefined : options.published?.();
         if (published === undefined) done();
         else void published.finally(done);
       });
-      recordSeenPasswords(api, control.context.metadata);
-      api.addHook('preHandler', async (request) => requireOperation(request, control));
+      recordSeenPasswords(scope, control.context.metadata);
+      scope.addHook('preHandler', async (request) => requireOperation(request, control));
+      const api = apiOf(scope, control);
       registerOpenApi(api);
-      registerAuditLog(api, control.context);
-      registerRestriction(api, control);
+      registerAuditLog(api);
+      registerRestriction(api);
       if (options.safekeepers !== undefined) registerSafekeepers(api, options.safekeepers);
-      registerApiKeys(api, control);
-      if (options.consumption !== undefined) registerConsumption(api, control, options.consumption);
+      registerApiKeys(api);
+      if (options.consumption !== undefined) registerConsumption(api, options.consumption);
       if (options.backups !== undefined) registerBackups(api, options.backups);
-      if (options.databaseImports !== undefined) registerDatabaseImports(api, control, options.databaseImports);
-      registerFollows(api, control);
-      registerExtensions(api, control);
-      registerPreloadLibraries(api, control);
-      registerRestores(api, control);
-      registerUser(api, control);
-      registerProjects(api, control);
-      registerBranches(api, control);
-      registerDeletedBranches(api, control);
-      registerSnapshots(api, control);
-      registerUpgrades(api, control);
-      registerCatalog(api, control);
-      registerEndpoints(api, control);
-      registerOperations(api, control);
-      registerSchemas(api, control);
-      registerShards(api, control);
-      registerStorage(api, control);
-      registerRowComparison(api, control);
-      registerRecordings(api, control);
-      registerMerges(api, control);
-      registerMasks(api, control);
+      if (options.databaseImports !== undefined) registerDatabaseImports(api, options.databaseImports);
+      registerFollows(api);
+      registerExtensions(api);
+      registerRestores(api);
+      registerUser(api);
+      registerProjects(api);
+      registerBranches(api);
+      registerSnapshots(api);
+      registerUpgrades(api);
+      registerRoles(api);
+      registerDatabases(api);
+      registerEndpoints(api);
+      registerOperations(api);
+      registerSchemas(api);
+      registerShards(api);
+      registerStorage(api);
+      registerRowComparison(api);
+      registerRecordings(api);
+      registerMergeRequests(api);
+      registerMerges(api);
+      registerAnonymizedBranches(api);
+      registerMasks(api);
       registerEvents(api, [control.context.metadata, options.databaseImports], options.history);
-      if (options.history !== undefined) registerMonitoring(api, control, options.history, options.consumption);
-      if (options.logs !== undefined) registerLogs(api, control, options.logs);
-      registerUsers(api, control, accounts);
+      if (options.history !== undefined) registerMonitoring(api, options.history, options.consumption);
+      if (options.logs !== undefined) registerLogs(api, options.logs);
+      registerUsers(api, accounts);
       registerTools(api, options.tools);
-      registerNodes(api, control, options.nodes);
+      registerNodes(api, options.nodes);
       const report = async (access: Access, repair: boolean) => {
         const risks = (await options.nodes?.risks()) ?? [];
         const notes = [...unexamined(control), ...risks, ...restrictionAdvice(control.context.metadata)];
@@ -232,8 +234,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         ];
         return notes.length === 0 ? { findings } : { findings, notes };
       };
-      serve(api, 'GET /doctor', ({ access }) => report(access, false));
-      serve(api, 'POST /doctor', ({ access }) => report(access, true));
+      api.serve('GET /doctor', ({ access }) => report(access, false));
+      api.serve('POST /doctor', ({ access }) => report(access, true));
     },
     { prefix: '/api/v2' },
   );

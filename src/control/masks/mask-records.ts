@@ -7,7 +7,6 @@ import type { Branches } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { Restores } from '../history/restores.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
@@ -18,7 +17,6 @@ export type MaskRow = Row<'masked_branches'>;
 
 /** The parts of the control plane that masked branches use. */
 export interface MaskParts extends DiffParts {
-  readonly catalog: Catalog;
   readonly restores: Restores;
 }
 

@@ -5,7 +5,6 @@ import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { Restores } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { Projects } from '../projects/projects.ts';
@@ -13,7 +12,6 @@ import type { Projects } from '../projects/projects.ts';
 /** The parts of the control plane that a merge uses. */
 export interface MergeParts extends DiffParts {
   readonly projects: Projects;
-  readonly catalog: Catalog;
   readonly restores: Restores;
   /** Serializes the merges of each project. */
   readonly merges: KeyedMutex;

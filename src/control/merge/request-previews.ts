@@ -15,9 +15,6 @@ import { rejectMaskedRows } from './masked-merges.ts';
 import { findBase } from './merge-base.ts';
 import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
 
-/** A schema-only stand-in expires, in case the platform stops before it is deleted. */
-const STAND_IN_LIFETIME_MS = 60 * 60_000;
-
 export const STAND_IN_NOTES: Readonly<Record<RequestPreview['tried_on'], readonly string[]>> = {
   target: [],
   masked_branch: ['tried on the masked rows of the last refresh: the review on the real rows can find other conflicts'],
@@ -56,18 +53,10 @@ export async function previewRequest(
         `"strata branches schema-diff ${source.name}" and "strata branches diff ${source.name}" show your changes`,
     );
   }
-  const expiresAt = new Date(parts.context.now() + STAND_IN_LIFETIME_MS).toISOString();
-  const { branch: empty } = await parts.schemaBranches.create(
-    parts.projects.get(branch.project_id),
-    { parent_id: branch.id, owner: access.asOwner, expires_at: expiresAt },
-    [],
-  );
-  try {
-    return { merge: await tryOn(empty), triedOn: 'schema' };
-  } finally {
-    const current = parts.context.metadata.byId('branches', empty.id);
-    if (current?.deleted_at === null) parts.branches.remove(current);
-  }
+  using scope = parts.branches.temporary.scope('read');
+  const copy = { parent_id: branch.id, owner: access.asOwner };
+  const empty = await parts.schemaBranches.create(parts.projects.get(branch.project_id), copy, [], scope.reserve());
+  return { merge: await tryOn(empty.branch), triedOn: 'schema' };
 }
 
 /** Returns true if the two branches share no rows, so that the merge base has none of the target's rows either. */

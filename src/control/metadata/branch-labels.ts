@@ -10,7 +10,7 @@ export function labelOf(metadata: Metadata, branch: BranchRow): string {
     return `shard ${shardNameOf(branch)} of ${home === undefined ? 'a removed branch' : labelOf(metadata, home)}`;
   }
   if (branch.kind !== 'temporary') return branch.name;
-  const parent = metadata.byId('branches', branch.parent_id);
+  const parent = metadata.byId('branches', branch.parent_id ?? branch.schema_source_id);
   const source = parent === undefined ? 'a removed branch' : labelOf(metadata, parent);
   return `temporary copy of ${source} (${PURPOSES[branch.holder as Purpose] ?? 'created by another release'})`;
 }

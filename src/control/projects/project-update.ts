@@ -3,22 +3,17 @@
  * `wal_level` only at startup.
  */
 import { type BranchOperation, refusal } from '../../api/access/branch-rules.ts';
-import type { Branches } from '../branches/branches.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
-import type { ControlContext } from '../core/context.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { db } from '../metadata/query.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
 import type { Projects, ProjectUpdateOptions } from './projects.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 
-export interface ProjectUpdateParts {
-  readonly context: ControlContext;
+export interface ProjectUpdateParts extends BranchParts {
   readonly projects: Projects;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
 }
 
 export async function updateProject(

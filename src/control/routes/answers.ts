@@ -5,7 +5,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
 import * as shapes from './shapes.ts';
-import type { EndpointRow, RoleRow } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, RoleRow } from '../metadata/metadata.ts';
 
 /**
  * Returns the ID of the branch to use if a request names none. That is the project's default branch or, for a sandbox
@@ -20,17 +20,30 @@ export function pageOf(query: PageQuery, limits: { default: number; max: number 
   if (limit < 1 || limit > limits.max) {
     throw new StrataError('bad-request', `limit must be from 1 to ${limits.max}, not ${limit}`);
   }
-  return { limit, ...(query.cursor === undefined ? {} : { cursor: query.cursor }) };
-}
-
-export function operationsOf(control: Control, ids: readonly string[]) {
-  return control.operations.byIds(ids).map(shapes.operation);
+  return { limit, cursor: query.cursor };
 }
 
 export type PasswordOf = (role: RoleRow) => string | undefined;
+export type Answers = ReturnType<typeof answersOf>;
 
-export function rolesWithPasswords(control: Control, branchId: string, passwordOf: PasswordOf) {
-  return control.catalog.roles(branchId).map((row) => shapes.role(row, passwordOf(row)));
+/** Returns the conversions to API entities that need more than a row. */
+export function answersOf({ context, catalog }: Control) {
+  const branch = (row: BranchRow) => shapes.branch(context.metadata, row);
+  const operations = (ids: readonly string[]) => context.operations.byIds(ids).map(shapes.operation);
+  return {
+    branch,
+    operations,
+    endpoints: (rows: readonly EndpointRow[]) => rows.map((row) => shapes.endpoint(row, context.config)),
+    /** The common part of the responses to changes of a branch. */
+    change: (change: { readonly branch: BranchRow; readonly operationIds?: readonly string[] }) => ({
+      branch: branch(change.branch),
+      operations: operations(change.operationIds ?? []),
+    }),
+    catalog: (branchId: string, passwordOf: PasswordOf) => ({
+      roles: catalog.roles(branchId).map((row) => shapes.role(row, passwordOf(row))),
+      databases: catalog.databases(branchId).map(shapes.database),
+    }),
+  };
 }
 
 /** Returns the connection details for each database whose login role has a known password. */

@@ -1,6 +1,6 @@
 /**
- * Registers a handler for a route that api/v2 defines. The definition supplies validation, access rules, the success
- * status and the handler's types.
+ * What a route file works with. It registers handlers for the routes that api/v2 defines. A definition supplies
+ * validation, access rules, the success status and the handler's types.
  */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify';
 import type { Route } from '../../api/v2/route.ts';
@@ -12,6 +12,8 @@ import {
   type RouteName,
   ROUTES,
 } from '../../api/v2/routes.ts';
+import type { Control } from '../control.ts';
+import { type Answers, answersOf } from './answers.ts';
 
 type Request<Name extends RouteName> = FastifyRequest & {
   readonly params: ParamsOf<Name>;
@@ -23,14 +25,27 @@ type Request<Name extends RouteName> = FastifyRequest & {
 /** A route handler returns the route's JSON response, or the Fastify reply if it has already sent something else. */
 type Result<Name extends RouteName> = ResponseOf<Name> | FastifyReply;
 
-export function serve<Name extends RouteName>(
-  api: FastifyInstance,
-  name: Name,
-  handler: NoInfer<(request: Request<Name>, reply: FastifyReply) => Result<Name> | Promise<Result<Name>>>,
-): void {
+type Handler<Name extends RouteName> = (
+  request: Request<Name>,
+  reply: FastifyReply,
+) => Result<Name> | Promise<Result<Name>>;
+
+export interface ApiScope {
+  /** For hooks and nested scopes. */
+  readonly server: FastifyInstance;
+  readonly control: Control;
+  readonly show: Answers;
+  readonly serve: <Name extends RouteName>(name: Name, handler: NoInfer<Handler<Name>>) => void;
+}
+
+export function apiOf(server: FastifyInstance, control: Control): ApiScope {
+  return { server, control, show: answersOf(control), serve: (name, handler) => serve(server, name, handler) };
+}
+
+function serve<Name extends RouteName>(server: FastifyInstance, name: Name, handler: NoInfer<Handler<Name>>): void {
   const [method, url] = name.split(' ') as [string, string];
   const { action, operation = null, query, body, status = 200 }: Route = ROUTES[name];
-  api.route({
+  server.route({
     method,
     url,
     config: { action, operation },

@@ -2,7 +2,6 @@
  * Neon-compatible routes for API keys. A key's text appears only in the response that creates it. A new key belongs to
  * the owner of the key that created it. Users manage their own keys, and maintainers also those of their projects.
  */
-import type { FastifyInstance } from 'fastify';
 import type { ApiKey } from '../../../api/v2/accounts.ts';
 import type { BodyOf } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
@@ -11,7 +10,7 @@ import { passwordsOfKey, recordAllPasswords } from '../seen-passwords.ts';
 import { expiryAt } from '../../branches/branch-expiry.ts';
 import type { Control } from '../../control.ts';
 import { isFileKey, type KeyTerms } from '../../core/api-keys.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
 import type { ApiKeyRow } from '../../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../../metadata/settings.ts';
@@ -35,7 +34,7 @@ const KEY_FIELDS = {
 } as const;
 
 /** The organization's API key routes serve the same keys as the user's, because there is only one organization. */
-export function registerApiKeys(api: FastifyInstance, control: Control): void {
+export function registerApiKeys({ serve, control }: ApiScope): void {
   const { apiKeys: keys, projects, context } = control;
   const ownerOf = ({ user_id: id }: ApiKeyRow) => ({
     id: id ?? USER_ID,
@@ -44,13 +43,13 @@ export function registerApiKeys(api: FastifyInstance, control: Control): void {
   });
 
   for (const path of ['/api_keys', '/organizations/:organization/api_keys'] as const) {
-    serve(api, `GET ${path}`, ({ params, access }) => {
+    serve(`GET ${path}`, ({ params, access }) => {
       assertOwner(params);
       const visible = keys.list().filter((row) => isVisible(row, access));
       return visible.map((row) => ({ ...shown(row), created_by: ownerOf(row) }));
     });
 
-    serve(api, `POST ${path}`, ({ params, body, access }) => {
+    serve(`POST ${path}`, ({ params, body, access }) => {
       assertOwner(params);
       rejectUnsupportedFields(body, KEY_FIELDS);
       if (body.project_id !== undefined) access.require('project.read', body.project_id);
@@ -60,7 +59,7 @@ export function registerApiKeys(api: FastifyInstance, control: Control): void {
       return { id, key, name, created_at, created_by: ownerOf(row).id, ...others };
     });
 
-    serve(api, `DELETE ${path}/:key`, ({ params, access }) => {
+    serve(`DELETE ${path}/:key`, ({ params, access }) => {
       assertOwner(params);
       const row = context.metadata.byId('api_keys', keyIdOf(params.key));
       if (row === undefined || !isVisible(row, access)) {
@@ -72,7 +71,7 @@ export function registerApiKeys(api: FastifyInstance, control: Control): void {
     });
   }
 
-  serve(api, 'GET /api_keys/:key/passwords', ({ params, access }) => ({
+  serve('GET /api_keys/:key/passwords', ({ params, access }) => ({
     passwords: passwordsOfKey(context.metadata, keyIdOf(params.key), access),
   }));
 }

@@ -1,14 +1,13 @@
 /** Connects every API request to the rule for restricted rows (branches/restricted-rows.ts), and lists exposed rows. */
-import type { FastifyInstance, FastifyRequest } from 'fastify';
+import type { FastifyRequest } from 'fastify';
 import { exposureOf } from '../exposure.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import type { RowRequest } from '../../branches/restricted-rows.ts';
-import type { Control } from '../../control.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRestriction(api: FastifyInstance, { projects, branches, context }: Control): void {
+export function registerRestriction({ server, serve, control: { projects, branches, context } }: ApiScope): void {
   const running = new WeakMap<FastifyRequest, RowRequest>();
-  api.addHook('preHandler', (request, _reply, done) => {
+  server.addHook('preHandler', (request, _reply, done) => {
     const state: RowRequest = {
       warnings: new Set(),
       stops: [],
@@ -17,7 +16,7 @@ export function registerRestriction(api: FastifyInstance, { projects, branches, 
     running.set(request, state);
     branches.restrictedRows.requests.run(state, done);
   });
-  api.addHook('preSerialization', (request, _reply, payload: object, done) => {
+  server.addHook('preSerialization', (request, _reply, payload: object, done) => {
     const state = running.get(request);
     if (state === undefined) return done(null, payload);
     running.delete(request);
@@ -29,7 +28,7 @@ export function registerRestriction(api: FastifyInstance, { projects, branches, 
     void Promise.all(state.stops).then(respond, fail);
   });
 
-  serve(api, 'GET /projects/:project/exposure', ({ params }) => ({
+  serve('GET /projects/:project/exposure', ({ params }) => ({
     exposed: exposureOf(context.metadata, projects.get(params.project).id),
   }));
 }

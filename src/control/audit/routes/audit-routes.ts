@@ -1,18 +1,17 @@
 /** API routes that read the audit log and set its retention period. Neon's API has no equivalent. */
-import type { FastifyInstance } from 'fastify';
 import type { AuditLogEntry } from '../../../api/v2/accounts.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { type AuditFilter, type AuditRow, printable } from '../../core/audit-log.ts';
-import type { ControlContext } from '../../core/context.ts';
 import { decodeCursor, encodeCursor } from '../../core/pagination.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { StrataError } from '../../../base/errors.ts';
 
 const LIMIT_DEFAULT = 100;
 
-export function registerAuditLog(api: FastifyInstance, { audit }: ControlContext): void {
-  serve(api, 'GET /audit_log', ({ query, access }) => {
+export function registerAuditLog({ serve, control }: ApiScope): void {
+  const { audit } = control.context;
+  serve('GET /audit_log', ({ query, access }) => {
     const { cursor, limit = LIMIT_DEFAULT, project_id: wanted, kind, user: userName } = query;
     const own = access.projects('audit.read');
     const projectIds = wanted === undefined ? own : [wanted].filter((id) => own?.includes(id) !== false);
@@ -26,7 +25,7 @@ export function registerAuditLog(api: FastifyInstance, { audit }: ControlContext
     };
   });
 
-  serve(api, 'PATCH /audit_log', ({ body }) => {
+  serve('PATCH /audit_log', ({ body }) => {
     audit.retentionDays = body.retention_days;
     return { retention_days: audit.retentionDays };
   });

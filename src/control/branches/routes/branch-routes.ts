@@ -1,5 +1,4 @@
 /** API routes that create, list and update branches. */
-import type { FastifyInstance } from 'fastify';
 import { markDeletedHolders } from '../../access/exposure.ts';
 import { limitedExpiry } from '../../access/sandbox-limits.ts';
 import { requireAllowed } from '../../core/branch-traits.ts';
@@ -9,32 +8,25 @@ import type { Control } from '../../control.ts';
 import { areSeparate } from '../../endpoints/isolation.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { sourceWarnings } from '../../follow/deviations.ts';
-import * as fields from '../../routes/request-fields.ts';
-import { rejectUnsupportedFields, withFormerNames } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
+import {
+  rejectUnsupportedFields,
+  withFormerNames,
+  branchCreateFields,
+  branchUpdateFields,
+} from '../../routes/request-fields.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { lastLayouts, hasShardHistory } from '../../metadata/shard-layouts.ts';
-import {
-  connectionDetails,
-  defaultBranchId,
-  operationsOf,
-  pageOf,
-  type PasswordOf,
-  rolesWithPasswords,
-} from '../../routes/answers.ts';
+import { connectionDetails, defaultBranchId, pageOf, type PasswordOf } from '../../routes/answers.ts';
 
 const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
 
-export function registerBranches(api: FastifyInstance, control: Control): void {
+export function registerBranches({ serve, show, control }: ApiScope): void {
   const { projects, branches, context } = control;
-  const changed = (row: BranchRow, operationIds: readonly string[] = []) => ({
-    branch: shapes.branch(context.metadata, row),
-    operations: operationsOf(control, operationIds),
-  });
 
-  serve(api, 'POST /projects/:project/branches', async (request) => {
-    rejectUnsupportedFields(request.body, fields.branchCreateFields);
+  serve('POST /projects/:project/branches', async (request) => {
+    rejectUnsupportedFields(request.body, branchCreateFields);
     const project = projects.get(request.params.project);
     const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
     const { access } = request;
@@ -76,34 +68,33 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     if (endpoint !== undefined && created.branch.catalog_is_seen === 0)
       await control.endpoints.catalogSync.refreshOrWake(created.branch);
     return {
-      ...changed(created.branch, created.operationIds),
+      ...show.change(created),
       ...sourceWarnings(context, created.branch),
       ...(upgraded && { upgrade: upgraded.upgrade }),
-      endpoints: created.endpoints.map((row) => shapes.endpoint(row, context.config)),
-      roles: rolesWithPasswords(control, created.branch.id, passwordOf),
-      databases: control.catalog.databases(created.branch.id).map(shapes.database),
+      endpoints: show.endpoints(created.endpoints),
+      ...show.catalog(created.branch.id, passwordOf),
       ...(endpoint === undefined ? {} : { connection_uris: connectionDetails(control, endpoint, passwordOf) }),
     };
   });
 
-  serve(api, 'GET /projects/:project/branches', (request) => {
-    const { search, sort_by = 'updated_at', sort_order = 'desc' } = request.query;
-    const page = branches.list(projects.get(request.params.project).id, {
-      ...pageOf(request.query, BRANCHES_LIMIT),
+  serve('GET /projects/:project/branches', ({ params, query, access }) => {
+    const { search, sort_by = 'updated_at', sort_order = 'desc' } = query;
+    const page = branches.list(projects.get(params.project).id, {
+      ...pageOf(query, BRANCHES_LIMIT),
       ...(search === undefined ? {} : { search }),
-      lookup: request.query.lookup,
-      isDefaultOnly: request.query.default === 'true',
+      lookup: query.lookup,
+      isDefaultOnly: query.default === 'true',
       sortBy: sort_by,
       descending: sort_order === 'desc',
-      withDeleted: request.query.include_deleted === 'true',
-      viewer: request.access.principal,
+      withDeleted: query.include_deleted === 'true',
+      viewer: access.principal,
     });
     // For a sandbox key, report the branch that the sandbox is based on as the default branch. Clients then use that
     // branch whenever the user names none.
-    const { sandbox_branch_id: baseId } = request.access.key;
+    const { sandbox_branch_id: baseId } = access.key;
     const asSeen = (row: BranchRow) => (baseId === null ? row : { ...row, is_default: row.id === baseId ? 1 : 0 });
     // Reading the layouts of the whole project would slow down the lookup of one branch.
-    const layouts = page.items.length > 10 ? lastLayouts(context.metadata, request.params.project) : undefined;
+    const layouts = page.items.length > 10 ? lastLayouts(context.metadata, params.project) : undefined;
     const listed = page.items.map((row) => shapes.branch(context.metadata, asSeen(row), layouts));
     return {
       branches: markDeletedHolders(context.metadata, listed),
@@ -120,37 +111,37 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     };
   });
 
-  serve(api, 'GET /projects/:project/branches/count', (request) => ({
-    count: branches.count(projects.get(request.params.project).id, request.query.search, request.access.principal),
+  serve('GET /projects/:project/branches/count', ({ params, query, access }) => ({
+    count: branches.count(projects.get(params.project).id, query.search, access.principal),
   }));
 
-  serve(api, 'GET /projects/:project/branches/:branch', async (request) => {
-    const row = branches.get(request.params.project, request.params.branch);
+  serve('GET /projects/:project/branches/:branch', async ({ params }) => {
+    const row = branches.get(params.project, params.branch);
     return {
-      branch: { ...shapes.branch(context.metadata, row), ...(await logicalSize(control, row)) },
+      branch: { ...show.branch(row), ...(await logicalSize(control, row)) },
       annotation: shapes.annotation(row),
     };
   });
 
   // An extension to Neon's API: converts between a time and an LSN, and reports which branch's history contains the
   // point. Defaults to the head.
-  serve(api, 'GET /projects/:project/branches/:branch/point', async (request) => {
-    const { project, branch } = request.params;
-    const point = await branches.point(project, branch, request.query);
+  serve('GET /projects/:project/branches/:branch/point', async ({ params, query }) => {
+    const { project, branch } = params;
+    const point = await branches.point(project, branch, query);
     const isSharded = hasShardHistory(context.metadata, point.keeper.timeline_id);
     return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
   });
 
   // An extension to Neon's API: lists the changed pages of each relation.
-  serve(api, 'GET /projects/:project/branches/:branch/changes', async (request) => {
+  serve('GET /projects/:project/branches/:branch/changes', async (request) => {
     const { project, branch } = request.params;
     const { compare_to: otherId } = request.query;
     if (otherId !== undefined) request.access.requireOnBranch('schema.read', project, otherId);
     return shapes.branchChanges(await branchChanges(context, branches, project, branch, request.query));
   });
 
-  serve(api, 'PATCH /projects/:project/branches/:branch', async (request) => {
-    rejectUnsupportedFields(request.body, fields.branchUpdateFields);
+  serve('PATCH /projects/:project/branches/:branch', async (request) => {
+    rejectUnsupportedFields(request.body, branchUpdateFields);
     const { access, params, body } = request;
     const row = branches.get(params.project, params.branch);
     const { protected: isProtected = row.protected === 1, expires_at: expiresAt } = body.branch;
@@ -163,13 +154,13 @@ export function registerBranches(api: FastifyInstance, control: Control): void {
     const sinceMs = row.last_reset_at ?? row.created_at;
     const expiry = expiresAt !== undefined && { expires_at: limitedExpiry(access.key, expiresAt, sinceMs) ?? null };
     const update = () => branches.update(params.project, params.branch, { ...body.branch, ...expiry });
-    if (body.branch.restricted !== true) return changed(update());
+    if (body.branch.restricted !== true) return show.change({ branch: update() });
     const restriction = await restrictBranch(control, row, update);
-    return { ...changed(branches.get(params.project, params.branch)), restriction };
+    return { ...show.change({ branch: branches.get(params.project, params.branch) }), restriction };
   });
 
-  serve(api, 'POST /projects/:project/branches/:branch/set_as_default', ({ params }) =>
-    changed(branches.setDefault(params.project, branches.ready(params.project, params.branch).id)),
+  serve('POST /projects/:project/branches/:branch/set_as_default', ({ params }) =>
+    show.change({ branch: branches.setDefault(params.project, branches.ready(params.project, params.branch).id) }),
   );
 }
 

@@ -2,53 +2,46 @@
  * API routes for the roles and databases of a branch. Each request first refreshes them from the cluster, because SQL
  * can change them too.
  */
-import type { FastifyInstance } from 'fastify';
 import type { DatabaseChange, RoleChange } from '../catalog-changes.ts';
 import type { Control } from '../../control.ts';
-import * as fields from '../../routes/request-fields.ts';
-import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
+import { rejectUnsupportedFields, databaseFields, roleCreateFields } from '../../routes/request-fields.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
-export function registerCatalog(api: FastifyInstance, control: Control): void {
-  registerRoles(api, control);
-  registerDatabases(api, control);
-}
-
-function registerRoles(api: FastifyInstance, control: Control): void {
+export function registerRoles({ serve, show, control }: ApiScope): void {
   const { catalog, catalogChanges } = control;
   const changed = ({ role, password, operationIds }: RoleChange) => ({
     role: shapes.role(role, password),
-    operations: operationsOf(control, operationIds),
+    operations: show.operations(operationIds),
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/roles', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/roles', async ({ params }) => ({
     roles: catalog.roles(await branchId(control, params)).map((row) => shapes.role(row)),
   }));
 
-  serve(api, 'POST /projects/:project/branches/:branch/roles', async ({ params, body }) => {
-    rejectUnsupportedFields(body, fields.roleCreateFields);
+  serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) => {
+    rejectUnsupportedFields(body, roleCreateFields);
     return changed(await catalogChanges.createRole(params.project, params.branch, body.role));
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/roles/:role', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params }) => ({
     role: shapes.role(catalog.role(await branchId(control, params), params.role)),
   }));
 
-  serve(api, 'DELETE /projects/:project/branches/:branch/roles/:role', async ({ params }, reply) => {
+  serve('DELETE /projects/:project/branches/:branch/roles/:role', async ({ params }, reply) => {
     const deleted = await catalogChanges.deleteRole(params.project, params.branch, params.role);
     return deleted === undefined ? reply.code(204).send() : changed(deleted);
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params }) => ({
     password: control.knownPassword(await branchId(control, params), params.role),
   }));
 
   // An extension to Neon's API: with `database_name`, the response includes the connection string. For a project that
   // stores no passwords, no other route can provide it.
-  serve(api, 'POST /projects/:project/branches/:branch/roles/:role/reset_password', async (request) => {
-    const { project, branch, role } = request.params;
-    const { database_name: database } = request.query;
+  serve('POST /projects/:project/branches/:branch/roles/:role/reset_password', async ({ params, query }) => {
+    const { project, branch, role } = params;
+    const { database_name: database } = query;
     const connection = (password: string | undefined) =>
       database === undefined
         ? {}
@@ -65,41 +58,37 @@ function registerRoles(api: FastifyInstance, control: Control): void {
   });
 }
 
-function registerDatabases(api: FastifyInstance, control: Control): void {
+export function registerDatabases({ serve, show, control }: ApiScope): void {
   const { catalog, catalogChanges } = control;
   const changed = ({ database, operationIds }: DatabaseChange) => ({
     database: shapes.database(database),
-    operations: operationsOf(control, operationIds),
+    operations: show.operations(operationIds),
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/databases', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/databases', async ({ params }) => ({
     databases: catalog.databases(await branchId(control, params)).map(shapes.database),
   }));
 
-  serve(api, 'POST /projects/:project/branches/:branch/databases', async ({ params, body }) => {
-    rejectUnsupportedFields(body, fields.databaseFields);
+  serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) => {
+    rejectUnsupportedFields(body, databaseFields);
     return changed(await catalogChanges.createDatabase(params.project, params.branch, body.database));
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/databases/:database', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params }) => ({
     database: shapes.database(catalog.database(await branchId(control, params), params.database)),
   }));
 
-  serve(api, 'PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
-    rejectUnsupportedFields(body, fields.databaseFields);
+  serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
+    rejectUnsupportedFields(body, databaseFields);
     const { project, branch, database } = params;
     return changed(await catalogChanges.updateDatabase(project, branch, database, body.database));
   });
 
-  serve(
-    api,
-    'POST /projects/:project/branches/:branch/databases/:database/imported_grants',
-    async ({ params, body }) => ({
-      applied: await catalogChanges.applyGrants(params.project, params.branch, params.database, body.grants),
-    }),
-  );
+  serve('POST /projects/:project/branches/:branch/databases/:database/imported_grants', async ({ params, body }) => ({
+    applied: await catalogChanges.applyGrants(params.project, params.branch, params.database, body.grants),
+  }));
 
-  serve(api, 'DELETE /projects/:project/branches/:branch/databases/:database', async ({ params }, reply) => {
+  serve('DELETE /projects/:project/branches/:branch/databases/:database', async ({ params }, reply) => {
     const deleted = await catalogChanges.deleteDatabase(params.project, params.branch, params.database);
     return deleted === undefined ? reply.code(204).send() : changed(deleted);
   });
@@ -110,8 +99,4 @@ async function branchId(control: Control, params: Readonly<Record<'project' | 'b
   const branch = control.branches.get(params.project, params.branch);
   await control.endpoints.catalogSync.refreshOrWake(branch);
   return branch.id;
-}
-
-function operationsOf(control: Control, ids: readonly string[]) {
-  return control.operations.byIds(ids).map(shapes.operation);
 }

@@ -1,12 +1,10 @@
 /** API routes for operations. */
-import type { FastifyInstance } from 'fastify';
 import { JobCancelled } from '../../../api/jobs/job.ts';
 import type { Operation } from '../../../api/v2/operations.ts';
 import { JOB_KINDS, traitsOf } from '../../../api/jobs/job-kinds.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
-import type { Control } from '../../control.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { OperationRow } from '../../metadata/metadata.ts';
 import { pageOf } from '../../routes/answers.ts';
@@ -16,7 +14,8 @@ const OPERATIONS_LIMIT = { default: 1000, max: 1000 };
 const PLATFORM_OPERATIONS_MAX = 100;
 const CLIENT_TIMEOUT_MS = 60_000;
 
-export function registerOperations(api: FastifyInstance, control: Control): void {
+export function registerOperations(api: ApiScope): void {
+  const { serve, control } = api;
   const { projects, operations, context } = control;
   const { metadata } = context;
   const isVisible = ({ project_id: projectId, branch_id: branchId }: OperationRow, access: Access): boolean =>
@@ -41,9 +40,9 @@ export function registerOperations(api: FastifyInstance, control: Control): void
     return { ...stored, step: job.currentStep, progress: isHidden() ? undefined : job.progress?.(), cancellable };
   };
 
-  registerClientJobs(api, control, (id, access) => shown(find(id, access), access));
+  registerClientJobs(api, (id, access) => shown(find(id, access), access));
 
-  serve(api, 'GET /operations', ({ access }) => {
+  serve('GET /operations', ({ access }) => {
     const ofPlatform = operations.list(NO_PROJECT, { limit: PLATFORM_OPERATIONS_MAX }).items;
     const rows = [...operations.unfinished(), ...ofPlatform.filter(({ status }) => status !== 'running')].filter(
       (row) => access.sees(row.branch_id) && isVisible(row, access),
@@ -51,11 +50,11 @@ export function registerOperations(api: FastifyInstance, control: Control): void
     return { operations: rows.sort((a, b) => b.sequence - a.sequence).map((row) => shown(row, access)) };
   });
 
-  serve(api, 'GET /operations/:operation', ({ params, access }) => ({
+  serve('GET /operations/:operation', ({ params, access }) => ({
     operation: shown(find(params.operation, access), access),
   }));
 
-  serve(api, 'POST /operations/:operation/cancel', ({ params, access }) => {
+  serve('POST /operations/:operation/cancel', ({ params, access }) => {
     const row = find(params.operation, access);
     if (!mayCancel(row, access)) {
       const next = `that requires the right ${traitsOf(row).right ?? 'branch.manage'} on its branch; ask an admin`;
@@ -67,17 +66,15 @@ export function registerOperations(api: FastifyInstance, control: Control): void
     return { operation: shown(find(row.id, access), access) };
   });
 
-  serve(api, 'GET /projects/:project/operations', (request) => {
-    const page = operations.list(projects.get(request.params.project).id, pageOf(request.query, OPERATIONS_LIMIT));
+  serve('GET /projects/:project/operations', ({ params, query, access }) => {
+    const page = operations.list(projects.get(params.project).id, pageOf(query, OPERATIONS_LIMIT));
     return {
-      operations: page.items
-        .filter((row) => request.access.sees(row.branch_id))
-        .map((row) => shown(row, request.access)),
+      operations: page.items.filter((row) => access.sees(row.branch_id)).map((row) => shown(row, access)),
       ...(page.cursor === undefined ? {} : { pagination: { cursor: page.cursor } }),
     };
   });
 
-  serve(api, 'GET /projects/:project/operations/:operation', ({ params, access }) => {
+  serve('GET /projects/:project/operations/:operation', ({ params, access }) => {
     const row = operations.get(projects.get(params.project).id, params.operation);
     if (isVisible(row, access)) return { operation: shown(row, access) };
     throw new StrataError('not-found', `operation ${row.id} does not exist in project ${row.project_id}`);
@@ -85,11 +82,8 @@ export function registerOperations(api: FastifyInstance, control: Control): void
 }
 
 /** Serves api/client/client-jobs.ts. Only the key that began a job can report on it. */
-function registerClientJobs(
-  api: FastifyInstance,
-  { context: { metadata, operations } }: Control,
-  show: (id: string, access: Access) => Operation,
-): void {
+function registerClientJobs({ serve, control }: ApiScope, show: (id: string, access: Access) => Operation): void {
+  const { metadata, operations } = control.context;
   const clients = new Map<string, { keyId: number; timer: NodeJS.Timeout; end(error?: string): Promise<void> }>();
   const clientOf = (id: string, access: Access) => {
     const client = clients.get(id);
@@ -97,7 +91,7 @@ function registerClientJobs(
     throw new StrataError('not-found', `operation ${id} is not a running job of this API key`);
   };
 
-  serve(api, 'POST /operations', async ({ body: { kind, branch_id: branchId }, access }) => {
+  serve('POST /operations', async ({ body: { kind, branch_id: branchId }, access }) => {
     const branch = metadata.byId('branches', branchId ?? null);
     if (branchId === undefined) access.require('platform.manage');
     else if (branch === undefined || !access.may(JOB_KINDS[kind].right, branch))
@@ -121,13 +115,13 @@ function registerClientJobs(
     return { operation: show(await begun.promise, access) };
   });
 
-  serve(api, 'GET /operations/:operation/heartbeat', ({ params: { operation: id }, query, access }) => {
+  serve('GET /operations/:operation/heartbeat', ({ params: { operation: id }, query, access }) => {
     clientOf(id, access).timer.refresh();
     operations.job(id).progress = () => query.progress;
     return { operation: show(id, access) };
   });
 
-  serve(api, 'POST /operations/:operation/end', async ({ params: { operation: id }, body, access }) => {
+  serve('POST /operations/:operation/end', async ({ params: { operation: id }, body, access }) => {
     await clientOf(id, access).end(body.error);
     return { operation: show(id, access) };
   });

@@ -1,55 +1,49 @@
 /** API routes that compare the rows of branches, and track the rows that a client copies between them. */
 import { PassThrough } from 'node:stream';
 import { once } from 'node:events';
-import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../../base/errors.ts';
 import { pointsOf, withComparedRows } from '../branch-rows.ts';
-import type { Control } from '../../control.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../row-difference.ts';
 import { writePatch } from '../row-patch.ts';
-import { serve } from '../../routes/serve.ts';
-import * as shapes from '../../routes/shapes.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRowComparison(api: FastifyInstance, control: Control): void {
-  serve(
-    api,
-    'GET /projects/:project/branches/:branch/compare_rows',
-    async ({ params: { project, branch }, query, access }, reply) => {
-      if (query.base_branch_id !== undefined) access.requireOnBranch('rows.read', project, query.base_branch_id);
-      const { db_name: database, table } = query;
-      const points = pointsOf(branch, query);
-      if (query.format === 'sql') {
-        if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
-        const text = new PassThrough();
-        // Ignore the stream's `error` event. An error that occurs before streaming begins is sent as a normal error
-        // response instead.
-        text.on('error', () => {});
-        const write = async (piece: string): Promise<void> => {
-          if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
-          if (!text.write(piece)) await Promise.race([once(text, 'drain'), once(text, 'close')]);
-        };
-        await new Promise<void>((begun, failed) => {
-          withComparedRows(control, project, points, async (compared) => {
-            access.requireAgain();
-            begun();
-            await writePatch(compared, { database, table }, write);
-          }).then(
-            () => text.end(),
-            (error: Error) => {
-              failed(error);
-              text.destroy(error);
-            },
-          );
-        });
-        return reply.type('application/sql; charset=utf-8').send(text);
-      }
-      const shownRows = Math.min(Number(query.rows ?? 0), SHOWN_ROWS_MAX);
-      const valueLength = Number(query.value_length ?? Infinity);
-      return readRowDifference(control, project, points, { database, table, shownRows, valueLength });
-    },
-  );
+export function registerRowComparison({ serve, show, control }: ApiScope): void {
+  serve('GET /projects/:project/branches/:branch/compare_rows', async ({ params, query, access }, reply) => {
+    const { project, branch } = params;
+    if (query.base_branch_id !== undefined) access.requireOnBranch('rows.read', project, query.base_branch_id);
+    const { db_name: database, table } = query;
+    const points = pointsOf(branch, query);
+    if (query.format === 'sql') {
+      if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
+      const text = new PassThrough();
+      // Ignore the stream's `error` event. An error that occurs before streaming begins is sent as a normal error
+      // response instead.
+      text.on('error', () => {});
+      const write = async (piece: string): Promise<void> => {
+        if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
+        if (!text.write(piece)) await Promise.race([once(text, 'drain'), once(text, 'close')]);
+      };
+      await new Promise<void>((begun, failed) => {
+        withComparedRows(control, project, points, async (compared) => {
+          access.requireAgain();
+          begun();
+          await writePatch(compared, { database, table }, write);
+        }).then(
+          () => text.end(),
+          (error: Error) => {
+            failed(error);
+            text.destroy(error);
+          },
+        );
+      });
+      return reply.type('application/sql; charset=utf-8').send(text);
+    }
+    const shownRows = Math.min(Number(query.rows ?? 0), SHOWN_ROWS_MAX);
+    const valueLength = Number(query.value_length ?? Infinity);
+    return readRowDifference(control, project, points, { database, table, shownRows, valueLength });
+  });
 
-  serve(api, 'POST /projects/:project/branches/:branch/row_transfers', async ({ params, body, access }) => {
+  serve('POST /projects/:project/branches/:branch/row_transfers', async ({ params, body, access }) => {
     const { branches, context } = control;
     access.requireOnBranch('rows.read', params.project, body.source_branch_id);
     const source = branches.ready(params.project, body.source_branch_id);
@@ -60,6 +54,6 @@ export function registerRowComparison(api: FastifyInstance, control: Control): v
     const from = { timelineId: point.branch.timeline_id, lsn: point.lsn };
     const into = { timelineId: branch.timeline_id, lsn: await context.storage.headLsn(branch.timeline_id) };
     await branches.restrictedRows.admitTransfer({ source, branch }, from, into, from.timelineId !== into.timelineId);
-    return { branch: shapes.branch(context.metadata, branches.get(params.project, params.branch)) };
+    return { branch: show.branch(branches.get(params.project, params.branch)) };
   });
 }

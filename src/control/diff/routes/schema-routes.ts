@@ -1,20 +1,18 @@
 /** API routes that read and compare schemas. Neon's clients fetch the SQL and compute the diff themselves. */
-import type { FastifyInstance } from 'fastify';
 import { compareObjects } from '../branch-objects.ts';
 import { beginningOf, pointsOf } from '../branch-rows.ts';
 import { compareSchemas, readSchema, readTables } from '../branch-schemas.ts';
-import type { Control } from '../../control.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerSchemas(api: FastifyInstance, control: Control): void {
-  serve(api, 'GET /projects/:project/branches/:branch/schema', async ({ params, query }) => {
+export function registerSchemas({ serve, control }: ApiScope): void {
+  serve('GET /projects/:project/branches/:branch/schema', async ({ params, query }) => {
     const { db_name: database, format, ...at } = query;
     const wanted = { branchId: params.branch, database, ...at };
     if (format === 'json') return { json: { tables: await readTables(control, params.project, wanted) } };
     return { sql: await readSchema(control, params.project, wanted) };
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/compare_schema', async ({ params, query, access }) => {
+  serve('GET /projects/:project/branches/:branch/compare_schema', async ({ params, query, access }) => {
     const { db_name: database, lsn, timestamp } = query;
     const branch = control.branches.get(params.project, params.branch);
     const baseId = query.base_branch_id ?? branch.parent_id;
@@ -27,12 +25,8 @@ export function registerSchemas(api: FastifyInstance, control: Control): void {
     };
   });
 
-  serve(
-    api,
-    'GET /projects/:project/branches/:branch/compare_objects',
-    ({ params: { project, branch }, query, access }) => {
-      if (query.base_branch_id !== undefined) access.requireOnBranch('schema.read', project, query.base_branch_id);
-      return compareObjects(control, project, pointsOf(branch, query), query.db_name);
-    },
-  );
+  serve('GET /projects/:project/branches/:branch/compare_objects', ({ params, query, access }) => {
+    if (query.base_branch_id !== undefined) access.requireOnBranch('schema.read', params.project, query.base_branch_id);
+    return compareObjects(control, params.project, pointsOf(params.branch, query), query.db_name);
+  });
 }

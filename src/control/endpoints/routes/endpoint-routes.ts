@@ -1,32 +1,29 @@
 /** API routes for endpoints. */
-import type { FastifyInstance } from 'fastify';
 import type { Endpoint } from '../../../api/v2/endpoints.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { assertWithinSandbox } from '../../access/sandbox-limits.ts';
 import type { Control } from '../../control.ts';
 import { hasSizeOptions } from '../compute-size.ts';
 import { withPgSettings } from '../pg-settings.ts';
-import * as fields from '../../routes/request-fields.ts';
-import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
+import { rejectUnsupportedFields, endpointCreateFields, endpointUpdateFields } from '../../routes/request-fields.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { EndpointRow, Metadata } from '../../metadata/metadata.ts';
 import { branchesWithLayouts, retainedShards, shardNameOf } from '../../metadata/shard-layouts.ts';
-import { operationsOf } from '../../routes/answers.ts';
 
-export function registerEndpoints(api: FastifyInstance, control: Control): void {
+export function registerEndpoints({ serve, show, control }: ApiScope): void {
   const { projects, branches, endpoints, context } = control;
   const changed = (change: { endpoint: EndpointRow; operationIds: readonly string[] }) => ({
     endpoint: shapes.endpoint(change.endpoint, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
-    operations: operationsOf(control, change.operationIds),
+    operations: show.operations(change.operationIds),
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/endpoints', async (request) => {
-    const row = branches.get(request.params.project, request.params.branch);
+  serve('GET /projects/:project/branches/:branch/endpoints', async ({ params }) => {
+    const row = branches.get(params.project, params.branch);
     return { endpoints: await withLag(control, control.endpoints.records.ofBranch(row.id)) };
   });
 
-  serve(api, 'GET /projects/:project/endpoints', async ({ params, query, access }) => {
+  serve('GET /projects/:project/endpoints', async ({ params, query, access }) => {
     const rows = endpoints.records.listed(projects.get(params.project).id, query.lookup);
     return {
       endpoints: await withLag(
@@ -36,8 +33,8 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     };
   });
 
-  serve(api, 'POST /projects/:project/endpoints', async (request) => {
-    rejectUnsupportedFields(request.body, fields.endpointCreateFields);
+  serve('POST /projects/:project/endpoints', async (request) => {
+    rejectUnsupportedFields(request.body, endpointCreateFields);
     const project = projects.get(request.params.project);
     request.access.requireOnBranch('branch.manage', project.id, request.body.endpoint.branch_id);
     const { pg_version: pgVersion } = branches.get(project.id, request.body.endpoint.branch_id);
@@ -53,16 +50,16 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     return changed({ endpoint: endpoints.records.get(project.id, id), operationIds });
   });
 
-  serve(api, 'GET /projects/:project/endpoints/:endpoint', async (request) => {
-    const [endpoint] = await withLag(control, [endpoints.records.get(request.params.project, request.params.endpoint)]);
+  serve('GET /projects/:project/endpoints/:endpoint', async ({ params }) => {
+    const [endpoint] = await withLag(control, [endpoints.records.get(params.project, params.endpoint)]);
     return { endpoint: endpoint! };
   });
 
-  serve(api, 'PATCH /projects/:project/endpoints/:endpoint', async (request) => {
-    const { project, endpoint } = request.params;
-    const { branch_id: branchId, ...options } = request.body.endpoint;
+  serve('PATCH /projects/:project/endpoints/:endpoint', async ({ params, body }) => {
+    const { project, endpoint } = params;
+    const { branch_id: branchId, ...options } = body.endpoint;
     const row = endpoints.records.get(project, endpoint);
-    rejectUnsupportedFields(request.body, fields.endpointUpdateFields, { endpoint: row });
+    rejectUnsupportedFields(body, endpointUpdateFields, { endpoint: row });
     if (branchId !== undefined && branchId !== row.branch_id) {
       throw new StrataError(
         'not-implemented',
@@ -84,7 +81,7 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     });
   });
 
-  serve(api, 'DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
+  serve('DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
     const project = projects.get(params.project);
     const endpoint = endpoints.records.find(params.endpoint);
     // Like Neon, respond with 204 if the endpoint does not exist.
@@ -94,15 +91,15 @@ export function registerEndpoints(api: FastifyInstance, control: Control): void 
     await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
     return change;
   });
-  serve(api, 'POST /projects/:project/endpoints/:endpoint/start', async ({ params }) => {
+  serve('POST /projects/:project/endpoints/:endpoint/start', async ({ params }) => {
     await endpoints.lifecycle.awaitTurn(endpoints.records.get(params.project, params.endpoint));
     return changed(endpoints.lifecycle.start(params.project, params.endpoint));
   });
-  serve(api, 'POST /projects/:project/endpoints/:endpoint/suspend', (request) =>
-    changed(endpoints.lifecycle.suspend(request.params.project, request.params.endpoint)),
+  serve('POST /projects/:project/endpoints/:endpoint/suspend', ({ params }) =>
+    changed(endpoints.lifecycle.suspend(params.project, params.endpoint)),
   );
-  serve(api, 'POST /projects/:project/endpoints/:endpoint/restart', (request) =>
-    changed(endpoints.lifecycle.restart(request.params.project, request.params.endpoint)),
+  serve('POST /projects/:project/endpoints/:endpoint/restart', ({ params }) =>
+    changed(endpoints.lifecycle.restart(params.project, params.endpoint)),
   );
 }
 

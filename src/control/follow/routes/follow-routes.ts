@@ -1,5 +1,4 @@
 /** API routes for following an outside Postgres. Only admins can make Strata connect to an address. */
-import type { FastifyInstance } from 'fastify';
 import type { Follow, Login } from '../../../api/v2/follow/follows.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { isLocalUrl } from '../../../base/net/addresses.ts';
@@ -9,14 +8,14 @@ import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
 import { describeFollow } from '../follow-status.ts';
 import { type Credentials, prepareLogins } from '../logins.ts';
 import type { FollowRow } from '../../metadata/metadata.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 const CUTOVER_TIMEOUT_SECONDS = 300;
 const BYPASS_WARNING =
   `the project's role ${DEFAULT_ROLE_NAME} bypasses row-level security, and has the privileges of all roles: ` +
   'give the application the connection string of the role that it used in the source';
 
-export function registerFollows(api: FastifyInstance, control: Control): void {
+export function registerFollows({ serve, control }: ApiScope): void {
   const { follows } = control;
   const current = (projectId: string): Follow => describeFollow(control, follows.get(projectId));
 
@@ -28,41 +27,41 @@ export function registerFollows(api: FastifyInstance, control: Control): void {
     return { ...rest, notes: [], ...(error !== undefined && { error: HIDDEN_ERROR }) };
   };
 
-  serve(api, 'GET /follows', ({ access }) => ({
+  serve('GET /follows', ({ access }) => ({
     follows: follows
       .list()
       .filter((row) => access.mayOnProject('project.read', row.project_id) && access.sees(row.branch_id))
       .map((row) => shown(row, access)),
   }));
 
-  serve(api, 'POST /follows/check', async ({ body }) => ({ check: await follows.check(body.follow) }));
+  serve('POST /follows/check', async ({ body }) => ({ check: await follows.check(body.follow) }));
 
-  serve(api, 'POST /follows', async ({ body }) => {
+  serve('POST /follows', async ({ body }) => {
     const { row, check } = await follows.start(body.follow);
     return { follow: describeFollow(control, row), check };
   });
 
-  serve(api, 'POST /follows/forget', ({ body }) => ({
+  serve('POST /follows/forget', ({ body }) => ({
     forgotten: follows.reconciler.leftovers.forget(body.slot_name),
   }));
 
-  serve(api, 'GET /projects/:project/follow', ({ params, access }) => {
+  serve('GET /projects/:project/follow', ({ params, access }) => {
     const row = follows.get(params.project);
     access.requireOnBranch('branch.read', row.project_id, row.branch_id);
     return { follow: shown(row, access) };
   });
 
-  serve(api, 'PATCH /projects/:project/follow', async ({ params, body }) => {
+  serve('PATCH /projects/:project/follow', async ({ params, body }) => {
     const left = await follows.change(params.project, body.follow);
     return { follow: current(params.project), left_in_source: left };
   });
 
-  serve(api, 'POST /projects/:project/follow/copy', async ({ params, body }) => {
+  serve('POST /projects/:project/follow/copy', async ({ params, body }) => {
     const left = await follows.copyAgain(params.project, body?.exclude, body?.copy_jobs);
     return { follow: current(params.project), left_in_source: left };
   });
 
-  serve(api, 'POST /projects/:project/follow/cutover', async ({ params, body, hostname }, reply) => {
+  serve('POST /projects/:project/follow/cutover', async ({ params, body, hostname }, reply) => {
     const {
       checksums = true,
       timeout_seconds: seconds = CUTOVER_TIMEOUT_SECONDS,
@@ -88,7 +87,7 @@ export function registerFollows(api: FastifyInstance, control: Control): void {
     return { follow: current(params.project), left_in_source: left, table_count: tableCount, notes, logins, warnings };
   });
 
-  serve(api, 'DELETE /projects/:project/follow', async ({ params }) => {
+  serve('DELETE /projects/:project/follow', async ({ params }) => {
     const before = current(params.project);
     const { left, isProjectDeleted } = await follows.unfollow(params.project);
     const follow = isProjectDeleted ? { ...before, state: 'ended' as const } : current(params.project);

@@ -1,33 +1,23 @@
-/** The routes that restore a branch in place, as in Neon's API, and reset a schema-only branch. */
-import type { FastifyInstance } from 'fastify';
-import type { Control } from '../../control.ts';
+/** The routes that restore or reset a branch in place, and those that delete and recover one. */
+import { StrataError } from '../../../base/errors.ts';
 import { sourceWarnings } from '../../follow/deviations.ts';
 import { resetSchema, schemaSourceOf } from '../schema-resets.ts';
 import { rejectUnsupportedFields, restoreFields, schemaResetFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
-import * as shapes from '../../routes/shapes.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRestores(api: FastifyInstance, control: Control): void {
-  const { projects, branches, restores, operations, context } = control;
-  serve(api, 'POST /projects/:project/branches/:branch/reset_schema', async ({ params, body, access }) => {
+export function registerRestores({ serve, show, control }: ApiScope): void {
+  const { projects, branches, restores, deletedBranches, endpoints, context } = control;
+  serve('POST /projects/:project/branches/:branch/reset_schema', async ({ params, body, access }) => {
     rejectUnsupportedFields(body, schemaResetFields);
     const branch = branches.ready(params.project, params.branch);
     const sourceId = schemaSourceOf(context.metadata, branch, body?.source_branch_id);
     access.requireOnBranch('schema.read', params.project, sourceId);
-    const reset = await resetSchema(
-      control,
-      branch,
-      branches.ready(params.project, sourceId),
-      body?.preserve_under_name,
-    );
-    return {
-      branch: shapes.branch(context.metadata, reset.branch),
-      operations: operations.byIds(reset.operationIds).map(shapes.operation),
-      backup: shapes.branch(context.metadata, reset.backup),
-    };
+    const source = branches.ready(params.project, sourceId);
+    const reset = await resetSchema(control, branch, source, body?.preserve_under_name);
+    return { ...show.change(reset), backup: show.branch(reset.backup) };
   });
 
-  serve(api, 'POST /projects/:project/branches/:branch/restore', async (request) => {
+  serve('POST /projects/:project/branches/:branch/restore', async (request) => {
     rejectUnsupportedFields(request.body, restoreFields);
     const { project, branch } = request.params;
     request.access.requireOnBranch('branch.copy', project, request.body.source_branch_id);
@@ -35,15 +25,40 @@ export function registerRestores(api: FastifyInstance, control: Control): void {
     const restored = await restores.restore(projects.get(project), branch, request.body);
     return {
       branch: {
-        ...shapes.branch(context.metadata, restored.branch),
+        ...show.branch(restored.branch),
         // If the request names a backup branch, return its ID as the restored branch's `parent_id`, because Neon's
         // clients read it from there. Other responses show the real parent.
         ...(request.body.preserve_under_name === undefined ? {} : { parent_id: restored.backup.id }),
       },
-      operations: operations.byIds(restored.operationIds).map(shapes.operation),
+      operations: show.operations(restored.operationIds),
       // An extension to Neon's API: the backup branch with the previous data.
-      backup: shapes.branch(context.metadata, restored.backup),
+      backup: show.branch(restored.backup),
       ...sourceWarnings(context, restored.branch),
     };
+  });
+
+  serve('DELETE /projects/:project/branches/:branch', async ({ params, query, access }, reply) => {
+    projects.get(params.project);
+    try {
+      const { branch, operationIds } =
+        query.hard_delete === 'true'
+          ? deletedBranches.remove(params.project, params.branch, access)
+          : { branch: deletedBranches.delete(params.project, params.branch, access), operationIds: [] };
+      const shown = show.change({ branch, operationIds });
+      const left = branch.follow_method === null ? [] : await control.follows.reconciler.settle(params.project);
+      return { ...shown, ...(left.length > 0 && { left_in_source: left }) };
+    } catch (error) {
+      // Like Neon, respond with 204 if the branch does not exist.
+      if (error instanceof StrataError && error.code === 'not-found') return reply.code(204).send();
+      throw error;
+    }
+  });
+
+  serve('POST /projects/:project/branches/:branch/recover', ({ params }) => {
+    deletedBranches.recover(projects.get(params.project).id, params.branch);
+    // Read the branch after the commit, which can restrict it.
+    const row = branches.get(params.project, params.branch);
+    branches.restrictedRows.warnOfPasswords([row]);
+    return { branch: show.branch(row), endpoints: show.endpoints(endpoints.records.ofBranch(row.id)) };
   });
 }

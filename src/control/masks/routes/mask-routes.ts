@@ -3,7 +3,6 @@
  * the source. Other callers can only refresh with the stored rules.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
-import type { FastifyInstance } from 'fastify';
 import { parseRules } from '../../../api/masks/rules-document.ts';
 import { ownTurn } from '../../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
@@ -11,16 +10,13 @@ import { reportProgress } from '../../../base/request-progress.ts';
 import { SAMPLE_ROW_COUNT, suggestTable, withKeyMasks } from '../../../masks/suggest/suggest.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
-import type { Control } from '../../control.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, inspect, maskedTables, NO_RULES, problemsOf } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
-import * as shapes from '../../routes/shapes.ts';
-import { registerAnonymizedBranches } from './neon-routes.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 const PROGRESS_INTERVAL_MS = 10_000;
 
@@ -29,22 +25,22 @@ interface OfBranch {
   readonly access: Access;
 }
 
-export function registerMasks(api: FastifyInstance, control: Control): void {
-  registerAnonymizedBranches(api, control);
-  registerMaskedBranches(api, control);
-  registerPurge(api, control);
+export function registerMasks(api: ApiScope): void {
+  const { serve, control } = api;
+  registerMaskedBranches(api);
+  registerPurge(api);
   const headOf = ({ params }: OfBranch) => {
     const source = control.branches.get(params.project, params.branch);
     control.masks.requireSupported(source);
     return headOfSource(control, source);
   };
 
-  serve(api, 'POST /projects/:project/branches/:branch/masks/check', async (request) => {
+  serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
     const rules = parseRules(request.body.rules);
     return { problems: await problemsOf(control, await headOf(request), rules) };
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
+  serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
     const source = await inspect(control, await headOf(request), { rules: NO_RULES, sampleRowCount: SAMPLE_ROW_COUNT });
     const tables = [];
     for (const table of source.tables) {
@@ -55,13 +51,13 @@ export function registerMasks(api: FastifyInstance, control: Control): void {
   });
 }
 
-function registerMaskedBranches(api: FastifyInstance, control: Control): void {
-  const { masks, branches, projects, context, operations } = control;
+function registerMaskedBranches({ serve, show, control }: ApiScope): void {
+  const { masks, branches, projects, context } = control;
   const { metadata } = context;
   const masking = ({ params, access }: OfBranch) =>
     maskingOf(metadata, access, masks.get(params.project, params.branch));
 
-  serve(api, 'POST /projects/:project/masked_branches', async ({ params, body, access }) => {
+  serve('POST /projects/:project/masked_branches', async ({ params, body, access }) => {
     const project = projects.get(params.project);
     const { branch: { parent_id: sourceId = branches.defaultBranch(project.id).id, ...asked } = {}, endpoints = [] } =
       body;
@@ -85,21 +81,20 @@ function registerMaskedBranches(api: FastifyInstance, control: Control): void {
       throw error;
     });
     return {
-      branch: shapes.branch(context.metadata, branches.get(project.id, created.id)),
+      ...show.change({ branch: branches.get(project.id, created.id), operationIds: [operationId] }),
       masking: masking({ params: { ...params, branch: created.id }, access }),
       run,
-      endpoints: control.endpoints.records.ofBranch(created.id).map((row) => shapes.endpoint(row, context.config)),
-      operations: operations.byIds([operationId]).map(shapes.operation),
+      endpoints: show.endpoints(control.endpoints.records.ofBranch(created.id)),
     };
   });
 
-  serve(api, 'GET /projects/:project/masked_branches', ({ params, access }) => ({
+  serve('GET /projects/:project/masked_branches', ({ params, access }) => ({
     masked_branches: maskedBranches(metadata, projects.get(params.project).id)
       .filter(({ branch }) => access.sees(branch.id))
       .map((each) => maskingOf(metadata, access, each)),
   }));
 
-  serve(api, 'POST /projects/:project/branches/:branch/refresh', async (request) => {
+  serve('POST /projects/:project/branches/:branch/refresh', async (request) => {
     const { params, access } = request;
     rejectUnsupportedFields(request.body, { rules: 'served', full: 'served', accept_replaced: 'served' });
     const masked = masks.refreshable(params.project, params.branch);
@@ -118,22 +113,22 @@ function registerMaskedBranches(api: FastifyInstance, control: Control): void {
       if (access.seesErrorsOf(params.project, params.branch)) throw error;
       throw new StrataError(toStrataError(error).code, `the refresh of branch ${masked.branch.name} ${HIDDEN_ERROR}`);
     });
-    return { masking: masking(request), run, operations: operations.byIds([operationId]).map(shapes.operation) };
+    return { masking: masking(request), run, operations: show.operations([operationId]) };
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/masks', async ({ params }) => ({
+  serve('GET /projects/:project/branches/:branch/masks', async ({ params }) => ({
     tables: await maskedTables(control, masks.get(params.project, params.branch)),
   }));
 
-  serve(api, 'PATCH /projects/:project/branches/:branch/masks', (request) => {
+  serve('PATCH /projects/:project/branches/:branch/masks', (request) => {
     const { branch } = masks.refreshable(request.params.project, request.params.branch);
     updateMask(metadata, branch.id, { refresh_seconds: request.body.refresh_interval_seconds });
     return { masking: masking(request) };
   });
 }
 
-function registerPurge(api: FastifyInstance, control: Control): void {
-  serve(api, 'POST /projects/:project/branches/:branch/masks/purge', async (request) => {
+function registerPurge({ serve, show, control }: ApiScope): void {
+  serve('POST /projects/:project/branches/:branch/masks/purge', async (request) => {
     const { params, body, access } = request;
     const branch = control.branches.ready(params.project, params.branch);
     const { mask } = control.masks.get(params.project, params.branch);
@@ -146,7 +141,7 @@ function registerPurge(api: FastifyInstance, control: Control): void {
         control.context.audit.add({ ...requestEntry(request, access, 'change', entity), status: 200 });
       },
     });
-    return { ...purged, operations: control.operations.byIds(operationIds).map(shapes.operation) };
+    return { ...purged, operations: show.operations(operationIds) };
   });
 }
 

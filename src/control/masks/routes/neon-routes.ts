@@ -2,11 +2,9 @@
  * Neon's routes for anonymized branches. `anonymize` is a refresh with the stored `masking_rules`, and runs in the
  * background. A branch that is created with a read-write endpoint is copied once, and is an ordinary branch afterwards.
  */
-import type { FastifyInstance } from 'fastify';
 import type { NeonRule, NeonStatus } from '../../../api/v2/masks/masks.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Access } from '../../access/access.ts';
-import type { Control } from '../../control.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { inspect, NO_RULES } from '../inspection.ts';
@@ -15,8 +13,7 @@ import { maskingOf } from '../mask-status.ts';
 import { completeRules, translateRule } from '../neon-rules.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
-import * as shapes from '../../routes/shapes.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 const STATES = {
   waiting: 'initialized',
@@ -38,7 +35,7 @@ const UNSUPPORTED = [
   'upgrade_method',
 ] as const;
 
-export function registerAnonymizedBranches(api: FastifyInstance, control: Control): void {
+export function registerAnonymizedBranches({ serve, show, control }: ApiScope): void {
   const { masks, branches, projects, context, operations } = control;
   const { metadata } = context;
   /** Throws unless the caller may read and change the rules. */
@@ -61,7 +58,7 @@ export function registerAnonymizedBranches(api: FastifyInstance, control: Contro
     await started.promise;
   };
 
-  serve(api, 'POST /projects/:project/branch_anonymized', async ({ params, body, access }) => {
+  serve('POST /projects/:project/branch_anonymized', async ({ params, body, access }) => {
     const project = projects.get(params.project);
     const { branch_create: create = {}, masking_rules: rules = [], annotation_value: annotation } = body ?? {};
     const { branch: asked = {}, endpoints = [] } = create;
@@ -90,26 +87,25 @@ export function registerAnonymizedBranches(api: FastifyInstance, control: Contro
     if (body?.start_anonymization === true) await start(masks.get(project.id, id), rules);
     const { branch, mask } = masks.get(project.id, id);
     return {
-      branch: shapes.branch(context.metadata, branch),
-      endpoints: control.endpoints.records.ofBranch(id).map((row) => shapes.endpoint(row, context.config)),
-      operations: operations.byIds(mask.operation_id === null ? [] : [mask.operation_id]).map(shapes.operation),
+      ...show.change({ branch, operationIds: mask.operation_id === null ? [] : [mask.operation_id] }),
+      endpoints: show.endpoints(control.endpoints.records.ofBranch(id)),
       roles: [],
       databases: [],
     };
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/masking_rules', ({ params, access }) => ({
+  serve('GET /projects/:project/branches/:branch/masking_rules', ({ params, access }) => ({
     masking_rules: rulesOf(masks.get(params.project, params.branch), access),
   }));
 
-  serve(api, 'PATCH /projects/:project/branches/:branch/masking_rules', ({ params, body, access }) => {
+  serve('PATCH /projects/:project/branches/:branch/masking_rules', ({ params, body, access }) => {
     rulesOf(masks.refreshable(params.project, params.branch), access);
     body.masking_rules.forEach(translateRule);
     updateRules(metadata, params.branch, { neon_rules: JSON.stringify(body.masking_rules) });
     return { masking_rules: body.masking_rules };
   });
 
-  serve(api, 'POST /projects/:project/branches/:branch/anonymize', async ({ params, access }) => {
+  serve('POST /projects/:project/branches/:branch/anonymize', async ({ params, access }) => {
     const masked = masks.refreshable(params.project, params.branch);
     const rules = rulesOf(masked, access);
     if (masked.mask.operation_id !== null) {
@@ -119,7 +115,7 @@ export function registerAnonymizedBranches(api: FastifyInstance, control: Contro
     return statusOf(metadata, access, masks.get(params.project, params.branch));
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/anonymized_status', ({ params, access }) =>
+  serve('GET /projects/:project/branches/:branch/anonymized_status', ({ params, access }) =>
     statusOf(metadata, access, masks.get(params.project, params.branch)),
   );
 }

@@ -1,17 +1,13 @@
 /** The API routes that merge branches and list past merges. */
-import type { FastifyInstance } from 'fastify';
 import { errorTable, publicCode } from '../../../base/errors.ts';
-import type { Control } from '../../control.ts';
 import { conflictMessage, FastForwardPossible, mergeBranch } from '../branch-merge.ts';
 import { pastMerges } from '../past-merges.ts';
 import { withFormerNames } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { mergeAnswer, resolverOf } from './merge-answer.ts';
-import { registerMergeRequests } from './request-routes.ts';
 
-export function registerMerges(api: FastifyInstance, control: Control): void {
-  registerMergeRequests(api, control);
-  serve(api, 'GET /projects/:project/merges', ({ params, query, access }) => {
+export function registerMerges({ serve, control }: ApiScope): void {
+  serve('GET /projects/:project/merges', ({ params, query, access }) => {
     const project = control.projects.get(params.project);
     if (query.branch_id) access.requireOnBranch('branch.read', project.id, query.branch_id);
     const branchId = query.branch_id && control.branches.get(project.id, query.branch_id).id;
@@ -20,7 +16,7 @@ export function registerMerges(api: FastifyInstance, control: Control): void {
     );
     return { merges: merges.filter((each) => !branchId || [each.branch_id, each.source_branch_id].includes(branchId)) };
   });
-  serve(api, 'POST /projects/:project/branches/:branch/merge', async ({ params, body, id, access }, reply) => {
+  serve('POST /projects/:project/branches/:branch/merge', async ({ params, body, id, access }, reply) => {
     access.requireOnBranch('rows.read', params.project, body.merge.source_branch_id);
     const { branches } = control;
     if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));

@@ -1,10 +1,8 @@
 /** API routes that record the statements and locks of a branch's sessions. The compute keeps the recording. */
-import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../../base/errors.ts';
-import type { Control } from '../../control.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRecordings(api: FastifyInstance, { branches, endpoints, context }: Control): void {
+export function registerRecordings({ serve, control: { branches, endpoints, context } }: ApiScope): void {
   const withWriter = <T>(params: { project: string; branch: string }, use: (endpointId: string) => Promise<T>) => {
     const branch = branches.ready(params.project, params.branch);
     if (endpoints.records.writerOf(branch.id) === undefined) {
@@ -13,12 +11,12 @@ export function registerRecordings(api: FastifyInstance, { branches, endpoints, 
     return endpoints.lifecycle.withCompute(branch, ({ id }) => use(id));
   };
 
-  serve(api, 'POST /projects/:project/branches/:branch/recording', async ({ params }) => {
+  serve('POST /projects/:project/branches/:branch/recording', async ({ params }) => {
     await withWriter(params, (id) => context.computeAdmin.startRecording(id));
     return {};
   });
 
-  serve(api, 'DELETE /projects/:project/branches/:branch/recording', ({ params }) =>
+  serve('DELETE /projects/:project/branches/:branch/recording', ({ params }) =>
     withWriter(params, (id) => context.computeAdmin.finishRecording(id)),
   );
 }

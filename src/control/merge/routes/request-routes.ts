@@ -2,7 +2,6 @@
  * The API routes of merge requests. Only maintainers get anything that was read from the target: from a review or an
  * approval, or as the error of a script.
  */
-import type { FastifyInstance } from 'fastify';
 import type { MergeRequest } from '../../../api/v2/merges.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Access } from '../../access/access.ts';
@@ -14,10 +13,11 @@ import { isSameRequester, type Requester } from '../merge-requests.ts';
 import { approveRequest, mustConfirm, pairOf, reviewRequest } from '../merge-reviews.ts';
 import type { MergeRequestRow } from '../request-records.ts';
 import { approveScript, reviewScript } from '../scripts/script-reviews.ts';
-import type { Metadata } from '../../metadata/metadata.ts';
-import { serve } from '../../routes/serve.ts';
+import type { BranchRow, Metadata } from '../../metadata/metadata.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { mergeAnswer, resolverOf } from './merge-answer.ts';
-import { registerPreviews } from './preview-routes.ts';
+import { previewRequest, STAND_IN_NOTES } from '../request-previews.ts';
+import { previewScript } from '../scripts/script-previews.ts';
 import { attachmentsOf, scriptAnswer } from './script-answers.ts';
 
 const LISTED_BY_DEFAULT = 100;
@@ -27,7 +27,8 @@ interface Asked {
   readonly access: Access;
 }
 
-export function registerMergeRequests(api: FastifyInstance, control: Control): void {
+export function registerMergeRequests(api: ApiScope): void {
+  const { serve, control } = api;
   const { mergeRequests: requests, branches, projects, context } = control;
   const find = ({ params: { project, request }, access }: Asked): MergeRequestRow => {
     const { id } = projects.get(project);
@@ -35,7 +36,7 @@ export function registerMergeRequests(api: FastifyInstance, control: Control): v
     if (row !== undefined && isVisible(context.metadata, access, row)) return row;
     throw new StrataError('not-found', `merge request ${request} does not exist in project ${id}`);
   };
-  const show = (asked: Asked) => ({ merge_request: shapeOf(context.metadata, find(asked), asked.access) });
+  const current = (asked: Asked) => ({ merge_request: shapeOf(context.metadata, find(asked), asked.access) });
   const findOwn = (asked: Asked): MergeRequestRow => {
     const row = find(asked);
     requests.requireOpen(row);
@@ -45,29 +46,27 @@ export function registerMergeRequests(api: FastifyInstance, control: Control): v
     return row;
   };
 
-  serve(api, 'POST /projects/:project/merge_requests', async ({ params, body: { merge_request: asked }, access }) => {
+  serve('POST /projects/:project/merge_requests', async ({ params, body: { merge_request: asked }, access }) => {
     const { id } = projects.get(params.project);
     access.requireOnBranch('branch.manage', id, asked.source_branch_id);
     access.requireOnBranch('merge.request', id, asked.branch_id);
-    // If the requested target is a masked branch, request the merge into that branch's source instead. A sandbox key
-    // cannot see or name the source itself.
     const named = branches.ready(id, asked.branch_id);
-    const masked = named.init_source === 'masked' ? context.metadata.byId('masked_branches', named.id) : undefined;
-    const branch = masked === undefined ? named : branches.ready(id, masked.source_branch_id);
+    const branch = targetOf(control, named);
     const pair = { source: branches.ready(id, asked.source_branch_id), branch };
     if (asked.script) await control.endpoints.catalogSync.refreshOrWake(pair.source);
-    else if (masked) requireAllowed(context.metadata, branch, 'merge_into', `the branch that ${named.name} masks`);
+    else if (branch !== named)
+      requireAllowed(context.metadata, branch, 'merge_into', `the branch that ${named.name} masks`);
     const created = requests.create(pair, asked.title, requesterOf(access), asked);
     return { merge_request: shapeOf(context.metadata, created, access) };
   });
-  serve(api, 'PATCH /projects/:project/merge_requests/:request', async (asked) => {
+  serve('PATCH /projects/:project/merge_requests/:request', async (asked) => {
     const row = findOwn(asked);
     const pair = pairOf(control, row);
     if (asked.body.merge_request.script) await control.endpoints.catalogSync.refreshOrWake(pair.source);
     requests.update(row, pair, asked.body.merge_request);
-    return show(asked);
+    return current(asked);
   });
-  serve(api, 'GET /projects/:project/merge_requests', ({ params, query, access }) => {
+  serve('GET /projects/:project/merge_requests', ({ params, query, access }) => {
     const { status, branch_id: branchId, before, limit = LISTED_BY_DEFAULT } = query;
     const rows = requests
       .list(projects.get(params.project).id)
@@ -76,18 +75,18 @@ export function registerMergeRequests(api: FastifyInstance, control: Control): v
       .filter((row) => row.number < Number(before ?? Infinity) && isVisible(context.metadata, access, row));
     return { merge_requests: rows.slice(0, Number(limit)).map((row) => shapeOf(context.metadata, row)) };
   });
-  serve(api, 'GET /projects/:project/merge_requests/:request', show);
-  registerPreviews(api, control, { find, sees: (access, row) => isVisible(context.metadata, access, row) });
-  serve(api, 'POST /projects/:project/merge_requests/:request/withdraw', (asked) => {
+  serve('GET /projects/:project/merge_requests/:request', current);
+  registerPreviews(api, find);
+  serve('POST /projects/:project/merge_requests/:request/withdraw', (asked) => {
     requests.end(findOwn(asked), 'withdrawn', requesterOf(asked.access).requester_name);
-    return show(asked);
+    return current(asked);
   });
-  serve(api, 'POST /projects/:project/merge_requests/:request/reject', (asked) => {
+  serve('POST /projects/:project/merge_requests/:request/reject', (asked) => {
     requests.end(find(asked), 'rejected', requesterOf(asked.access).requester_name, asked.body?.reason);
-    return show(asked);
+    return current(asked);
   });
-  serve(api, 'POST /projects/:project/merge_requests/:request/review', async (asked, reply) => {
-    const [row, shown, options] = [find(asked), show(asked), asked.body?.merge ?? {}];
+  serve('POST /projects/:project/merge_requests/:request/review', async (asked, reply) => {
+    const [row, shown, options] = [find(asked), current(asked), asked.body?.merge ?? {}];
     const left = new AbortController();
     reply.raw.once('close', () => left.abort(new StrataError('unavailable', 'the client disconnected')));
     requests.requireOpen(row);
@@ -111,14 +110,52 @@ export function registerMergeRequests(api: FastifyInstance, control: Control): v
     const confirmation = needsConfirmation === true && { needs_confirmation: true };
     return { ...answer, ...shown, ...confirmation, notes: [...answer.notes, ...onRules], review_id: reviewId };
   });
-  serve(api, 'POST /projects/:project/merge_requests/:request/approve', async (asked) => {
+  serve('POST /projects/:project/merge_requests/:request/approve', async (asked) => {
     const [row, by] = [find(asked), requesterOf(asked.access).requester_name];
     if (row.script !== null) {
-      return { ...scriptAnswer(control, await approveScript(control, row, asked.body, by)), ...show(asked) };
+      return { ...scriptAnswer(control, await approveScript(control, row, asked.body, by)), ...current(asked) };
     }
     const merge = await approveRequest(control, row, asked.body, by);
-    return { ...mergeAnswer(control, merge, {}), ...show(asked) };
+    return { ...mergeAnswer(control, merge, {}), ...current(asked) };
   });
+}
+
+/** The routes with which an author previews a request. */
+function registerPreviews({ serve, control }: ApiScope, find: (asked: Asked) => MergeRequestRow): void {
+  const { branches, context } = control;
+  const preview = async (access: Access, sourceId: string, branch: BranchRow, rows: number | undefined) => {
+    access.requireOnBranch('rows.read', branch.project_id, sourceId);
+    const pair = { source: branches.ready(branch.project_id, sourceId), branch };
+    const resolver = resolverOf(access);
+    const request = control.mergeRequests
+      .list(branch.project_id)
+      .find((each) => each.closed_at === null && each.source_branch_id === sourceId && each.branch_id === branch.id);
+    const hasScript = request !== undefined && request.script !== null && isVisible(context.metadata, access, request);
+    const { merge, triedOn } = await (hasScript
+      ? previewScript(control, access, pair, { request, resolver })
+      : previewRequest(control, access, pair, { rows, resolver }));
+    const answer = mergeAnswer(control, merge, {});
+    const notes = [...answer.notes, ...(hasScript ? [] : STAND_IN_NOTES[triedOn])];
+    return { ...answer, notes, tried_on: triedOn, is_followed: branch.follow_method !== null };
+  };
+
+  serve('POST /projects/:project/merge_request_previews', ({ params, body, access }) => {
+    const { id } = control.projects.get(params.project);
+    access.requireOnBranch('merge.request', id, body.branch_id);
+    return preview(access, body.source_branch_id, targetOf(control, branches.ready(id, body.branch_id)), body.rows);
+  });
+  serve('POST /projects/:project/merge_requests/:request/preview', (asked) => {
+    const request = find(asked);
+    control.mergeRequests.requireOpen(request);
+    const target = branches.ready(request.project_id, request.branch_id);
+    return preview(asked.access, request.source_branch_id, target, asked.body?.rows);
+  });
+}
+
+/** As the target of a request, a masked branch stands for its source, which a sandbox key cannot see or name. */
+function targetOf({ branches, context }: Control, named: BranchRow): BranchRow {
+  const masked = named.init_source === 'masked' ? context.metadata.byId('masked_branches', named.id) : undefined;
+  return masked === undefined ? named : branches.ready(named.project_id, masked.source_branch_id);
 }
 
 /**

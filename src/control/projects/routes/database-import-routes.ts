@@ -3,16 +3,14 @@
  * long.
  */
 import type { Readable } from 'node:stream';
-import type { FastifyInstance } from 'fastify';
 import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../../api/database-imports.ts';
 import type { DatabaseImport } from '../../../api/v2/imports.ts';
 import type { BodyOf } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { HIDDEN_ERROR } from '../../access/access.ts';
-import type { Control } from '../../control.ts';
 import { requireAllowed } from '../../core/branch-traits.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
-import { serve } from '../../routes/serve.ts';
+import { type ApiScope, apiOf } from '../../routes/serve.ts';
 
 type Asked = BodyOf<'POST /database_imports'>['import'];
 
@@ -32,12 +30,9 @@ class Part {
   }
 }
 
-export function registerDatabaseImports(
-  api: FastifyInstance,
-  { branches, operations, context }: Control,
-  imports: DatabaseImportAdmin,
-): void {
-  serve(api, 'GET /database_imports', ({ access }) => ({
+export function registerDatabaseImports({ server, serve, control }: ApiScope, imports: DatabaseImportAdmin): void {
+  const { branches, operations, context } = control;
+  serve('GET /database_imports', ({ access }) => ({
     imports: imports.list().map((status) => {
       const { error, projectId, branchId = null } = status;
       const isHidden = error !== undefined && projectId !== undefined && !access.seesErrorsOf(projectId, branchId);
@@ -54,7 +49,7 @@ export function registerDatabaseImports(
     return { name, target: { projectId, branchId: id, database, isIntoNonempty: asked.into_nonempty === true } };
   };
 
-  serve(api, 'POST /database_imports', (request) => {
+  serve('POST /database_imports', (request) => {
     const { name: wantedName, connection_string: connectionString } = request.body.import;
     const into = targetOf(request.body.import);
     const name = wantedName ?? into?.name;
@@ -67,13 +62,13 @@ export function registerDatabaseImports(
     return { import: shown(imports.begin({ name, target: into?.target, connectionString }, operations)) };
   });
 
-  serve(api, 'DELETE /database_imports/:import', async ({ params }) => ({
+  serve('DELETE /database_imports/:import', async ({ params }) => ({
     import: shown(await imports.cancel(params.import)),
   }));
 
-  api.register(async (binary) => {
+  server.register(async (binary) => {
     binary.addContentTypeParser('application/octet-stream', (_request, payload, done) => done(null, new Part(payload)));
-    serve(binary, 'PUT /database_imports/:import/dump', async ({ params, query, body }) => {
+    apiOf(binary, control).serve('PUT /database_imports/:import/dump', async ({ params, query, body }) => {
       if (!(body instanceof Part)) {
         throw new StrataError('bad-request', 'a dump part must be sent as application/octet-stream');
       }

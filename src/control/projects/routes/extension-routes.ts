@@ -1,14 +1,68 @@
-/** The API route that lists the extensions available to a project's databases. */
-import type { FastifyInstance } from 'fastify';
-import type { Control } from '../../control.ts';
-import { refusePgVersion } from '../projects.ts';
-import { serve } from '../../routes/serve.ts';
+/**
+ * The routes that list a project's available extensions, and the libraries that its computes can preload. A project
+ * selects those in `settings.preload_libraries.enabled_libraries`.
+ */
+import { JOBS_DATABASE } from '../../../api/settings/preload-libraries.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { ControlContext } from '../../core/context.ts';
+import { type ProjectUpdateOptions, refusePgVersion } from '../projects.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerExtensions(api: FastifyInstance, { projects, context }: Control): void {
-  serve(api, 'GET /projects/:project/available_extensions', async ({ params, query }) => {
+export function registerExtensions({ serve, control: { projects, context } }: ApiScope): void {
+  serve('GET /projects/:project/available_extensions', async ({ params, query }) => {
     const project = projects.get(params.project);
     const pgVersion = Number(query.pg_version ?? project.pg_version);
     if (pgVersion !== project.pg_version) refusePgVersion(context, pgVersion);
     return { extensions: await context.computeAdmin.extensions(pgVersion) };
   });
+
+  serve('GET /projects/:project/available_preload_libraries', async ({ params }) => {
+    const libraries = await context.computeAdmin.preloadLibraries(projects.get(params.project).pg_version);
+    return {
+      libraries: libraries.map(({ name, description, version }) => ({
+        library_name: name,
+        description,
+        is_default: false,
+        is_experimental: false,
+        version,
+      })),
+    };
+  });
+}
+
+/**
+ * Throws `bad-request` if a project requests a preload library that is not installed or not allowed. Also rejects
+ * enabling scheduled jobs for all endpoints, because every branch, including internal ones, would run the same jobs.
+ */
+export async function checkPreloadLibraries(
+  { computeAdmin }: ControlContext,
+  pgVersion: number,
+  {
+    settings,
+    default_endpoint_settings: defaults,
+  }: Pick<ProjectUpdateOptions, 'settings' | 'default_endpoint_settings'>,
+): Promise<void> {
+  const { pg_settings: pgSettings } = (defaults ?? {}) as { readonly pg_settings?: object | null };
+  if (Object.hasOwn(pgSettings ?? {}, JOBS_DATABASE)) {
+    throw new StrataError(
+      'bad-request',
+      `${JOBS_DATABASE} can be set only for one endpoint, which then runs the jobs: ` +
+        `use "strata endpoints set main ${JOBS_DATABASE}=DATABASE"`,
+    );
+  }
+  const asked = (settings?.['preload_libraries'] as { readonly enabled_libraries?: unknown } | null | undefined)
+    ?.enabled_libraries;
+  if (asked === undefined || asked === null) return;
+  if (!Array.isArray(asked)) {
+    throw new StrataError('bad-request', `enabled_libraries must be a list of names, not ${JSON.stringify(asked)}`);
+  }
+  if (asked.length === 0) return;
+  const names = (await computeAdmin.preloadLibraries(pgVersion)).map(({ name }) => name);
+  const missing = asked.find((name) => !names.includes(name as string));
+  if (missing === undefined) return;
+  throw new StrataError(
+    'bad-request',
+    `cannot preload library ${JSON.stringify(missing)} (available: ${names.join(', ') || 'none'}): ` +
+      'the operator can install other libraries and allow them with "strata start --allow-extensions"',
+  );
 }

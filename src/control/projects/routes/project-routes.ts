@@ -1,32 +1,30 @@
 /** API routes for projects and for imports of data directories. */
-import type { FastifyInstance } from 'fastify';
 import { db } from '../../metadata/query.ts';
 import type { Control } from '../../control.ts';
 import { providePassword } from '../../follow/logins.ts';
 import { withDefaultPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkPreloadLibraries } from './preload-routes.ts';
+import { checkPreloadLibraries } from './extension-routes.ts';
 import { updateProject } from '../project-update.ts';
-import * as fields from '../../routes/request-fields.ts';
-import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { serve } from '../../routes/serve.ts';
+import { rejectUnsupportedFields, projectCreateFields, projectUpdateFields } from '../../routes/request-fields.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
-import { connectionDetails, defaultBranchId, operationsOf, pageOf, rolesWithPasswords } from '../../routes/answers.ts';
+import { connectionDetails, defaultBranchId, pageOf } from '../../routes/answers.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 
-export function registerProjects(api: FastifyInstance, control: Control): void {
+export function registerProjects({ serve, show, control }: ApiScope): void {
   const { projects, deletedProjects, imports, context } = control;
-  const show = (row: ProjectRow) => shapes.project(row, context.config, lastActive(control, row.id));
+  const shown = (row: ProjectRow) => shapes.project(row, context.config, lastActive(control, row.id));
 
-  serve(api, 'GET /projects', (request) => {
-    const { search, recoverable } = request.query;
+  serve('GET /projects', ({ query, access }) => {
+    const { search, recoverable } = query;
     const list = projects.list({
-      ...pageOf(request.query, PROJECTS_LIMIT),
+      ...pageOf(query, PROJECTS_LIMIT),
       ...(search === undefined ? {} : { search }),
-      lookup: request.query.lookup,
+      lookup: query.lookup,
       recoverable: recoverable === 'true',
-      only: request.access.projects('project.read'),
+      only: access.projects('project.read'),
     });
     return {
       projects: list.items.map((row) => shapes.projectListItem(row, context.config, lastActive(control, row.id))),
@@ -37,43 +35,40 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
     };
   });
 
-  serve(api, 'GET /projects/shared', () => ({ projects: [], unavailable_project_ids: [] }));
+  serve('GET /projects/shared', () => ({ projects: [], unavailable_project_ids: [] }));
 
-  serve(api, 'POST /projects', async (request) => {
-    rejectUnsupportedFields(request.body, fields.projectCreateFields);
-    const { project } = request.body;
+  serve('POST /projects', async ({ body }) => {
+    rejectUnsupportedFields(body, projectCreateFields);
+    const { project } = body;
     const version = project.pg_version ?? context.config.defaultPgVersion;
     await checkPreloadLibraries(context, version, project);
     const created = await projects.create(await withDefaultPgSettings(context, version, project));
     return {
-      project: show(created.project),
+      project: shown(created.project),
       connection_uris: connectionDetails(control, created.endpoint, () => created.password),
-      roles: rolesWithPasswords(control, created.branch.id, () => created.password),
-      databases: control.catalog.databases(created.branch.id).map(shapes.database),
-      operations: operationsOf(control, created.operationIds),
-      branch: shapes.branch(context.metadata, created.branch),
-      endpoints: [shapes.endpoint(created.endpoint, context.config)],
+      ...show.catalog(created.branch.id, () => created.password),
+      ...show.change(created),
+      endpoints: show.endpoints([created.endpoint]),
     };
   });
 
   // An extension to Neon's API: imports a local data directory as a project. The import continues after the response.
-  serve(api, 'POST /projects/import', async (request) => {
-    const begun = await imports.begin(request.body.import);
+  serve('POST /projects/import', async ({ body }) => {
+    const begun = await imports.begin(body.import);
     return {
       import: shapes.dataImport(begun.row),
-      project: show(begun.project),
-      operations: operationsOf(control, begun.operationIds),
-      branch: shapes.branch(context.metadata, begun.branch),
-      endpoints: [shapes.endpoint(begun.endpoint, context.config)],
+      project: shown(begun.project),
+      ...show.change(begun),
+      endpoints: show.endpoints([begun.endpoint]),
     };
   });
 
-  serve(api, 'DELETE /imports/:import', async (request) => ({
-    import: shapes.dataImport(imports.cancel(request.params.import)),
+  serve('DELETE /imports/:import', async ({ params }) => ({
+    import: shapes.dataImport(imports.cancel(params.import)),
   }));
 
-  serve(api, 'GET /imports/:import', async (request) => {
-    const row = imports.get(request.params.import);
+  serve('GET /imports/:import', async ({ params }) => {
+    const row = imports.get(params.import);
     // Ignore a failure to read the import's progress, because the import may have ended since its row was read.
     const progress = await imports.progress(row).catch(() => undefined);
     const now = imports.get(row.id);
@@ -84,13 +79,13 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
     };
   });
 
-  serve(api, 'GET /projects/:project', (request) => ({
-    project: show(projects.get(request.params.project)),
+  serve('GET /projects/:project', ({ params }) => ({
+    project: shown(projects.get(params.project)),
   }));
 
-  serve(api, 'PATCH /projects/:project', async (request) => {
-    const current = { project: show(projects.get(request.params.project)) };
-    rejectUnsupportedFields(request.body, fields.projectUpdateFields, current);
+  serve('PATCH /projects/:project', async (request) => {
+    const current = { project: shown(projects.get(request.params.project)) };
+    rejectUnsupportedFields(request.body, projectUpdateFields, current);
     if ((request.body.project.restricted_branching ?? request.body.project.strict_restriction) !== undefined) {
       request.access.require('branch.restrict', current.project.id);
     }
@@ -103,18 +98,18 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
     if (request.body.project.history_retention_seconds !== undefined) {
       await context.storage.setRetention(row.tenant_id, row.history_retention_seconds);
     }
-    return { project: show(row), operations: operationsOf(control, restarts.flat()) };
+    return { project: shown(row), operations: show.operations(restarts.flat()) };
   });
 
   // An extension to Neon's API: the status of uploads to the object store.
-  serve(api, 'GET /object_store', async () => {
+  serve('GET /object_store', async () => {
     const status = await context.storage.objectStore();
     return { object_store: status === undefined ? null : shapes.objectStore(status) };
   });
 
   // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
-  serve(api, 'POST /projects/:project/storage/collect', async (request) => {
-    const project = projects.get(request.params.project);
+  serve('POST /projects/:project/storage/collect', async ({ params }) => {
+    const project = projects.get(params.project);
     // Send the retention period to storage before garbage collection, because after a restart storage may not have
     // received it yet.
     await control.sendRetention(project.id);
@@ -124,23 +119,23 @@ export function registerProjects(api: FastifyInstance, control: Control): void {
 
   // With `hard_delete`, the project is deleted permanently and its space is freed at once. This also works for a
   // project that is deleted but still recoverable. Neon's API has this parameter only for branches.
-  serve(api, 'DELETE /projects/:project', async (request) => {
-    const isForGood = request.query.hard_delete === 'true';
-    const row = isForGood ? projects.kept(request.params.project) : projects.get(request.params.project);
+  serve('DELETE /projects/:project', async ({ params, query }) => {
+    const isForGood = query.hard_delete === 'true';
+    const row = isForGood ? projects.kept(params.project) : projects.get(params.project);
     deletedProjects.refuseProtected(row);
-    const project = show(isForGood ? deletedProjects.remove(row.id) : deletedProjects.delete(row.id));
+    const project = shown(isForGood ? deletedProjects.remove(row.id) : deletedProjects.delete(row.id));
     const left = await control.follows.reconciler.settle(row.id);
     return { project, ...(left.length > 0 && { left_in_source: left }) };
   });
 
-  serve(api, 'POST /projects/:project/recover', (request) => {
-    const row = deletedProjects.recover(request.params.project);
+  serve('POST /projects/:project/recover', ({ params }) => {
+    const row = deletedProjects.recover(params.project);
     const recovered = control.branches.all(row.id);
     control.branches.restrictedRows.warnOfPasswords(recovered);
-    return { project: show(row), branches: recovered.map((branch) => shapes.branch(context.metadata, branch)) };
+    return { project: shown(row), branches: recovered.map(show.branch) };
   });
 
-  serve(api, 'GET /projects/:project/connection_uri', async (request) => {
+  serve('GET /projects/:project/connection_uri', async (request) => {
     const { branch_id, endpoint_id, database_name, role_name, pooled, host } = request.query;
     const projectId = projects.get(request.params.project).id;
     const { access } = request;

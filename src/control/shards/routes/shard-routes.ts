@@ -1,5 +1,4 @@
 /** The routes for the shards of a branch. Neon's API has none. */
-import type { FastifyInstance } from 'fastify';
 import type { ShardChange, ShardList, ShardSummary } from '../../../api/v2/shards.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { within } from '../../../base/time-limit.ts';
@@ -7,11 +6,11 @@ import type { Control } from '../../control.ts';
 import type { LayoutChange } from '../shards.ts';
 import { branchOfShard, currentLayout, type Shard } from '../../metadata/shard-layouts.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 const STATUS_TIMEOUT_MS = 3000;
 
-export function registerShards(api: FastifyInstance, control: Control): void {
+export function registerShards({ serve, control }: ApiScope): void {
   const { branches, shards, catalog, endpoints } = control;
   type Params = { readonly project: string; readonly branch: string };
   const list = ({ project, branch }: Params, hasSizes = true) =>
@@ -23,9 +22,9 @@ export function registerShards(api: FastifyInstance, control: Control): void {
     duration_ms: Math.round(durationMs),
   });
 
-  serve(api, 'GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
+  serve('GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
 
-  serve(api, 'POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
+  serve('POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
     const home = branches.ready(params.project, params.branch);
     await endpoints.catalogSync.refreshOrFail(home);
     const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
@@ -42,20 +41,20 @@ export function registerShards(api: FastifyInstance, control: Control): void {
     return list(params);
   });
 
-  serve(api, 'DELETE /projects/:project/branches/:branch/shards', async ({ params }) => {
+  serve('DELETE /projects/:project/branches/:branch/shards', async ({ params }) => {
     await shards.remove(params.project, params.branch);
     return list(params);
   });
 
-  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/split', async ({ params, body }) =>
+  serve('POST /projects/:project/branches/:branch/shards/:shard/split', async ({ params, body }) =>
     changed(params, await shards.split(params.project, params.branch, params.shard, body?.timeout_ms)),
   );
 
-  serve(api, 'POST /projects/:project/branches/:branch/shards/:shard/undo', async ({ params, body }) =>
+  serve('POST /projects/:project/branches/:branch/shards/:shard/undo', async ({ params, body }) =>
     changed(params, await shards.undo(params.project, params.branch, params.shard, body?.timeout_ms)),
   );
 
-  serve(api, 'POST /projects/:project/branches/:branch/shards/cleanup', async ({ params }) => {
+  serve('POST /projects/:project/branches/:branch/shards/cleanup', async ({ params }) => {
     await shards.cleanUp(params.project, params.branch);
     return list(params);
   });

@@ -2,7 +2,6 @@
  * Neon-compatible consumption routes: the usage history of projects and branches, and the current month's usage in
  * every response that has a project or branch. A history omits the metrics that consumption.ts does not measure.
  */
-import type { FastifyInstance } from 'fastify';
 import type { ConsumptionPeriod, ConsumptionQuery, ConsumptionTimeframe } from '../../../api/v2/consumption.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Consumption } from '../consumption.ts';
@@ -18,7 +17,7 @@ import {
 import type { Access } from '../../access/access.ts';
 import type { Control } from '../../control.ts';
 import { decodeCursor, encodeCursor, type Page } from '../../core/pagination.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
@@ -30,7 +29,8 @@ const BRANCHES_MAX = 1000;
 
 type TimeframeUsage = Omit<ConsumptionTimeframe, 'timeframe_start' | 'timeframe_end'>;
 
-export function registerConsumption(api: FastifyInstance, control: Control, consumption: Consumption): void {
+export function registerConsumption(api: ApiScope, consumption: Consumption): void {
+  const { serve, control } = api;
   const { projects, context } = control;
   showUsage(api, consumption, context.now);
 
@@ -54,7 +54,7 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
   };
 
   for (const version of ['', '/v2'] as const) {
-    serve(api, `GET /consumption_history${version}/projects`, async ({ query, access }) => {
+    serve(`GET /consumption_history${version}/projects`, async ({ query, access }) => {
       const { unit, from, to } = windowOf(query);
       const shown = version === '' ? timeframe : metricsOf(query, control);
       const { items, cursor } = await projectsOf(query, access);
@@ -68,7 +68,7 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
     });
   }
 
-  serve(api, 'GET /consumption_history/v2/branches', async ({ query, access }) => {
+  serve('GET /consumption_history/v2/branches', async ({ query, access }) => {
     const { unit, from, to } = windowOf(query);
     const shown = metricsOf(query, control);
     const wanted = query.branch_ids === undefined ? undefined : new Set(listOf(query.branch_ids));
@@ -101,11 +101,11 @@ export function registerConsumption(api: FastifyInstance, control: Control, cons
  * Adds a hook that fills in this month's usage in every API response that contains a project or a branch. shapes.ts
  * builds those responses with the usage fields set to zero.
  */
-function showUsage(api: FastifyInstance, consumption: Consumption, now: () => number): void {
+function showUsage({ server }: ApiScope, consumption: Consumption, now: () => number): void {
   const fill = (entity: Record<string, unknown>, used: Record<string, unknown>): void => {
     for (const [name, value] of Object.entries(used)) if (name in entity) entity[name] = value;
   };
-  api.addHook('preSerialization', (_request, _reply, payload, done) => {
+  server.addHook('preSerialization', (_request, _reply, payload, done) => {
     const answer = (payload ?? {}) as Record<string, unknown>;
     const start = startOf('month', now());
     for (const project of [answer['project'] ?? [], answer['projects'] ?? []].flat() as Record<string, unknown>[]) {

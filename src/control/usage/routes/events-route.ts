@@ -2,9 +2,8 @@
  * `GET /events` streams server-sent events, so that user interfaces need not poll. `change` follows each metadata
  * change, and `sample` each new sample of the metric history. Events carry no data.
  */
-import type { FastifyInstance } from 'fastify';
 import type { MetricHistory } from '../metric-history.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 /** Changes within this interval are coalesced into one event. */
 const GATHER_MS = 100;
@@ -16,11 +15,11 @@ interface Watched {
 }
 
 export function registerEvents(
-  api: FastifyInstance,
+  { serve }: ApiScope,
   state: readonly (Watched | undefined)[],
   history: MetricHistory | undefined,
 ): void {
-  serve(api, 'GET /events', (request, reply) => {
+  serve('GET /events', (request, reply) => {
     reply.hijack();
     const { raw } = reply;
     raw.writeHead(200, {

@@ -2,17 +2,15 @@
  * Monitoring routes: the last hour, day or week of the metrics of endpoints and Strata's processes (metric-history.ts),
  * and which processes are unresponsive. Neon's API has no equivalent.
  */
-import type { FastifyInstance } from 'fastify';
 import type { EndpointSample, MetricsQuery, ProcessSample, Service } from '../../../api/v2/monitoring.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Metric } from '../../../base/metrics.ts';
 import { packageVersion } from '../../../base/process/package-version.ts';
 import { progressOf } from '../../../base/request-progress.ts';
 import type { Consumption } from '../consumption.ts';
-import type { Control } from '../../control.ts';
 import { type HistoryRow, type MetricHistory, type Period, PERIODS } from '../metric-history.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 
 /**
  * How far back the history of storage sizes goes. Storage is measured every ten minutes and aggregated by hour
@@ -21,8 +19,7 @@ import { serve } from '../../routes/serve.ts';
 const STORAGE_PERIOD_MS = PERIODS.week.lengthMs;
 
 export function registerMonitoring(
-  api: FastifyInstance,
-  control: Control,
+  { serve, control }: ApiScope,
   history: MetricHistory,
   consumption: Consumption | undefined,
 ): void {
@@ -31,23 +28,23 @@ export function registerMonitoring(
     to: formatTimestampMs(control.context.now()),
     step_seconds: PERIODS[period].stepMs / 1000,
   });
-  serve(api, 'GET /projects/:project/endpoints/:endpoint/metrics', ({ params, query }) => {
+  serve('GET /projects/:project/endpoints/:endpoint/metrics', ({ params, query }) => {
     const { id } = control.endpoints.records.get(params.project, params.endpoint);
     const { period, fromMs } = windowOf(query);
     return { ...shownPeriod(period), samples: history.ofEndpoint(id, period, fromMs).map(ofEndpoint) };
   });
   // Read the package version only once, because an upgrade replaces package.json before the platform restarts.
   const version = packageVersion();
-  serve(api, 'GET /version', () => ({ version }));
-  serve(api, 'GET /requests/:request/progress', ({ params }) => {
+  serve('GET /version', () => ({ version }));
+  serve('GET /requests/:request/progress', ({ params }) => {
     const progress = progressOf(params.request);
     if (progress === undefined)
       throw new StrataError('not-found', `request ${params.request} has reported no progress`);
     return { progress };
   });
   const isCluster = control.context.config.hasStandbys === true;
-  serve(api, 'GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
-  serve(api, 'GET /services/metrics', ({ query }) => {
+  serve('GET /services', async () => ({ services: servicesOf(await history.latest(), isCluster) }));
+  serve('GET /services/metrics', ({ query }) => {
     const { period, fromMs } = windowOf(query);
     const rows = Map.groupBy(history.ofProcesses(period, fromMs), (row) => row.subject);
     return {
@@ -56,7 +53,7 @@ export function registerMonitoring(
     };
   });
   if (consumption === undefined) return;
-  serve(api, 'GET /projects/:project/storage/history', async ({ params }) => {
+  serve('GET /projects/:project/storage/history', async ({ params }) => {
     const { id } = control.projects.get(params.project);
     await consumption.measure(id);
     const nowMs = control.context.now();

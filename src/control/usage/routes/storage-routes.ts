@@ -1,18 +1,16 @@
 /** API routes that report each branch's disk usage and the branch of each timeline. Neon's API has neither. */
-import type { FastifyInstance } from 'fastify';
 import type { BranchStorage } from '../../../api/v2/storage.ts';
 import { readResources } from '../../admission/resource-report.ts';
-import type { Control } from '../../control.ts';
 import { labelOf } from '../../metadata/branch-labels.ts';
 import { db } from '../../metadata/query.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
-export function registerStorage(api: FastifyInstance, control: Control): void {
+export function registerStorage({ serve, control }: ApiScope): void {
   const { metadata, storage, computeFiles } = control.context;
 
-  serve(api, 'GET /projects/:project/storage', async (request) => {
-    const projectId = control.projects.kept(request.params.project).id;
+  serve('GET /projects/:project/storage', async ({ params }) => {
+    const projectId = control.projects.kept(params.project).id;
     const rows = control.branches.stored(projectId);
     const sizes = await storage.sizes(rows.map((row) => row.timeline_id));
     const byTimeline = new Map(sizes.map((each) => [each.timelineId, each]));
@@ -29,9 +27,9 @@ export function registerStorage(api: FastifyInstance, control: Control): void {
     return { branches };
   });
 
-  serve(api, 'GET /compute_resources', () => readResources(control.context, control.endpoints.lifecycle.wakes));
+  serve('GET /compute_resources', () => readResources(control.context, control.endpoints.lifecycle.wakes));
 
-  serve(api, 'GET /timelines', () => {
+  serve('GET /timelines', () => {
     const rows = metadata.all(
       db
         .selectFrom('branches')

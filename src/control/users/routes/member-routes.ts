@@ -2,18 +2,18 @@
  * API routes for users, the members of projects and invitations, and those with which a signed-in client starts another
  * session. Admins manage all users, and maintainers the members of their projects.
  */
-import type { FastifyInstance } from 'fastify';
 import type { User } from '../../../api/v2/team/users.ts';
 import type { Access } from '../../access/access.ts';
 import type { Control } from '../../control.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import type { UserRow } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import type { Accounts } from '../accounts.ts';
 import { hasSeenPasswords, seenPasswords, withdrawnPasswords } from '../../access/seen-passwords.ts';
 
-export function registerUsers(api: FastifyInstance, control: Control, accounts: Accounts): void {
+export function registerUsers(api: ApiScope, accounts: Accounts): void {
+  const { serve, control } = api;
   const { metadata } = control.context;
   const { users, invitations } = accounts;
   const shown = (user: UserRow, access: Access) => shownUser(control, accounts, user, access);
@@ -26,27 +26,27 @@ export function registerUsers(api: FastifyInstance, control: Control, accounts: 
     return { user: shown(user, access), invitation: { path, ...url, expires_at: formatTimestampMs(expiresAt) } };
   };
 
-  serve(api, 'GET /users', ({ access }) => ({ users: users.list().map((user) => shown(user, access)) }));
+  serve('GET /users', ({ access }) => ({ users: users.list().map((user) => shown(user, access)) }));
 
-  serve(api, 'POST /users', ({ body, access }) =>
+  serve('POST /users', ({ body, access }) =>
     metadata.transaction(() => invite(users.create(body.name, 'invitation', body.is_admin), access)),
   );
 
-  serve(api, 'PATCH /users/:user', ({ params, body, access }) => {
+  serve('PATCH /users/:user', ({ params, body, access }) => {
     const { id } = users.get(params.user);
     users.setAdmin(id, body.is_admin);
     return { user: shown(users.get(id), access), passwords: withdrawnPasswords(metadata, users.get(id)) };
   });
 
-  serve(api, 'DELETE /users/:user', ({ params, access }) => {
+  serve('DELETE /users/:user', ({ params, access }) => {
     const row = users.get(params.user);
     const user = shown(row, access);
     return { user, revoked_keys: users.remove(row.id), passwords: seenPasswords(metadata, row.name) };
   });
 
-  serve(api, 'POST /users/:user/invitation', ({ params, access }) => invite(users.get(params.user), access));
+  serve('POST /users/:user/invitation', ({ params, access }) => invite(users.get(params.user), access));
 
-  serve(api, 'GET /users/:user/passwords', ({ params, query: { project_id: only, withdrawn }, access }) => {
+  serve('GET /users/:user/passwords', ({ params, query: { project_id: only, withdrawn }, access }) => {
     if (only !== undefined) access.require('members.manage', only);
     const name = hasSeenPasswords(metadata, params.user) ? params.user : users.get(params.user).name;
     const projectIds = only === undefined ? access.projects('members.manage') : [control.projects.get(only).id];
@@ -56,14 +56,14 @@ export function registerUsers(api: FastifyInstance, control: Control, accounts: 
     };
   });
 
-  serve(api, 'GET /projects/:project/members', ({ params, access }) => {
+  serve('GET /projects/:project/members', ({ params, access }) => {
     const { id } = control.projects.get(params.project);
     const memberIds = db.selectFrom('members').select('user_id').where('project_id', '=', id);
     const members = metadata.all(db.selectFrom('users').selectAll().where('id', 'in', memberIds).orderBy('name'));
     return { users: members.map((user) => shown(user, access)) };
   });
 
-  serve(api, 'POST /projects/:project/members', ({ params, body, access }) =>
+  serve('POST /projects/:project/members', ({ params, body, access }) =>
     metadata.transaction(() => {
       const project = control.projects.get(params.project);
       const user = users.create(body.name, 'invitation');
@@ -72,14 +72,14 @@ export function registerUsers(api: FastifyInstance, control: Control, accounts: 
     }),
   );
 
-  serve(api, 'PUT /projects/:project/members/:user', ({ params, body, access }) => {
+  serve('PUT /projects/:project/members/:user', ({ params, body, access }) => {
     const project = control.projects.get(params.project);
     const user = users.get(params.user);
     users.setRole(user.id, project.id, body.role);
     return { user: shown(user, access), passwords: withdrawnPasswords(metadata, user, [project.id]) };
   });
 
-  serve(api, 'DELETE /projects/:project/members/:user', ({ params, access }) => {
+  serve('DELETE /projects/:project/members/:user', ({ params, access }) => {
     const project = control.projects.get(params.project);
     const user = users.get(params.user);
     const revokedCount = users.removeMember(user, project.id);
@@ -90,15 +90,15 @@ export function registerUsers(api: FastifyInstance, control: Control, accounts: 
   registerSessions(api, accounts);
 }
 
-function registerSessions(api: FastifyInstance, { sessions }: Accounts): void {
-  serve(api, 'POST /console/links', ({ access }) => ({ path: sessions.createLink(access.key) }));
+function registerSessions({ serve }: ApiScope, { sessions }: Accounts): void {
+  serve('POST /console/links', ({ access }) => ({ path: sessions.createLink(access.key) }));
 
-  serve(api, 'GET /logins/:code', ({ params }) => {
+  serve('GET /logins/:code', ({ params }) => {
     const { host, address } = sessions.waitingLogin(params.code);
     return { login: { host, address } };
   });
 
-  serve(api, 'POST /logins/:code/approve', ({ params, access }) => {
+  serve('POST /logins/:code/approve', ({ params, access }) => {
     const login = sessions.waitingLogin(params.code);
     login.approver = access.key;
     return { login: { host: login.host, address: login.address } };

@@ -3,12 +3,10 @@
  * organization, and so is a stand-in user for the keys that have no owner. Neon's clients look for an organization, and
  * select it if there is just one.
  */
-import type { FastifyInstance } from 'fastify';
 import { StrataError } from '../../../base/errors.ts';
-import type { Control } from '../../control.ts';
 import type { UserRow } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
-import { serve } from '../../routes/serve.ts';
+import type { ApiScope } from '../../routes/serve.ts';
 import { ORGANIZATION_ID, REGION_ID, USER_ID } from '../../routes/shapes.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 
@@ -16,7 +14,8 @@ const INSTALLATION = { id: USER_ID, name: 'strata', email: null, is_admin: 1 } a
 
 type Person = Pick<UserRow, 'id' | 'name' | 'email' | 'is_admin'>;
 
-export function registerUser(api: FastifyInstance, { context: { metadata } }: Control): void {
+export function registerUser({ serve, control }: ApiScope): void {
+  const { metadata } = control.context;
   const organization = () => {
     // The organization's creation time is that of the oldest remaining project or API key.
     const created = db
@@ -31,7 +30,7 @@ export function registerUser(api: FastifyInstance, { context: { metadata } }: Co
     return { ...names, plan: 'self-hosted', managed_by: 'strata', created_at: at, updated_at: at };
   };
 
-  serve(api, 'GET /users/me', ({ access: { user } }) => ({
+  serve('GET /users/me', ({ access: { user } }) => ({
     active_seconds_limit: -1,
     auth_accounts: [],
     email: emailOf(user ?? INSTALLATION),
@@ -45,28 +44,28 @@ export function registerUser(api: FastifyInstance, { context: { metadata } }: Co
     max_autoscaling_limit: 64,
     plan: 'self-hosted',
   }));
-  serve(api, 'GET /users/me/access', ({ access }) => ({ principal: access.principal }));
-  serve(api, 'GET /users/me/organizations', () => ({ organizations: [organization()] }));
-  serve(api, 'GET /auth', (request) => ({
-    account_id: request.access.user?.id ?? USER_ID,
+  serve('GET /users/me/access', ({ access }) => ({ principal: access.principal }));
+  serve('GET /users/me/organizations', () => ({ organizations: [organization()] }));
+  serve('GET /auth', ({ access }) => ({
+    account_id: access.user?.id ?? USER_ID,
     auth_method: 'api_key_user',
-    auth_data: String(request.access.key.id),
+    auth_data: String(access.key.id),
   }));
-  serve(api, 'GET /regions', () => ({
+  serve('GET /regions', () => ({
     regions: [{ region_id: REGION_ID, name: 'This machine', default: true, geo_lat: '0', geo_long: '0' }],
   }));
 
-  serve(api, 'GET /organizations/:organization', ({ params }) => {
+  serve('GET /organizations/:organization', ({ params }) => {
     assertOrganization(params.organization);
     return organization();
   });
-  serve(api, 'GET /organizations/:organization/members', ({ params }) => {
+  serve('GET /organizations/:organization/members', ({ params }) => {
     assertOrganization(params.organization);
     const people = [INSTALLATION, ...metadata.all(db.selectFrom('users').selectAll().orderBy('name'))];
     const members = people.map((person) => ({ member: memberOf(person), user: { email: emailOf(person) } }));
     return { members, pagination: {} };
   });
-  serve(api, 'GET /organizations/:organization/members/:member', ({ params }) => {
+  serve('GET /organizations/:organization/members/:member', ({ params }) => {
     assertOrganization(params.organization);
     const person = params.member === USER_ID ? INSTALLATION : metadata.byId('users', params.member);
     if (person !== undefined) return memberOf(person);
