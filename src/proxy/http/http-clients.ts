@@ -115,10 +115,10 @@ export class HttpClients {
 
   #refuse(request: IncomingMessage, response: ServerResponse, error: unknown): void {
     if (response.destroyed) return;
-    const { status, fields } = toSqlError(error);
+    const { status, fields, headers } = toSqlError(error);
     if (status === 500) this.#options.log.warn({ err: error }, 'SQL over HTTP request failed');
     const body = Buffer.from(JSON.stringify(fields));
-    response.writeHead(status, { 'content-type': 'application/json', 'content-length': body.length });
+    response.writeHead(status, { ...headers, 'content-type': 'application/json', 'content-length': body.length });
     response.end(body);
     if (request.complete) return;
     const timer = setTimeout(() => request.socket.destroy(), REFUSED_CLIENT_MS);

@@ -12,7 +12,7 @@ import { MAY_HAVE_RUN } from '../pool/session-error.ts';
 import { JsonBuffer } from './json-buffer.ts';
 import { ResultWriter } from './result-writer.ts';
 import { runSliced, type Sliced } from './slices.ts';
-import { postgresError, SqlError, tooLarge } from './sql-error.ts';
+import { loginError, postgresError, SqlError, tooLarge } from './sql-error.ts';
 import type { SqlRequest, Statement } from './sql-request.ts';
 
 export interface SqlSession {
@@ -201,7 +201,7 @@ class ResponseBuilder {
         this.#index++;
         return;
       case 'E':
-        this.#error ??= postgresError(payload);
+        this.#error ??= this.#isSessionReady ? postgresError(payload) : loginError(payload);
         return;
       // The first ReadyForQuery only means that the session has started. The second one means that the request's
       // statements have finished.

@@ -30,16 +30,20 @@ const FIELD_NAMES: Readonly<Record<string, string>> = {
 /** Error fields are truncated, because a function can raise an error of any length. */
 const FIELD_LENGTH_MAX = 1024 * 1024;
 const PROGRAM_LIMIT_EXCEEDED = '54000';
+/** The end of the message of a full queue (control/admission/queue-limit.ts). Other errors share its SQLSTATE. */
+const RETRY_ADVICE = /: try again in (\d+) s$/;
 
 export class SqlError extends Error {
   readonly status: number;
   readonly fields: Readonly<Record<string, string>>;
+  readonly headers: Readonly<Record<string, string>>;
 
-  constructor(status: number, fields: Readonly<Record<string, string>>) {
+  constructor(status: number, fields: SqlError['fields'], headers: SqlError['headers'] = {}) {
     super(fields['message']);
     this.name = 'SqlError';
     this.status = status;
     this.fields = fields;
+    this.headers = headers;
   }
 }
 
@@ -51,6 +55,16 @@ export function postgresError(payload: Buffer): SqlError {
     if (name !== undefined) fields[name] = field.slice(1, FIELD_LENGTH_MAX);
   }
   return new SqlError(400, fields);
+}
+
+/** Like `postgresError`, for a session that was rejected. No statement has run, so the client may repeat them. */
+export function loginError(payload: Buffer): SqlError {
+  const error = postgresError(payload);
+  const { httpStatus, sqlState } = errorTable.overloaded;
+  const seconds = error.fields['code'] === sqlState ? RETRY_ADVICE.exec(error.message)?.[1] : undefined;
+  if (seconds === undefined) return error;
+  const headers = { 'retry-after': seconds, 'access-control-expose-headers': 'retry-after' };
+  return new SqlError(httpStatus, error.fields, headers);
 }
 
 export function tooLarge(what: 'request' | 'response', maxBytes: number): SqlError {
