@@ -1,10 +1,12 @@
 /**
  * Queues API requests, so that a burst of them delays neither commits nor other kinds of request. Each combination of
  * a caller and a route has its own queue and its own slots. The queues share the event loop's time (own-turn.ts).
+ * Concurrent changes in one queue are also paced (pacer.ts).
  */
 import type { FastifyInstance } from 'fastify';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { histograms } from '../../base/metrics.ts';
+import { Pacer } from './pacer.ts';
 import { QueueLimit } from './queue-limit.ts';
 import { Slots } from './slots.ts';
 
@@ -14,13 +16,22 @@ const waits = histograms('strata_request_wait_duration_seconds', 'Time that API 
 
 /** Call it before adding the hook that authorizes requests, so that a key that is revoked meanwhile is rejected. */
 export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requests')): void {
-  const queues = new Map<string, Slots>();
+  const queues = new Map<string, { readonly slots: Slots; readonly pacer: Pacer }>();
   let waitingCount = 0;
+  let hasSkippedTurn = false;
+  /** One read per iteration needs no turn, if it is alone in its queue. During a burst, turns are far apart. */
+  const skipTurn = (): void => {
+    hasSkippedTurn = true;
+    setImmediate(() => (hasSkippedTurn = false));
+  };
   api.addHook('onRequest', (request, reply, done) => {
     const name = `${request.method} ${request.routeOptions.url} ${request.headers.authorization}`;
-    const slots = queues.get(name) ?? new Slots(SLOTS_PER_QUEUE);
+    const queue = queues.get(name) ?? { slots: new Slots(SLOTS_PER_QUEUE), pacer: new Pacer() };
+    const { slots, pacer } = queue;
+    const isRead = request.method === 'GET';
+    const isAlone = slots.isIdle;
     if (slots.isFull) limit.assertRoom(waitingCount);
-    queues.set(name, slots);
+    queues.set(name, queue);
     const closed = new AbortController();
     const ended = new Promise((resolve) => reply.raw.once('close', resolve).once('finish', resolve));
     const sinceMs = performance.now();
@@ -29,7 +40,9 @@ export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requ
     void ended.then(() => closed.abort('closed'));
     const handle = async (): Promise<void> => {
       waitingCount -= counted;
-      await sharedTurn(name);
+      if (!isRead && !isAlone) await pacer.next(closed.signal);
+      if (isRead && isAlone && !hasSkippedTurn) skipTurn();
+      else await sharedTurn(name);
       if (closed.signal.aborted) return;
       waits.observe((performance.now() - sinceMs) / 1000);
       done();
@@ -38,6 +51,6 @@ export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requ
     void slots
       .run(name, handle, closed.signal)
       .catch(() => (waitingCount -= counted)) // The client has left the queue, and needs no response.
-      .then(() => slots.isIdle && queues.get(name) === slots && queues.delete(name));
+      .then(() => slots.isIdle && queues.get(name) === queue && queues.delete(name));
   });
 }
