@@ -5,7 +5,9 @@
  * A wake that has its memory then waits for a slot (slots.ts), so that only a few computes start at a time.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
@@ -26,6 +28,8 @@ export const MEMORY_ADVICE =
   'close unused connections, suspend endpoints with "strata endpoints suspend", ' +
   'or add memory (see --compute-memory of "strata start")';
 
+/** The pause between arrivals while wakes wait for a slot. Queuing more of them sooner would only delay the starts. */
+const ARRIVAL_GAP_MS = 20;
 const RETRY_MS = 100;
 /** A longer queue is checked only every `RETRY_MS`, and not at each event, because a check visits every queued wake. */
 const LONG_QUEUE = 64;
@@ -62,6 +66,9 @@ export interface WakeRequest {
   /** Whether the start waits for a slot. Work that does more than start a compute takes none. */
   readonly takesSlot?: boolean;
 }
+
+/** A wake whose endpoint may not exist yet. */
+type Arrival = Pick<WakeRequest, 'projectId' | 'isDefaultBranch'> & { readonly endpointId?: string };
 
 /** The interface through which the wake queue finds and suspends idle endpoints to free memory. */
 export interface IdleEndpoints {
@@ -105,6 +112,9 @@ export class WakeQueue {
   readonly #idle: IdleEndpoints;
   readonly #waiting = new Set<Waiter>();
   readonly #starting = new Set<Waiter>();
+  /** Lets one wake of each group wait for its arrival at a time, so that groups alternate. */
+  readonly #arrivals = new KeyedMutex();
+  #lastArrival: Promise<void> = Promise.resolve();
   readonly #slots = new Slots(Infinity);
   /** The wakes of `#starting` that wait for a slot, each with the controller that ends its wait. */
   readonly #withoutSlot = new Map<Waiter, AbortController>();
@@ -145,6 +155,16 @@ export class WakeQueue {
       rejectedCount: this.#rejectedCount,
       lastRejectedAtMs: this.#lastRejectedAtMs,
     };
+  }
+
+  /** Resolves when a client's wake may be recorded and queued. */
+  arrive({ projectId, endpointId = projectId, isDefaultBranch }: Arrival): Promise<void> {
+    const turn = async (): Promise<void> => {
+      if (this.#withoutSlot.size > 0) await sleep(ARRIVAL_GAP_MS);
+      await sharedTurn('wakes');
+    };
+    const group = isDefaultBranch || this.#interruptedAtMs.has(endpointId) ? endpointId : projectId;
+    return this.#arrivals.run(group, () => (this.#lastArrival = this.#lastArrival.then(turn)));
   }
 
   /** Calls `start` once the compute fits into memory. Throws `out-of-memory` or `WakeAbandoned`. */

@@ -3,7 +3,7 @@ import type { ComputeNode, SqlAnswer } from '../../api/control.ts';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
-import { db, type Parameter, prepared } from '../metadata/query.ts';
+import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
@@ -13,6 +13,8 @@ interface NodeRow extends EndpointRow {
 
 /** From this cluster version on, agents request the list when a query reads the view. */
 const ON_DEMAND_CLUSTER_VERSION = 11;
+/** In a project with more endpoints than this, the computes that start between two polls share one list. */
+export const SMALL_PROJECT_ENDPOINTS = 100;
 
 const visibleNodes = db
   .selectFrom('endpoints')
@@ -31,11 +33,21 @@ const nodesOfProject = prepared((projectId: Parameter<string>) =>
   visibleNodes.where('project_id', '=', projectId).where(IS_LISTED_ENDPOINT).orderBy('created_at').orderBy('id'),
 );
 const nodeOfEndpoint = prepared((id: Parameter<string>) => visibleNodes.where('id', '=', id));
+const beyondSmallProject = prepared((projectId: Parameter<string>) =>
+  db
+    .selectFrom('endpoints')
+    .select('id')
+    .where('project_id', '=', projectId)
+    .limit(lit(1))
+    .offset(lit(SMALL_PROJECT_ENDPOINTS)),
+);
 
 export class ComputeNodes {
   readonly #context: ControlContext;
   /** The last observed LSN of each endpoint, by endpoint ID. */
   readonly #lsns = new Map<string, string>();
+  /** The endpoints whose computes have been sent a list. */
+  #servedIds = new Set<string>();
 
   constructor(context: ControlContext) {
     this.#context = context;
@@ -52,13 +64,31 @@ export class ComputeNodes {
     return { rows: own === undefined ? [] : this.#list(own.project_id), notes: [] };
   }
 
-  /** Sends the list to these running endpoints, if the cluster may have agents that do not request it. */
-  push(endpoints: readonly EndpointRow[]): void {
+  /** In a cluster, each compute gets a first list, which the view shows while there is no control plane. */
+  noteStart(endpoint: EndpointRow): void {
+    const { metadata, config } = this.#context;
+    if (config.hasStandbys !== true) return;
+    this.#servedIds.delete(endpoint.id);
+    if (this.#hasOldAgents || !metadata.has(beyondSmallProject(endpoint.project_id))) this.#send([endpoint]);
+  }
+
+  /** Sends the list to the active endpoints of a cluster that have none, or whose agents may not request it. */
+  push(active: readonly EndpointRow[]): void {
+    if (this.#context.config.hasStandbys !== true || active.length === 0) return;
+    this.#send(this.#hasOldAgents ? active : active.filter(({ id }) => !this.#servedIds.has(id)));
+    this.#servedIds = new Set(active.map(({ id }) => id));
+  }
+
+  get #hasOldAgents(): boolean {
+    return clusterVersionObstacle(this.#context.metadata, ON_DEMAND_CLUSTER_VERSION) !== undefined;
+  }
+
+  #send(endpoints: readonly EndpointRow[]): void {
     const { metadata, computes } = this.#context;
-    if (endpoints.length === 0 || clusterVersionObstacle(metadata, ON_DEMAND_CLUSTER_VERSION) === undefined) return;
     for (const [projectId, rows] of Map.groupBy(endpoints, (row) => row.project_id)) {
       const ids = rows.map(({ id }) => id).filter((id) => metadata.has(nodeOfEndpoint(id)));
-      computes.showNodes(ids, this.#list(projectId));
+      if (ids.length > 0) computes.showNodes(ids, this.#list(projectId));
+      for (const id of ids) this.#servedIds.add(id);
     }
   }
 

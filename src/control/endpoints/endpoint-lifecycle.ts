@@ -10,7 +10,6 @@ import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
-import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
@@ -100,8 +99,8 @@ export class EndpointLifecycle {
   readonly #queueLimit = new QueueLimit('wakes');
   /** The endpoints whose clients are in `awaitTurn`, each with the turn that they share. */
   readonly #arriving = new Map<string, Promise<void>>();
-  /** Lets one endpoint of each project wait for a turn at a time, so that projects alternate. */
-  readonly #arrivals = new KeyedMutex();
+  /** The number of calls of `createInTurn` that are in progress. */
+  #creatingCount = 0;
   #isClosed = false;
 
   constructor({ context, catalog, records, specs, observer, nodes, shards }: LifecycleParts) {
@@ -290,15 +289,32 @@ export class EndpointLifecycle {
    * because each begins with a metadata commit. Throws `overloaded` if too many endpoints are waking. Operations do not
    * call it, so that none fails halfway.
    */
-  async awaitTurn({ id, project_id: projectId }: EndpointRow): Promise<void> {
+  async awaitTurn({ id, project_id: projectId, branch_id: branchId }: EndpointRow): Promise<void> {
     if (this.#context.computes.running(id) !== undefined || this.#starting.has(id)) return;
     if (!this.#arriving.has(id)) {
-      this.#queueLimit.assertRoom(this.#starting.size + this.#arriving.size);
-      const turn = this.#arrivals.run(projectId, () => sharedTurn('wakes'));
-      this.#arriving.set(id, turn);
+      this.#assertRoom();
+      const isDefaultBranch = this.#context.metadata.byId('branches', branchId)?.is_default === 1;
+      this.#arriving.set(id, this.wakes.arrive({ endpointId: id, projectId, isDefaultBranch }));
     }
     await this.#arriving.get(id);
     this.#arriving.delete(id);
+  }
+
+  /** Like `awaitTurn`, for a client whose endpoint must first be created. It counts as waking meanwhile. */
+  async createInTurn<T>(projectId: string, create: () => Promise<T>): Promise<T> {
+    this.#assertRoom();
+    this.#creatingCount++;
+    try {
+      await this.wakes.arrive({ projectId });
+      if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
+      return await create();
+    } finally {
+      this.#creatingCount--;
+    }
+  }
+
+  #assertRoom(): void {
+    this.#queueLimit.assertRoom(this.#starting.size + this.#arriving.size + this.#creatingCount);
   }
 
   async wake(endpointId: string, signal?: AbortSignal): Promise<RunningCompute> {
@@ -610,7 +626,7 @@ export class EndpointLifecycle {
         if (adoption !== undefined) noteAdoption(this.#context, branchId, adoption);
         const started = this.#records.row(endpointId);
         if (started === undefined) return;
-        this.#nodes.push([started]);
+        this.#nodes.noteStart(started);
         // Resize the compute in the background, so that its first client does not wait.
         void this.#applySize(endpointId);
         if (isCold === true) void inheritHotPages(this.#context, this.#records, started);

@@ -26,3 +26,27 @@ test('point-in-time endpoints are limited in number, and idle ones make room for
   world.control.dueWork.runOnce();
   assert.notEqual((await look(0)).endpointId, first.endpointId);
 });
+
+test('point-in-time endpoints count towards the limit of queued wakes, unless they are running', async () => {
+  process.env['STRATA_QUEUE_LIMIT'] = '1';
+  await using world = new World();
+  delete process.env['STRATA_QUEUE_LIMIT'];
+  const { control } = world;
+  const { branch, endpoint } = await control.projects.create({});
+  await control.operations.idle();
+  world.storage.timelines.get(branch.timeline_id)!.head = TEMPLATE_LSN + 100;
+  const look = (offset: number) => {
+    const at = { lsn: formatLsn(TEMPLATE_LSN + offset) };
+    const request = { endpointId: endpoint.id, serverAddress: '127.0.0.1', clientAddress: '127.0.0.1', at };
+    return control.wake(request, new AbortController().signal);
+  };
+  const rejected = (offset: number) => assert.rejects(look(offset), fails('overloaded', 'queue of wakes'));
+  await look(0);
+  const suspended = await look(1);
+  suspended.settled();
+  await control.endpoints.lifecycle.suspendIf(suspended.endpointId, async () => true);
+  const timelineCount = world.storage.timelines.size;
+  await Promise.all([look(2), look(2), look(0), rejected(1), rejected(3)]);
+  assert.equal(world.storage.timelines.size, timelineCount + 1);
+  await look(3);
+});

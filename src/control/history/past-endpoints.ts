@@ -55,14 +55,14 @@ export class PastEndpoints {
   /**
    * Returns the ID of the point-in-time endpoint that shows the branch at the LSN or time `point`, creating it if
    * necessary. `lastId` is the endpoint with which a pooled client has already authenticated, and is reused if it still
-   * exists.
+   * exists. Throws `overloaded` if the endpoint is not running and too many others are waking.
    */
   async find(
     { project_id: projectId, branch_id: branchId }: EndpointRow,
     point: HistoryPoint,
     lastId?: string,
   ): Promise<string> {
-    const { context } = this.#parts;
+    const { context, endpoints } = this.#parts;
     const branch = context.metadata.byId('branches', branchId)!;
     if (isShard(branch)) {
       const nextStep = 'use the pooled connection string of the branch';
@@ -70,13 +70,14 @@ export class PastEndpoints {
     }
     // Clients share a point-in-time endpoint only if the branch's roles and passwords are still the same (`#keyOf`).
     // Refresh the stored roles first, so that this comparison uses current data.
-    await this.#parts.endpoints.catalogSync.look(branchId);
+    await endpoints.catalogSync.look(branchId);
     const key = this.#keyOf(projectId, branchId, point);
     for (const [old, { endpointId }] of this.#opened) {
-      if (endpointId !== undefined && !this.#parts.endpoints.records.exists(endpointId)) this.#opened.delete(old);
+      if (endpointId !== undefined && !endpoints.records.exists(endpointId)) this.#opened.delete(old);
     }
     const had = [...this.#opened.values()].find(({ endpointId }) => lastId !== undefined && endpointId === lastId);
     const known = had ?? this.#opened.get(key);
+    if (known?.endpointId !== undefined) await endpoints.lifecycle.awaitTurn(endpoints.records.row(known.endpointId)!);
     if (known !== undefined) return known.opening;
     if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= ENDPOINTS_MAX) {
       const message =
@@ -84,7 +85,7 @@ export class PastEndpoints {
         'try again in a minute';
       throw new StrataError('unavailable', message);
     }
-    const opening = this.#open(projectId, branchId, point);
+    const opening = endpoints.lifecycle.createInTurn(projectId, () => this.#open(projectId, branchId, point));
     const opened: Opened = { projectId, opening, endpointId: undefined };
     this.#opened.set(key, opened);
     opening.then(

@@ -71,6 +71,7 @@ export class IdleMonitor {
     for (const endpoint of this.#endpoints.records.missed()) this.#restart(endpoint);
     this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
+    this.#endpoints.nodes.push(active);
     const ids = new Set(active.map((endpoint) => endpoint.id));
     for (const known of [this.#lastActiveMs, this.#catalogLooks]) {
       for (const id of known.keys()) if (!ids.has(id)) known.delete(id);
@@ -87,7 +88,6 @@ export class IdleMonitor {
         return look;
       }),
     );
-    this.#endpoints.nodes.push(active);
   }
 
   #restart({ id, project_id: projectId, subscriptions }: EndpointRow): void {

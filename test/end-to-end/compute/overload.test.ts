@@ -44,8 +44,19 @@ test('a wake beyond the limit of the queue is rejected, and the CLI repeats its 
   const { code } = (await response.json()) as { code: string };
   assert.deepEqual([response.status, response.headers.get('retry-after'), code], [503, '2', 'OVERLOADED']);
 
+  const headers = { 'neon-connection-string': rejected.uri };
+  const body = JSON.stringify({ query: 'SELECT 1', params: [] });
+  for (const port of [platform.pgPort, platform.httpPort]) {
+    const query = await fetch(`http://127.0.0.1:${port}/sql`, { method: 'POST', headers, body });
+    const error = (await query.json()) as { code: string };
+    assert.deepEqual([query.status, query.headers.get('retry-after'), error.code], [503, '2', '57P03']);
+  }
+  const past = new URL(rejected.uri);
+  past.searchParams.set('options', `neon_timestamp:${new Date().toISOString()}`);
+  await assert.rejects(platform.connect(past.href), { code: '57P03', message: /queue of wakes/ });
+
   const command = platform.cli(['endpoints', 'start', rejected.id]);
-  await untilMetric(/^strata_queue_rejections_total\{.*"wakes"\} ([3-9]|\d\d)$/m);
+  await untilMetric(/^strata_queue_rejections_total\{.*"wakes"\} ([6-9]|\d\d)$/m);
   await holder.end();
   assert.deepEqual(await Promise.all(clients), ['1', '2']);
   assert.match((await command).stdout, new RegExp(rejected.id));
