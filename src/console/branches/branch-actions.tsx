@@ -260,7 +260,7 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
       query: { limit: 10000 },
     });
     const retained = found.branches.filter(
-      (each) => doomed.has(each.id) && (each.default || each.protected || !canOnBranch('branch.manage', each)),
+      (each) => doomed.has(each.id) && (!allows(each, 'delete') || !canOnBranch('branch.manage', each)),
     );
     if (retained.length > 0) {
       const why = retained.map(

@@ -178,7 +178,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
             Reset from parent…
           </button>
         )}
-        {branch.schema_source_id !== undefined && mayRestore && (
+        {branches.some(({ id }) => id === branch.schema_source_id) && mayRestore && (
           <button type="button" onClick={() => setAction('resetSchema')}>
             Reset schema…
           </button>

@@ -2,17 +2,20 @@
  * A link to the page that merges a branch. If the user may not merge into the default target branch, it links to a
  * merge request instead.
  */
+import { useMemo } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
-import { allows } from '../../api/v2/client-helpers.ts';
 import { useAccess } from '../access.ts';
+import { useApi } from '../api.ts';
+import { BranchPairs } from './branch-pairs.ts';
 
 export function MergeLink({ branch, branches }: { readonly branch: Branch; readonly branches: readonly Branch[] }) {
   const { canOnBranch } = useAccess();
-  const others = branches.filter((each) => canPropose(branch, each));
+  const pairs = useBranchPairs(branch.project_id);
+  const others = branches.filter((each) => pairs.canRequest(branch, each));
   const target = defaultTarget(others, branch);
   const mayMergeInto = (each: Branch) =>
-    canMerge(branch, each) && canOnBranch('rows.read', branch) && canOnBranch('branch.manage', each);
+    pairs.canMerge(branch, each) && canOnBranch('rows.read', branch) && canOnBranch('branch.manage', each);
   const isRequest = target !== undefined && !mayMergeInto(target) && canOnBranch('branch.manage', branch);
   if (!isRequest && !others.some(mayMergeInto)) return null;
   return (
@@ -22,24 +25,11 @@ export function MergeLink({ branch, branches }: { readonly branch: Branch; reado
   );
 }
 
-/** Returns true if the two branches allow a direct merge. */
-export function canMerge(source: Branch, target: Branch): boolean {
-  if (!allows(target, 'merge_into') || source.pg_version !== target.pg_version) return false;
-  // A masked branch merges only into its descendants.
-  if (source.init_source === 'masked') return target.parent_id !== undefined;
-  return allows(source, 'merge_from') || target.refused_operations?.merge_rows === 'sharded';
-}
-
-export function acceptsScript(source: Branch, target: Branch | undefined): boolean {
-  // A request into a masked branch goes to the source of that branch.
-  const isUnknown = target === undefined || target.init_source === 'masked';
-  return allows(source, 'script_source') && (isUnknown || allows(target, 'script_target'));
-}
-
-/** Returns true if the two branches allow a merge or a merge request. */
-export function canPropose(source: Branch, target: Branch): boolean {
-  if (source.id === target.id) return false;
-  return canMerge(source, target) || (allows(source, 'write') && acceptsScript(source, target));
+export function useBranchPairs(project: string): BranchPairs {
+  const branches = useApi('GET /projects/:project/branches', { project, query: { limit: 10000 } }).data?.branches;
+  const hasMasks = branches?.some((each) => each.init_source === 'masked') === true;
+  const { data } = useApi('GET /projects/:project/masked_branches', hasMasks ? { project } : undefined);
+  return useMemo(() => new BranchPairs(branches ?? [], data?.masked_branches ?? []), [branches, data]);
 }
 
 /**

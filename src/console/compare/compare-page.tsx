@@ -10,7 +10,7 @@ import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { BRANCH_ACTIONS } from '../branches/branch-actions.tsx';
-import { canMerge } from '../branches/merge-link.tsx';
+import { useBranchPairs } from '../branches/merge-link.tsx';
 import { usePlace } from '../navigation.ts';
 import { BranchChoice, branchOptions, useBranchDatabase } from '../parts/branch-database.tsx';
 import { formatMoment } from '../format.ts';
@@ -120,7 +120,8 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
     queryFn: ({ signal }) => compareSchemas(project.id, branch, base, database, signal),
     gcTime: 0,
   });
-  const areComparable = branch.pg_version === source.pg_version;
+  const pairs = useBranchPairs(project.id);
+  const areComparable = pairs.canCompareRows(branch, source);
   const listsTables = areComparable && [branch, source].every((each) => allows(each, 'list_pages'));
   const tables = useQuery({
     queryKey: ['compare tables', branch.id, keyOf(base)],
@@ -149,7 +150,7 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
             Query this point
           </Link>
         )}
-        {base.kind === 'branch' && canOnBranch('rows.read', branch) && canMerge(branch, source) && (
+        {base.kind === 'branch' && canOnBranch('rows.read', branch) && pairs.canMerge(branch, source) && (
           <Link href={`/${project.id}/merge/${branch.id}/${base.branch.id}`} class="button">
             Merge into {base.branch.name}…
           </Link>

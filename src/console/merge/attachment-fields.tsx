@@ -6,7 +6,7 @@ import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MergeRequest } from '../../api/v2/merges.ts';
 import { useApi } from '../api.ts';
-import { canMerge, acceptsScript } from '../branches/merge-link.tsx';
+import { useBranchPairs } from '../branches/merge-link.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
 
@@ -19,7 +19,8 @@ export function useAttachmentFields(source: Branch, target: Branch | undefined, 
   const { data } = useApi('GET /projects/:project/branches/:branch/databases', branchParams(source));
   const names = data?.databases.map(({ name }) => name) ?? [];
   const [hasScript, hasRules] = [sql.trim() !== '', rules.trim() !== ''];
-  const needsScript = target !== undefined && target.init_source !== 'masked' && !canMerge(source, target);
+  const pairs = useBranchPairs(source.project_id);
+  const needsScript = pairs.needsScript(source, target);
   const read = () => ({
     script: hasScript ? { sql, db_name: database || undefined, role_name: role || undefined } : undefined,
     masking_rules: hasRules ? new RulesFile('Masking rules', rules).document : undefined,
@@ -32,14 +33,15 @@ export function useAttachmentFields(source: Branch, target: Branch | undefined, 
   ];
   const view = (
     <>
-      {(hasScript || acceptsScript(source, target)) && (
+      {(hasScript || pairs.acceptsScript(source, target)) && (
         <FileText
           label="Migration script"
           hint={
             needsScript
-              ? `Required, because ${source.name} cannot be merged into ${target.name}.`
+              ? `Required, because ${source.name} cannot be merged into ${target!.name}.`
               : 'Optional. The approval runs this SQL instead of a merge. Use it to convert or backfill data.'
           }
+          isRequired={needsScript}
           value={sql}
           onChange={setSql}
         />
@@ -68,19 +70,20 @@ export function useAttachmentFields(source: Branch, target: Branch | undefined, 
       />
     </>
   );
-  return { view, words, hasScript, needsScript, read };
+  return { view, words, hasScript, read };
 }
 
 interface FileTextProps {
   readonly label: string;
   readonly hint: string;
   readonly placeholder?: string;
+  readonly isRequired?: boolean;
   readonly value: string;
   readonly onChange: (text: string) => void;
 }
 
 /** A text area that can be filled from a file. */
-function FileText({ label, hint, placeholder, value, onChange }: FileTextProps) {
+function FileText({ label, hint, placeholder, isRequired, value, onChange }: FileTextProps) {
   const [error, setError] = useState<string>();
   const load = async (input: HTMLInputElement) => {
     const file = input.files?.[0];
@@ -103,6 +106,7 @@ function FileText({ label, hint, placeholder, value, onChange }: FileTextProps) 
         <small>{hint}</small>
         <textarea
           {...{ value, placeholder }}
+          required={isRequired}
           rows={6}
           spellcheck={false}
           onInput={(event) => onChange(event.currentTarget.value)}

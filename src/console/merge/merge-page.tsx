@@ -4,14 +4,13 @@ import { Link, Redirect, useLocation } from 'wouter-preact';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { useApi } from '../api.ts';
-import { acceptsScript, canMerge, canPropose, defaultTarget } from '../branches/merge-link.tsx';
+import { defaultTarget, useBranchPairs } from '../branches/merge-link.tsx';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
-import { useShards } from '../parts/sharding.ts';
-import type { Review } from './merge-request.ts';
 import { MergeReview } from './merge-review.tsx';
 import { RequestForm } from './request-form.tsx';
+import { isSharded } from '../branches/branch-pairs.ts';
 
 interface MergePageProps {
   readonly project: Project;
@@ -24,11 +23,12 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
   const [, navigate] = useLocation();
   const [wantsRequest, setWantsRequest] = useState(false);
   const { canOnBranch } = useAccess();
+  const pairs = useBranchPairs(project.id);
   const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const { branches } = data;
   const source = branches.find(({ id }) => id === sourceId);
-  const others = branches.filter((each) => source !== undefined && canPropose(source, each));
+  const others = branches.filter((each) => source !== undefined && pairs.canRequest(source, each));
   const target = targetId === undefined ? defaultTarget(others, source) : others.find(({ id }) => id === targetId);
   if (source === undefined || (target === undefined && isUndo)) {
     return (
@@ -43,7 +43,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
   }
   const mayMerge =
     target === undefined ||
-    (canMerge(source, target) && canOnBranch('branch.manage', target) && canOnBranch('rows.read', source));
+    (pairs.canMerge(source, target) && canOnBranch('branch.manage', target) && canOnBranch('rows.read', source));
   const goTo = (from: string, into: string | undefined) =>
     navigate(`/${project.id}/merge/${from}${into === undefined || into === from ? '' : `/${into}`}`, { replace: true });
   return (
@@ -68,7 +68,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
           {target !== undefined && mayMerge && (
             <label class="check">
               <input type="checkbox" checked={wantsRequest} onChange={() => setWantsRequest(!wantsRequest)} /> As a
-              merge request{acceptsScript(source, target) && ', which can carry a script'}
+              merge request{pairs.acceptsScript(source, target) && ', which can carry a script'}
             </label>
           )}
         </div>
@@ -88,18 +88,11 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
       ) : (
         // Reset the merge review when the source branch is restored, by including the time of its last restore in
         // `key`. The review holds LSNs of the source, which refer to other data after a restore.
-        <DirectReview
+        <MergeReview
           key={`${source.id}/${source.last_reset_at}/${target.id}/${isUndo}`}
-          review={{ projectId: project.id, source, target, isUndo }}
+          review={{ projectId: project.id, source, target, isUndo, ...(isSharded(target) && { isSchemaOnly: true }) }}
         />
       )}
     </div>
   );
-}
-
-/** Reviews a merge that has no merge request. Only the schema is merged into a sharded target. */
-function DirectReview({ review }: { readonly review: Review }) {
-  const { data, error } = useShards(review.projectId, review.target.id);
-  if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
-  return <MergeReview review={data.database === undefined ? review : { ...review, isSchemaOnly: true }} />;
 }

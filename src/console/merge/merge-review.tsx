@@ -1,6 +1,7 @@
 /** Shows the preview of a merge, and merges exactly the source state of that preview. */
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { MergeAnswer, ReviewAnswer } from '../../api/v2/merges.ts';
 import { formatCount } from '../../base/format.ts';
 import { ApiError, useApi } from '../api.ts';
@@ -251,7 +252,7 @@ function Completed({ review, answer }: ReviewProps & { readonly answer: MergeAns
           <Link href={`/${projectId}/merges/${target.id}`} class="button">
             Past merges
           </Link>
-          {!isUndo && !isEmpty(answer) && (
+          {!isUndo && !isEmpty(answer) && allows(target, 'undo_merge') && (
             <Link href={`/${projectId}/undo/${source.id}/${target.id}`} class="button">
               Undo…
             </Link>

@@ -9,6 +9,7 @@ import { TextField } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { useAttachmentFields } from './attachment-fields.tsx';
 import { OwnChange } from './own-change.tsx';
+import { useBranchPairs } from '../branches/merge-link.tsx';
 
 export function RequestForm({ source, target }: { readonly source: Branch; readonly target: Branch }) {
   const { project_id: project } = source;
@@ -16,6 +17,7 @@ export function RequestForm({ source, target }: { readonly source: Branch; reado
   const [, navigate] = useLocation();
   const [title, setTitle] = useState('');
   const attachments = useAttachmentFields(source, target);
+  const pairs = useBranchPairs(project);
   const [failure, setFailure] = useState<unknown>();
   const { data, error } = useApi('GET /projects/:project/merge_requests', {
     project,
@@ -57,11 +59,13 @@ export function RequestForm({ source, target }: { readonly source: Branch; reado
       />
       {failure !== undefined && <Failure error={failure} />}
       <div class="buttons">
-        <button type="submit" class="primary" disabled={attachments.needsScript && !attachments.hasScript}>
+        <button type="submit" class="primary">
           Request merge
         </button>
       </div>
-      {!attachments.hasScript && <OwnChange key={target.id} {...{ source, target }} />}
+      {!attachments.hasScript && pairs.canPreview(source, target) && (
+        <OwnChange key={target.id} {...{ source, target }} />
+      )}
     </form>
   );
 }

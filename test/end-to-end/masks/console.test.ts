@@ -6,7 +6,7 @@ import { assertReadable, launchBrowser, openPage } from '../platform/console-bro
 import { MARKER, MaskedShop } from './masked-shop.ts';
 
 test(
-  'the console shows each column with its rule and a sample, and a stopped refresh',
+  'the console shows each column with its rule and a sample, and a stopped refresh, and cancels a job',
   { skip: noChromium },
   async (context) => {
     const [shop, browser] = await Promise.all([MaskedShop.start(), launchBrowser()]);
@@ -32,5 +32,12 @@ test(
     await page.getByRole('button', { name: 'Refresh', exact: true }).click();
     await page.getByRole('alert').filter({ hasText: 'ssn' }).waitFor();
     await page.getByText('The last refresh failed.').waitFor();
+
+    const [branch] = JSON.parse(await shop.cli('branches list -o json')) as { id: string; project_id: string }[];
+    await shop.platform.api('POST', '/operations', { kind: 'dump_import', branch_id: branch!.id });
+    await page.evaluate(`location.hash = '/${branch!.project_id}/operations'`);
+    const job = page.getByRole('row').filter({ hasText: 'dump import' });
+    await job.getByRole('button', { name: 'Cancel' }).click();
+    await job.getByText('cancelling').waitFor();
   },
 );

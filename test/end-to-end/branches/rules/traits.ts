@@ -109,8 +109,8 @@ async function checkConsole({ platform, branch, otherId }: Subject): Promise<voi
   await open(`tables/${branch.id}`);
   await page.getByText(allows(branch, 'connect') ? `Read-only: ${branch.name} is` : 'No Postgres runs on').waitFor();
   await open(`merge/${otherId}/${branch.id}`);
-  const submit = page.getByRole('button', { name: 'Request merge' });
-  assert.equal(await submit.isDisabled(), branch.follow_method !== undefined);
+  const script = page.getByRole('textbox', { name: 'Migration script' });
+  assert.equal((await script.getAttribute('required')) !== null, branch.follow_method !== undefined);
 }
 
 async function checkAgent({ platform, branch }: Subject): Promise<void> {
