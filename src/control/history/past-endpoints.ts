@@ -12,13 +12,9 @@
 import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { HistoryPoint } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
-import type { Projects } from '../projects/projects.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { isShard, servingShards } from '../metadata/shard-layouts.ts';
+import type { PastBranchesParts } from './past-branches.ts';
 
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;
@@ -28,14 +24,6 @@ const UNUSED_MS = 60_000;
  */
 const ENDPOINTS_MAX = 10;
 
-export interface PastEndpointsParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
-  readonly projects: Projects;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
-
 interface Opened {
   readonly projectId: string;
   readonly opening: Promise<string>;
@@ -44,11 +32,11 @@ interface Opened {
 }
 
 export class PastEndpoints {
-  readonly #parts: PastEndpointsParts;
+  readonly #parts: PastBranchesParts;
   /** The point-in-time endpoints that exist or are being created, keyed by `#keyOf()`. */
   readonly #opened = new Map<string, Opened>();
 
-  constructor(parts: PastEndpointsParts) {
+  constructor(parts: PastBranchesParts) {
     this.#parts = parts;
   }
 
