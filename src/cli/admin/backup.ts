@@ -3,7 +3,6 @@
  * backup.
  */
 import { resolve } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import type { BackupJob, PullBackup } from '../../api/cluster/backups.ts';
 import type { Backup } from '../../api/v2/backups.ts';
@@ -11,10 +10,8 @@ import { type CliContext, type CommonOptions, openPlatform, platformCommand, sho
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration, formatFields } from '../../base/format.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
-import { byteProgressPrinter } from '../client/progress.ts';
+import { watchJob } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
-
-const POLL_MS = 200;
 
 const HELP: CommandHelp = {
   notes: `
@@ -64,26 +61,13 @@ async function begin(
 }
 
 async function follow(context: CliContext, job: BackupJob): Promise<Backup> {
-  let backup: Backup;
-  const print = byteProgressPrinter(context);
-  const cancel = (): void => {
-    context.printError('cancelling the backup');
-    job.cancel().catch((error: unknown) => {
-      context.printError(`could not cancel the backup: ${error instanceof Error ? error.message : String(error)}`);
-    });
-  };
-  process.once('SIGINT', cancel);
-  process.once('SIGTERM', cancel);
-  try {
-    do {
-      await sleep(POLL_MS);
-      ({ backup } = await job.status());
-      if (backup.total_bytes > 0) print({ doneBytes: backup.done_bytes, totalBytes: backup.total_bytes });
-    } while (backup.state === 'running');
-  } finally {
-    process.off('SIGINT', cancel);
-    process.off('SIGTERM', cancel);
-  }
+  let backup!: Backup;
+  const cancel = () => job.cancel();
+  await watchJob(context, 'backup', cancel, async (print) => {
+    ({ backup } = await job.status());
+    if (backup.total_bytes > 0) print({ doneBytes: backup.done_bytes, totalBytes: backup.total_bytes });
+    return backup.state !== 'running';
+  });
   if (backup.state === 'finished') return backup;
   throw new CliError(backup.error ?? 'the backup failed');
 }

@@ -10,11 +10,10 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import { type CliContext, openPlatform, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { currentProject } from '../client/current-project.ts';
 import { findBranch, listBranches, listProjects } from '../client/entities.ts';
-import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
-import { throttledPrinter } from '../client/progress.ts';
+import { catchSignals, throttledPrinter } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 
 export type ScrubTool = (request: ScrubRequest & { readonly platform: SelectedPlatform }) => Promise<ScrubReport>;
@@ -79,8 +78,7 @@ export function scrubCommand(context: CliContext, tool: ScrubTool, setExitCode: 
       const platform = openPlatform(context, options);
       const branches = await branchesToScrub(context, platform, options);
       const isPartial = options.branch !== undefined || options.project !== undefined;
-      const interrupted = new AbortController();
-      process.once('SIGINT', () => interrupted.abort(new CliError('interrupted')));
+      using interrupted = catchSignals(['SIGINT']);
       const report = await tool({
         platform,
         timelineIds: isPartial ? branches.map(({ timelineId }) => timelineId) : undefined,

@@ -11,6 +11,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { runPgDump } from '../../pg-tools/pg-dump/pg-dump.ts';
 import { findPgDump } from '../../pg-tools/pg-dump/programs.ts';
 import { POINT_FORMS } from '../client/point.ts';
+import { catchSignals } from '../client/progress.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { pipeToStandardOutput } from '../client/standard-output.ts';
 
@@ -50,10 +51,7 @@ export function dumpCommand(context: CliContext, dumpArguments: readonly string[
     .action(async (wanted: string | undefined, options: DumpOptions) => {
       const scope = await openProject(context, options);
       // Handle signals by aborting the dump, so that any temporary branch is still deleted.
-      const interrupted = new AbortController();
-      for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP']) {
-        process.once(name, () => interrupted.abort(new CliError('interrupted')));
-      }
+      using interrupted = catchSignals(['SIGINT', 'SIGTERM', 'SIGHUP']);
       const dump = async (branch: Branch, uri: string, isSharded: boolean): Promise<void> => {
         const program = await findPgDump(options.pgDump, context.environment['PATH'], branch.pg_version);
         if (isSharded) rejectUnroutable(dumpArguments);

@@ -3,17 +3,14 @@
  * directory.
  */
 import { resolve } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
 import type { DataImportResponse } from '../../api/v2/imports.ts';
 import { type CliContext, openPlatform, show } from '../client/context.ts';
 import { listProjects } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import type { ImportOptions } from './import-options.ts';
-import { byteProgressPrinter } from '../client/progress.ts';
+import { byteProgressPrinter, watchJob } from '../client/progress.ts';
 import { withUpload } from './upload-pgdata.ts';
-
-const POLL_MS = 200;
 
 export async function importDataDirectory(
   context: CliContext,
@@ -31,29 +28,17 @@ export async function importDataDirectory(
   const isCluster = file === undefined && (await api.request('GET /nodes')).nodes.length > 0;
   const begun = await (isCluster ? withUpload(api, directory, byteProgressPrinter(context), begin) : begin(directory));
   const { project } = begun;
-  const print = byteProgressPrinter(context);
-  let isInterrupted = false;
-  const cancel = (): void => {
-    isInterrupted = true;
-    context.printError('cancelling the import');
-    api.request('DELETE /imports/:import', { import: begun.import.id }).catch((error: unknown) => {
-      context.printError(`could not cancel the import: ${error instanceof Error ? error.message : String(error)}`);
-    });
-  };
-  process.once('SIGINT', cancel);
-  process.once('SIGTERM', cancel);
+  const cancel = () => api.request('DELETE /imports/:import', { import: begun.import.id });
   let answer: DataImportResponse = begun;
-  while (answer.import.state === 'importing' || answer.import.state === 'starting') {
-    await sleep(POLL_MS);
+  const isInterrupted = await watchJob(context, 'import', cancel, async (print) => {
     const before = answer.import.state;
     answer = await api.request('GET /imports/:import', { import: begun.import.id });
     const { state, done_bytes: doneBytes, total_bytes: totalBytes } = answer.import;
     if (doneBytes !== undefined && totalBytes !== undefined) print({ doneBytes, totalBytes });
     if (state === 'starting' && before === 'importing') context.printError('pages imported; starting the compute');
-  }
+    return state !== 'importing' && state !== 'starting';
+  });
   const { state, error, notes } = answer.import;
-  process.off('SIGINT', cancel);
-  process.off('SIGTERM', cancel);
   if (state === 'failed') {
     const isLeft = options.keep && (await listProjects(api)).some(({ id }) => id === project.id);
     const left = isLeft ? `project ${project.id} was kept` : 'the new project was removed';

@@ -22,6 +22,7 @@ import {
 import { listBranches, listEndpoints, listProjects } from '../client/entities.ts';
 import { helpText } from '../client/help.ts';
 import { majorVersion } from '../client/numbers.ts';
+import { catchSignals } from '../client/progress.ts';
 import {
   type PlatformClient,
   chooseDataDirectory,
@@ -148,15 +149,10 @@ async function withRequest<T>(
   { pgVersion: pgVersions, from, output }: PackageOptions,
   work: (request: PackageRequest) => Promise<T>,
 ): Promise<T> {
-  const interrupted = new AbortController();
-  const onSignal = (): void => interrupted.abort(new CliError('interrupted: run the command again to continue'));
+  const reasonOf = () => new CliError('interrupted: run the command again to continue');
+  using interrupted = catchSignals(['SIGINT', 'SIGTERM'], reasonOf);
   const progress = output === 'json' ? () => {} : context.printError;
-  process.once('SIGINT', onSignal).once('SIGTERM', onSignal);
-  try {
-    return await work({ names, pgVersions, from, progress, signal: interrupted.signal });
-  } finally {
-    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
-  }
+  return await work({ names, pgVersions, from, progress, signal: interrupted.signal });
 }
 
 /** Skips any project that is deleted concurrently. */

@@ -10,6 +10,7 @@ import { terminalAsk } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectScope } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
+import { catchSignals } from '../client/progress.ts';
 import { connectionUri, programEnvironment } from '../projects/connect.ts';
 import { failuresOf, type Limits } from './findings.ts';
 import { rehearsalMarkdown } from './report-markdown.ts';
@@ -73,7 +74,7 @@ export function rehearseCommand(
         const kept = (await lookUpBranch(scope.api, scope.project.id, options.keepAs)) ?? { name: options.keepAs };
         await confirmOpening(scope.project, parent, kept, options, terminalAsk);
       }
-      using interruption = catchSignals();
+      using interruption = catchSignals(SIGNALS, (name) => constants.signals[name]);
       const { signal } = interruption;
       const run = (branch: Branch) => runOn(context, scope, branch, options, passedOn);
       const rehearsal = await rehearse(scope.api, parent, run, {
@@ -109,20 +110,6 @@ async function runOn(
   // value could point to production.
   const environment = { ...programEnvironment(url, context.environment), DIRECT_URL: url, DATABASE_URL_UNPOOLED: url };
   return (await context.runProgram('/bin/sh', ['-c', 'exec "$@" >&2', 'strata', ...commandLine], environment))!;
-}
-
-/**
- * Turns the first termination signal into an abort, so that the rehearsal can delete its branch before the process
- * exits. The abort reason is the signal's number.
- */
-function catchSignals(): Disposable & { readonly signal: AbortSignal } {
-  const controller = new AbortController();
-  const abort = (name: NodeJS.Signals) => controller.abort(constants.signals[name]);
-  for (const name of SIGNALS) process.once(name, abort);
-  return {
-    signal: controller.signal,
-    [Symbol.dispose]: () => SIGNALS.forEach((name) => process.off(name, abort)),
-  };
 }
 
 function durationMs(text: string): number {

@@ -359,8 +359,6 @@ export class Branches {
         await storage.setRetention(project.tenant_id, project.history_retention_seconds);
       }
       if (own !== undefined) return own.create(job, timeline);
-      const ancestor = { timelineId: branch.ancestor_timeline_id, lsn: branch.ancestor_lsn };
-      await storage.createTimeline({ ...timeline, ancestor });
       await this.shardCopies.createTimelines(branch);
       job.signal.throwIfAborted();
       return branch.ancestor_lsn;

@@ -194,8 +194,7 @@ export class SchemaBranches {
       timelineId = newTimelineId();
       metadata.update('branches', branch.id, { timeline_id: timelineId, ancestor_timeline_id: timelineId });
     }
-    const ancestor = { timelineId: original.ancestor_timeline_id, lsn: original.ancestor_lsn };
-    await storage.createTimeline({ tenantId, timelineId: original.timeline_id, pgVersion, ancestor });
+    await this.#branches.shardCopies.createTimelines(original);
     const template = await storage.ensureTemplate(pgVersion);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: template });
     try {

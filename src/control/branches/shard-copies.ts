@@ -50,7 +50,7 @@ export class ShardCopies {
     this.#endpoints.shards.createMissing(home);
   }
 
-  /** Creates the shards' timelines. Idempotent. */
+  /** Creates the timelines of a new branch and of its shards. Idempotent. */
   async createTimelines(home: BranchRow): Promise<void> {
     const { metadata, storage } = this.#context;
     const create = (shard: BranchRow): Promise<void> => {
@@ -58,6 +58,7 @@ export class ShardCopies {
       const ancestor = { timelineId: shard.ancestor_timeline_id, lsn: shard.ancestor_lsn };
       return storage.createTimeline({ tenantId, timelineId: shard.timeline_id, pgVersion: shard.pg_version, ancestor });
     };
+    await create(home);
     await allDone(servingShards(metadata, home).map(create));
   }
 

@@ -16,16 +16,16 @@ export class ShardLocks {
 
   /**
    * Runs a long shard operation, after any other operation or monitor step on the branch's shards has ended. `name` is
-   * the operation's command, such as `split`.
+   * the operation's command, such as `split`. `signal` ends only the wait.
    */
-  async operation<T>(branchId: string, name: string, work: () => Promise<T>): Promise<T> {
+  async operation<T>(branchId: string, name: string, work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
     const names = this.#operations.get(branchId) ?? [];
     this.#operations.set(branchId, names);
     names.push(name);
     try {
-      return await this.#steps.run(branchId, work);
+      return await this.#steps.run(branchId, work, signal);
     } finally {
-      names.shift();
+      names.splice(names.indexOf(name), 1);
       if (names.length === 0) this.#operations.delete(branchId);
     }
   }

@@ -45,6 +45,8 @@ export class Operations implements JobRunner {
   readonly #inFlight = new Set<Promise<unknown>>();
   readonly #stopping = new AbortController();
   readonly #jobs = new Map<string, Job>();
+  /** For each recurring task that is running or has failed, the earliest time of its next attempt. */
+  readonly #nextAttemptMs = new Map<string, number>();
   #nextDeletionAtMs = 0;
 
   constructor(metadata: Metadata, now: () => number, log: Logger) {
@@ -159,6 +161,7 @@ export class Operations implements JobRunner {
   deleteExpired(): void {
     const nowMs = this.#now();
     if (nowMs < this.#nextDeletionAtMs) return;
+    for (const [what, atMs] of this.#nextAttemptMs) if (atMs <= nowMs) this.#nextAttemptMs.delete(what);
     const oldest = db.selectFrom('operations').select('sequence').orderBy('sequence').limit(lit(DELETE_BATCH_SIZE));
     const expired = db
       .selectFrom('operations')
@@ -182,6 +185,15 @@ export class Operations implements JobRunner {
     });
     const tracked: Promise<unknown> = logged.finally(() => this.#inFlight.delete(tracked));
     this.#inFlight.add(tracked);
+  }
+
+  /** Starts a recurring task in the background, unless `what` is running or has failed within `retryMs`. */
+  attempt(what: string, retryMs: number, work: () => Promise<unknown>): void {
+    if (this.#now() < (this.#nextAttemptMs.get(what) ?? 0)) return;
+    this.#nextAttemptMs.set(what, Infinity);
+    const done = work().then(() => this.#nextAttemptMs.delete(what));
+    done.catch(() => this.#nextAttemptMs.set(what, this.#now() + retryMs));
+    this.inBackground(what, done);
   }
 
   /** Resolves when no background work is left. */

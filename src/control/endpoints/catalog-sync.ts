@@ -3,6 +3,7 @@
  * compute when necessary.
  */
 import type { ClusterCatalog } from '../../api/control.ts';
+import type { Job } from '../../api/jobs/job.ts';
 import type { ControlContext } from '../core/context.ts';
 import { servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -78,15 +79,25 @@ export class CatalogSync {
   }
 
   /**
-   * Stops the computes of the branches and their shards, and runs `prepare` and `change` to replace their data. Changes
-   * to their roles and databases are rejected meanwhile.
+   * Stops the computes of the branches and their shards, runs `prepare`, and replaces their data with `change`, in one
+   * transaction. Changes to their roles and databases are rejected meanwhile.
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     // Stop a branch's home shard last, to avoid a deadlock. Another shard that is starting might be waiting for the
     // home shard. Its start could never finish if the home shard were already stopped and blocked from waking.
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
-    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, change));
+    const commit = () => this.#context.metadata.transaction(change);
+    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, commit));
+  }
+
+  /** Runs `restoreStopped` as the step `switch` of a job. Its transaction is the job's point of no return. */
+  async switchData(job: Job, branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void) {
+    await job.step('switch');
+    await this.restoreStopped(branches, prepare, () => {
+      job.commit();
+      change();
+    });
   }
 
   /** Refreshes the branch's roles and databases if its compute is running. Never rejects. */

@@ -38,18 +38,6 @@ export interface RestoredBranch {
   readonly operationIds: readonly string[];
 }
 
-export interface ReplacementSteps {
-  readonly job: Job;
-  readonly backupName: string | undefined;
-  /**
-   * A check that runs before the branch's data is replaced, while the branch is stopped and storage has all of its
-   * commits. If the check rejects, the branch is left unchanged.
-   */
-  readonly check: () => Promise<void>;
-  /** Called in the metadata transaction that swaps the timelines of the branch and its backup. */
-  readonly onReplaced: () => void;
-}
-
 export class Restores {
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
@@ -76,7 +64,7 @@ export class Restores {
     }
     this.#branches.refuseNameInUse(project.id, name);
     const point = await this.#branches.shardCuts.find(source, { lsn, timestamp });
-    const sharedUntilUs = await this.#sharedUntilUs(branch, point);
+    const sharedUntilUs = await this.sharedUntilUs(branch, point);
 
     const id = newBranchId();
     const operationId = metadata.transaction(() => {
@@ -118,29 +106,6 @@ export class Restores {
       backup: this.#branches.get(project.id, id),
       operationIds: [operationId],
     };
-  }
-
-  /**
-   * Stops the branch and swaps its timeline with that of `staged`, an internal branch that the caller has prepared and
-   * stopped. `staged` becomes the backup, which is returned. Nothing is written before the swap, so a restart has
-   * nothing to resume.
-   */
-  async replace(branch: BranchRow, staged: BranchRow, steps: ReplacementSteps): Promise<BranchRow> {
-    const { metadata, storage } = this.#context;
-    const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
-    const sharedUntilUs = await this.#sharedUntilUs(branch, point);
-    await steps.job.step('switch');
-    const exchange = (): void => {
-      steps.job.commit();
-      this.exchangeHidden(branch, staged.id, steps.backupName, sharedUntilUs);
-      steps.onReplaced();
-    };
-    await this.#endpoints.catalogSync.restoreStopped(
-      [this.#branches.refuseReplaced(branch)],
-      () => storage.endWrites(branch.timeline_id).then(steps.check),
-      () => metadata.transaction(exchange),
-    );
-    return metadata.byId('branches', staged.id)!;
   }
 
   /**
@@ -187,35 +152,21 @@ export class Restores {
   }
 
   async finish(operationId: string, restore: RestoreRow): Promise<void> {
-    const { metadata, operations, storage } = this.#context;
+    const { metadata, operations } = this.#context;
     const row = (id: string) => metadata.byId('branches', id)!;
     const backup = row(restore.backup_id);
-    const project = metadata.byId('projects', backup.project_id)!;
     const work = async (job: Job): Promise<void> => {
-      await storage.createTimeline({
-        tenantId: project.tenant_id,
-        timelineId: backup.timeline_id,
-        pgVersion: backup.pg_version,
-        ancestor: { timelineId: backup.ancestor_timeline_id, lsn: backup.ancestor_lsn },
-      });
       await this.#branches.shardCopies.createTimelines(backup);
-      await job.step('switch');
-      const { branch_id: branchId } = restore;
-      await this.#endpoints.catalogSync.restoreStopped(
-        [row(branchId)],
-        // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
-        // replaces those files.
-        () => this.#branches.shardCopies.endWrites(row(branchId)),
-        // Swap the timelines of the restored branch and its backup branch while the computes are still held stopped. If
-        // the swap ran later, in `onFinished`, a client could wake the branch before it.
-        () =>
-          metadata.transaction(() => {
-            job.commit();
-            this.#branches.shardCopies.setReady(backup);
-            this.#exchange(row(branchId), row(backup.id));
-            operations.finish(operationId);
-          }),
-      );
+      // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
+      // replaces those files.
+      const endWrites = () => this.#branches.shardCopies.endWrites(row(restore.branch_id));
+      // Swap the timelines of the restored branch and its backup branch while the computes are still held stopped. If
+      // the swap ran later, in `onFinished`, a client could wake the branch before it.
+      await this.#endpoints.catalogSync.switchData(job, [row(restore.branch_id)], endWrites, () => {
+        this.#branches.shardCopies.setReady(backup);
+        this.#exchange(row(restore.branch_id), row(backup.id));
+        operations.finish(operationId);
+      });
     };
     const onFailed = (): void => {
       metadata.run(db.deleteFrom('restores').where('backup_id', '=', backup.id));
@@ -296,7 +247,7 @@ export class Restores {
   }
 
   /** Returns the latest time up to which the branch's histories before and after a restore are identical. */
-  async #sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
+  async sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
     const { storage, metadata } = this.#context;
     const createdUs = metadata.byId('projects', branch.project_id)!.created_at * 1000;
     if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;

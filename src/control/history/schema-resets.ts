@@ -58,19 +58,13 @@ export async function resetSchema(
     await schemaBranches.copy(job, projects.get(projectId), row(id), row(original.id), false);
     await storage.endWrites(timelineId);
     metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
-    await job.step('switch');
-    const exchange = (): void => {
-      job.commit();
+    const endWrites = () => branches.shardCopies.endWrites(branch);
+    await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], endWrites, () => {
       branches.shardLocks.rejectBusy(branch);
       restores.exchangeHidden(branch, id, backupName, 0);
       metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
       metadata.update('operations', job.id, { branch_id: id });
-    };
-    await endpoints.catalogSync.restoreStopped(
-      [branches.refuseReplaced(branch)],
-      () => branches.shardCopies.endWrites(branch),
-      () => metadata.transaction(exchange),
-    );
+    });
     return { branch: row(branch.id), backup: row(id), operationIds: [job.id] };
   });
 }

@@ -209,6 +209,40 @@ test('a failed scheduled snapshot is retried a minute later and taken only once'
   assert.equal(await countAfter(60_000), 2);
 });
 
+/** Cancels the running job of this kind. For a fake of the storage call at which the job waits. */
+function cancel({ control: { operations } }: World, kind: string): Promise<void> {
+  for (const row of operations.unfinished()) if (row.kind === kind) operations.job(row.id).cancel();
+  return Promise.resolve();
+}
+
+test('a cancelled scheduled snapshot is skipped until the next one is due', async (t) => {
+  const { world, project, main } = await worldWithSnapshot();
+  await using _ = world;
+  world.control.snapshots.setSchedule(project.id, main.id, [{ frequency: 'daily', hour: 3 }]);
+  t.mock.method(world.storage, 'createTimeline', () => cancel(world, 'snapshot'), { times: 1 });
+  const counts: number[] = [];
+  for (const ms of [DAY_MS, 120_000, DAY_MS]) {
+    world.nowMs += ms;
+    world.control.dueWork.runOnce();
+    await world.control.operations.idle();
+    counts.push(world.control.snapshots.list(project.id).length);
+  }
+  assert.deepEqual(counts, [1, 1, 2]);
+});
+
+test('a cancelled finalization removes the restored branch only if the same request created it', async () => {
+  const { world, project, main, id, branches } = await worldWithSnapshot();
+  await using _ = world;
+  const { snapshots } = world.control;
+  world.storage.endWrites = () => cancel(world, 'finalize_restore');
+  await assert.rejects(snapshots.restore(project, id, { finalize_restore: true }), /was cancelled/);
+  assert.deepEqual(branches(), ['main']);
+  const { branch } = await snapshots.restore(project, id, { name: 'preview' });
+  await assert.rejects(snapshots.finalize(project, branch.id, undefined), /was cancelled/);
+  assert.deepEqual(branches(), ['main', 'preview']);
+  assert.equal(world.control.branches.defaultBranch(project.id).id, main.id);
+});
+
 test("a snapshot schedule's due times follow the calendar", () => {
   // The test's current date, 28 February 2026, is a Saturday. The weekly cases below depend on that.
   const now = Date.UTC(2026, 1, 28, 12, 34);

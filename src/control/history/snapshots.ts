@@ -10,6 +10,7 @@
  * while the computes of both are stopped. The two swap endpoints, and the restored branch gets the target's name,
  * parent, settings, child branches, snapshots and pending restores. The target remains under another name.
  */
+import { JobCancelled } from '../../api/jobs/job.ts';
 import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { StrataError } from '../../base/errors.ts';
 import { originOf } from '../access/exposure.ts';
@@ -57,11 +58,6 @@ export class Snapshots {
   readonly #catalog: Catalog;
   readonly #branches: Branches;
   readonly #endpoints: Endpoints;
-  /**
-   * Pauses scheduled snapshots: maps a branch ID to the earliest time at which the branch's next one can start. An
-   * entry is set while a scheduled snapshot is being taken, and after one has failed.
-   */
-  readonly #pausedUntilMs = new Map<string, number>();
 
   constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
     this.#context = context;
@@ -209,7 +205,16 @@ export class Snapshots {
       return { endpoint, operationId: operations.begin('snapshot_restore', { projectId: project.id, branchId: id }) };
     });
     await this.#branches.finishCreate(begun.operationId, id);
-    const operationIds = [begun.operationId, ...(isFinal ? await this.finalize(project, id, undefined) : [])];
+    const operationIds = [begun.operationId];
+    try {
+      if (isFinal) operationIds.push(...(await this.finalize(project, id, undefined)));
+    } catch (error) {
+      // Cancelling undoes the whole request, unless another request has finalized the new branch meanwhile.
+      if (error instanceof JobCancelled && this.#branches.find(id)?.restore_status === 'restored') {
+        metadata.transaction(() => this.#branches.remove(this.#branches.deletable(project.id, id)));
+      }
+      throw error;
+    }
     return {
       branch: this.#branches.get(project.id, id),
       endpoints: this.#endpoints.records.ofBranch(id),
@@ -236,24 +241,17 @@ export class Snapshots {
     this.#branches.refuseNameInUse(project.id, name);
     for (const each of [restored, replaced]) this.#branches.shardLocks.rejectBusy(each);
     return operations.perform('finalize_restore', { projectId: project.id, branchId }, async (job) => {
-      await job.step('switch');
-      await this.#endpoints.catalogSync.restoreStopped(
-        [replaced, restored],
-        // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
-        // safekeepers any WAL that exists only in those directories.
-        async () => {
-          for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
-        },
-        () =>
-          metadata.transaction(() => {
-            job.commit();
-            const pair = both();
-            this.#branches.refuseNameInUse(project.id, name);
-            const oldName = name ?? backupName(this.#context, pair.replaced);
-            this.#exchange(project, pair.restored, pair.replaced, oldName);
-            updateProjectVersion(metadata, branchId);
-          }),
-      );
+      // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
+      // safekeepers any WAL that exists only in those directories.
+      const endWrites = async (): Promise<void> => {
+        for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
+      };
+      await this.#endpoints.catalogSync.switchData(job, [replaced, restored], endWrites, () => {
+        const pair = both();
+        this.#branches.refuseNameInUse(project.id, name);
+        this.#exchange(project, pair.restored, pair.replaced, name ?? backupName(this.#context, pair.replaced));
+        updateProjectVersion(metadata, branchId);
+      });
       this.#context.log.info(
         { branchId, replaced: replaced.id },
         'finalized a snapshot restore: the restored branch replaced its target',
@@ -278,35 +276,30 @@ export class Snapshots {
     const { metadata, operations, now } = this.#context;
     const at = now();
     const scheduled = db.selectFrom('branches').selectAll().where('backup_schedule', '<>', lit('[]')).where(IS_VISIBLE);
-    for (const [id, untilMs] of this.#pausedUntilMs) if (untilMs <= at) this.#pausedUntilMs.delete(id);
     for (const branch of metadata.all(scheduled)) {
       const schedule = JSON.parse(branch.backup_schedule) as ScheduleItem[];
       const due = schedule.filter((item) => lastDueMs(item, at) > branch.backed_up_at!);
-      if (due.length === 0 || this.#pausedUntilMs.has(branch.id)) continue;
+      if (due.length === 0) continue;
       const seconds = Math.max(...due.map((item) => item.retention_seconds ?? Infinity));
       const expiry = seconds === Infinity ? {} : { expires_at: new Date(at + seconds * 1000).toISOString() };
-      operations.inBackground(`scheduled snapshot of branch ${branch.id}`, this.#takeScheduled(branch, expiry, at));
+      operations.attempt(`scheduled snapshot of branch ${branch.id}`, RETRY_MS, () =>
+        this.#takeScheduled(branch, expiry, at),
+      );
     }
   }
 
   /**
    * Takes a scheduled snapshot. The schedule advances only afterwards, so a crash can cause a duplicate but never a
-   * missing snapshot.
+   * missing snapshot. A cancelled snapshot is skipped.
    */
   async #takeScheduled(branch: BranchRow, options: SnapshotOptions, at: number): Promise<void> {
-    const { metadata, now } = this.#context;
-    this.#pausedUntilMs.set(branch.id, Infinity);
-    try {
-      const take = () => this.create(branch.project_id, branch.id, options, SCHEDULED);
-      await auditScheduledSnapshot(this.#context, branch, take);
-      metadata.run(
-        db.updateTable('branches').set({ backed_up_at: at }).where('id', '=', branch.id).where('backed_up_at', '<', at),
-      );
-      this.#pausedUntilMs.delete(branch.id);
-    } catch (error) {
-      this.#pausedUntilMs.set(branch.id, now() + RETRY_MS);
-      throw error;
-    }
+    const take = () => this.create(branch.project_id, branch.id, options, SCHEDULED);
+    await auditScheduledSnapshot(this.#context, branch, take).catch((error: unknown) => {
+      if (!(error instanceof JobCancelled)) throw error;
+    });
+    this.#context.metadata.run(
+      db.updateTable('branches').set({ backed_up_at: at }).where('id', '=', branch.id).where('backed_up_at', '<', at),
+    );
   }
 
   deleteExpired(): void {

@@ -9,17 +9,18 @@ import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { MaskParts, SourceState } from './mask-records.ts';
 
-export interface FullCopy {
+/** What a full copy and an incremental refresh both need. */
+export interface Refresh {
   readonly branch: BranchRow;
   readonly state: SourceState;
   readonly job: MaskJob;
   readonly running: Job;
   readonly watcher: MaskWatcher;
-  /** Called in the transaction that gives the branch its new timeline. */
-  readonly onCopied: (outcome: MaskOutcome) => void;
+  /** Called in the transaction that makes the new state visible. No state before `firstLsn` has its changes. */
+  readonly onWritten: (outcome: MaskOutcome, firstLsn: number) => void;
 }
 
-export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<MaskOutcome> {
+export async function copyInFull(parts: MaskParts, copy: Refresh): Promise<MaskOutcome> {
   const { context, catalog, branches, endpoints } = parts;
   const { metadata } = context;
   const { branch, state } = copy;
@@ -33,21 +34,15 @@ export async function copyInFull(parts: MaskParts, copy: FullCopy): Promise<Mask
   });
   await copy.running.step('copy');
   const outcome = await fill(parts, original, staged, copy);
-  await copy.running.step('switch');
   const adopt = () => {
-    copy.running.commit();
     const isFirst = branches.get(branch.project_id, branch.id).state === 'init';
     metadata.update('branches', branch.id, { state: 'ready' });
     swapTimelines(parts, branch, staged.id, 0);
     metadata.update('branches', branch.id, { copies_subscriptions: 0, ...(isFirst && { last_reset_at: null }) });
     catalog.store(metadata.byId('branches', branch.id)!, outcome.catalog);
-    copy.onCopied(outcome);
+    copy.onWritten(outcome, 0);
   };
-  await endpoints.catalogSync.restoreStopped(
-    [branch],
-    () => Promise.resolve(),
-    () => metadata.transaction(adopt),
-  );
+  await endpoints.catalogSync.switchData(copy.running, [branch], () => Promise.resolve(), adopt);
   return outcome;
 }
 
@@ -60,7 +55,7 @@ export function swapTimelines(parts: MaskParts, branch: BranchRow, hiddenId: str
   parts.branches.remove(parts.context.metadata.byId('branches', hiddenId)!);
 }
 
-async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, copy: FullCopy): Promise<MaskOutcome> {
+async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, copy: Refresh): Promise<MaskOutcome> {
   const { metadata, storage, computes, masker } = parts.context;
   const { wakes } = parts.endpoints.lifecycle;
   const from = specOf(parts, original.id);

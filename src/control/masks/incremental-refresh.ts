@@ -5,28 +5,20 @@
  * records the new source LSN ends that range. If the refresh fails or is interrupted between the two, the branch gets a
  * new timeline that starts before the refresh.
  */
-import type { Job } from '../../api/jobs/job.ts';
 import type { BranchPoint } from '../../api/control.ts';
-import type { CopyNeeded, MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
+import type { CopyNeeded, MaskOutcome } from '../../api/masker/masker.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { type ComparedBranches, withComparedBranches } from '../diff/branch-rows.ts';
 import { unfinishedRefresh } from '../metadata/managed-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { swapTimelines } from './full-copy.ts';
-import type { MaskParts, SourceState } from './mask-records.ts';
+import { type Refresh, swapTimelines } from './full-copy.ts';
+import type { MaskParts } from './mask-records.ts';
 
-export interface IncrementalRefresh {
-  readonly branch: BranchRow;
+export interface IncrementalRefresh extends Refresh {
   /** The point in the source's history from which the masked branch was last copied or refreshed. */
   readonly base: BranchPoint;
-  readonly state: SourceState;
-  readonly job: MaskJob;
-  readonly running: Job;
-  readonly watcher: MaskWatcher;
-  /** Called in the transaction that makes the new state visible. No state before `firstLsn` has its changes. */
-  readonly onRefreshed: (outcome: MaskOutcome, firstLsn: number) => void;
 }
 
 /** After a failure, the caller must call `rollBack`. */
@@ -59,13 +51,13 @@ export async function rollBack(parts: MaskParts, branch: BranchRow): Promise<voi
   await parts.endpoints.catalogSync.restoreStopped(
     [branch],
     () => storage.endWrites(timelineId),
-    () => metadata.transaction(() => swapTimelines(parts, branch, hidden.id, sharedUntilUs)),
+    () => swapTimelines(parts, branch, hidden.id, sharedUntilUs),
   );
 }
 
 async function apply(
   { context: { metadata, storage, masker }, endpoints }: MaskParts,
-  { branch, job, running, watcher, onRefreshed }: IncrementalRefresh,
+  { branch, job, running, watcher, onWritten }: IncrementalRefresh,
   endpointId: string,
   sides: ComparedBranches['sides'],
 ): Promise<MaskOutcome | CopyNeeded> {
@@ -87,7 +79,7 @@ async function apply(
     running.commit();
     const unfinished = db.updateTable('masked_refreshes').where('timeline_id', '=', timelineId);
     metadata.run(unfinished.where('to_lsn', 'is', null).set({ to_lsn: toLsn }));
-    onRefreshed(outcome, fromLsn + 1);
+    onWritten(outcome, fromLsn + 1);
   });
   await endpoints.catalogSync.look(branch.id);
   return outcome;

@@ -12,7 +12,7 @@ import type { MaskOutcome, MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
-import { StrataError } from '../../base/errors.ts';
+import { StrataError, toStrataError } from '../../base/errors.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { newBranchRow } from '../branches/branch-row.ts';
@@ -141,26 +141,34 @@ export class MaskedBranches {
   }
 
   /** Brings the branch up to date with its source, after any refresh of it that is already running. */
-  refresh({ project_id: projectId, id }: BranchRow, options: RefreshOptions = {}): Promise<Refreshed> {
-    return this.#locks.run(id, async () => {
+  async refresh({ project_id: projectId, id }: BranchRow, options: RefreshOptions = {}): Promise<Refreshed> {
+    const { metadata, operations } = this.#parts.context;
+    const isFirst = this.refreshable(projectId, id).branch.state === 'init' && !this.#locks.isBusy(id);
+    const job = operations.job(operations.begin(isFirst ? 'mask_copy' : 'mask_refresh', { projectId, branchId: id }));
+    const inTurn = async () => {
       await rollBack(this.#parts, this.refreshable(projectId, id).branch);
-      return this.#run(this.refreshable(projectId, id), options);
-    });
+      return this.#run(job, this.refreshable(projectId, id), options);
+    };
+    // Neon's clients learn of a cancellation only from the branch's status, so their refresh must take its turn.
+    const signal = metadata.byId('masking_rules', id)!.neon_rules === null ? job.signal : undefined;
+    try {
+      return { run: await this.#locks.run(id, inTurn, signal), operationId: job.id };
+    } catch (error) {
+      // A refresh that ends before its turn leaves the branch's status alone.
+      if (operations.running(job.id) !== undefined) operations.fail(job.id, toStrataError(error).message);
+      throw error;
+    }
   }
 
   /** Ends a refresh that a crash interrupted. The periodic `look()` rolls back what it wrote, and repeats it. */
-  endInterrupted({
-    id,
-    branch_id: branchId,
-    committed_at: committedAt,
-    cancelled_at: cancelledAt,
-  }: OperationRow): void {
+  endInterrupted({ id, branch_id: branchId, committed_at: committedAt }: OperationRow): void {
     const { metadata, operations } = this.#parts.context;
-    const error = cancelledAt === null ? new Error(INTERRUPTED) : (operations.job(id).signal.reason as Error);
+    const error = (operations.job(id).signal.reason as Error | undefined) ?? new Error(INTERRUPTED);
     metadata.transaction(() => {
       if (committedAt === null) operations.fail(id, error.message);
       else operations.finish(id);
-      this.#end(branchId!, committedAt === null ? error : undefined);
+      const wasQueued = metadata.byId('masked_branches', branchId)?.operation_id !== id;
+      if (!wasQueued) this.#end(branchId!, committedAt === null ? error : undefined);
     });
   }
 
@@ -181,6 +189,11 @@ export class MaskedBranches {
       // Do not repeat an interrupted refresh of a branch that has rules of Neon's API, because only the `anonymize`
       // request applies those.
       const isRepeated = mask.error === INTERRUPTED && metadata.byId('masking_rules', branch.id)!.neon_rules === null;
+      if (isRepeated && branch.state === 'init' && storedRules(metadata, branch.id) === undefined) {
+        // The rules were lost with the request, so the first copy cannot be repeated.
+        this.#parts.branches.remove(branch);
+        continue;
+      }
       const dueMs = isRepeated ? 0 : (mask.ended_at ?? Infinity) + (mask.refresh_seconds ?? Infinity) * 1000;
       if (dueMs > now() || this.#scheduledCount >= SCHEDULED_AT_ONCE_MAX) continue;
       this.#scheduledCount++;
@@ -195,17 +208,13 @@ export class MaskedBranches {
     for (const running of this.#running.values()) running.cancel(new StrataError('unavailable', INTERRUPTED));
   }
 
-  async #run(masked: Masked, options: RefreshOptions): Promise<Refreshed> {
+  #run(running: Job, masked: Masked, options: RefreshOptions): Promise<MaskRun> {
     const { context, endpoints } = this.#parts;
     const { metadata, operations, now } = context;
-    const { id, project_id: projectId, state } = masked.branch;
-    const operationId = metadata.transaction(() => {
-      const begun = operations.begin(state === 'init' ? 'mask_copy' : 'mask_refresh', { projectId, branchId: id });
-      updateMask(metadata, id, { operation_id: begun, started_at: now() });
-      return begun;
-    });
-    this.#running.set(id, operations.job(operationId));
-    const work = async (running: Job) => {
+    const { id } = masked.branch;
+    updateMask(metadata, id, { operation_id: running.id, started_at: now() });
+    this.#running.set(id, running);
+    const work = async () => {
       const run = await this.#bringUpToDate(masked, options, running).catch(async (error: unknown) => {
         // If the rollback fails too, the periodic `look()` retries it.
         if (!this.#isClosed) await rollBack(this.#parts, masked.branch).catch(() => {});
@@ -215,11 +224,11 @@ export class MaskedBranches {
       if (run.method === 'copy') await endpoints.catalogSync.refreshOrWake(metadata.byId('branches', id)!);
       return run;
     };
-    const run = operations.run(operationId, work, {
+    const run = operations.run(running.id, work, {
       onFinished: () => this.#end(id),
       onFailed: (error) => this.#end(id, error),
     });
-    return { run: await run.finally(() => this.#running.delete(id)), operationId };
+    return run.finally(() => this.#running.delete(id));
   }
 
   /** Cancelling keeps the previous status, or removes a new branch. Neon's clients would take that for a success. */
@@ -276,18 +285,14 @@ export class MaskedBranches {
       const { timelineId, lsn, atMs } = state;
       updateMask(metadata, branch.id, { source_timeline_id: timelineId, source_lsn: lsn, source_at: atMs });
     };
-    const recordWritten = (outcome: MaskOutcome, fromLsn = 0) => {
+    const onWritten = (outcome: MaskOutcome, fromLsn: number) => {
       record(outcome);
       recordRuleVersion(metadata, metadata.byId('branches', branch.id)!, fromLsn, state, rules);
+      const isWritable = branch.state === 'init' && endpoints.records.writerOf(branch.id) !== undefined;
+      if (isWritable) metadata.update('branches', branch.id, { init_source: 'anonymized' });
     };
-    if (branch.state === 'init') {
-      const onCopied = (outcome: MaskOutcome) => {
-        recordWritten(outcome);
-        const isWritable = endpoints.records.writerOf(branch.id) !== undefined;
-        if (isWritable) metadata.update('branches', branch.id, { init_source: 'anonymized' });
-      };
-      return runOf('copy', await copyInFull(parts, { branch, state, job, running, watcher, onCopied }));
-    }
+    const refresh = { branch, state, job, running, watcher, onWritten };
+    if (branch.state === 'init') return runOf('copy', await copyInFull(parts, refresh));
 
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
     let reason: string;
@@ -302,20 +307,11 @@ export class MaskedBranches {
       record(job);
       return runOf('none');
     } else {
-      const outcome = await applyChanges(parts, {
-        branch,
-        base,
-        state,
-        job,
-        running,
-        watcher,
-        onRefreshed: recordWritten,
-      });
+      const outcome = await applyChanges(parts, { ...refresh, base });
       if (!('needsCopy' in outcome)) return runOf('changes', outcome);
       reason = outcome.needsCopy;
     }
-    const copied = await copyInFull(parts, { branch, state, job, running, watcher, onCopied: recordWritten });
-    return { ...runOf('copy', copied), copy_reason: reason };
+    return { ...runOf('copy', await copyInFull(parts, refresh)), copy_reason: reason };
   }
 }
 

@@ -149,7 +149,10 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   const mayFastForward = !isUndo && isAllowed && options.pick === undefined && options.isReviewed !== true;
   const isPossible = async () =>
     mayFastForward && !options.job?.signal.aborted && wakes.together(() => canFastForward(parts, pair));
-  const merged = await (isPreview ? merge : mergePreserving)(parts, pair, options).catch(async (error: unknown) => {
+  const run = () => merge(parts, pair, options);
+  const { job, preserve_under_name: name } = options;
+  const merging = isPreview ? run() : withBackup(parts, job!, pair.branch, name, () => wakes.together(run));
+  const merged = await merging.catch(async (error: unknown) => {
     throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
   });
   const conflicts = merged.databases.flatMap((each) => each.conflicts);
@@ -167,21 +170,20 @@ function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: 
   return error.code === 'conflict' || (error.code === 'bad-request' && !hasResolutions);
 }
 
-async function mergePreserving(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
-  const { preserve_under_name: name } = options;
-  const { wakes } = parts.endpoints.lifecycle;
-  if (name === undefined) return wakes.together(() => merge(parts, pair, options));
-  const project = parts.projects.get(pair.branch.project_id);
-  const { branch: backup } = await parts.branches.create(
-    project,
-    { name, parent_id: pair.branch.id, isCopy: true },
-    [],
-  );
-  let isNeeded = false;
+/** Preserves the branch under `name`, if given. Removes that copy if the job ends before its point of no return. */
+export async function withBackup<T>(
+  { branches, projects }: MergeParts,
+  job: Job,
+  { id, project_id: projectId }: BranchRow,
+  name: string | undefined,
+  work: () => Promise<T>,
+): Promise<T> {
+  if (name === undefined) return work();
+  const { branch: backup } = await branches.create(projects.get(projectId), { name, parent_id: id, isCopy: true }, []);
   try {
-    return await wakes.together(() => merge(parts, pair, options, () => (isNeeded = true)));
+    return await work();
   } finally {
-    if (!isNeeded) parts.branches.remove(backup);
+    if (!job.isCommitted) branches.remove(backup);
   }
 }
 
@@ -191,16 +193,8 @@ interface Target {
   readonly endpointId: string;
 }
 
-/**
- * Runs or previews a merge. `willCommit` is called just before the commit; after that, the target may have changed even
- * if the merge throws.
- */
-async function merge(
-  parts: MergeParts,
-  pair: MergedPair,
-  options: MergeTerms,
-  willCommit?: () => void,
-): Promise<BranchMerge> {
+/** Runs or previews a merge. Once its job is committed, the target may have changed even if the merge throws. */
+async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval, job } = options;
@@ -291,7 +285,6 @@ async function merge(
           job?.commit();
           noteStarted(metadata, xid, { ...record(all), commitsLsn });
         });
-        willCommit?.();
         startedXid = xid;
         await job?.step('commit');
       },

@@ -79,15 +79,18 @@ export async function switchContents(
   // Check for new writes to the target branch before stopping its computes. The check is repeated after the stop, but
   // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
   await refuseWritten(parts, branch, inspection.head);
-  return await restores.replace(branch, staged, {
-    job: options.job,
-    backupName: options.backupName,
-    check: async () => refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head)),
-    onReplaced: () => {
-      metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
-      options.record({ end, counterparts });
-    },
+  const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
+  const sharedUntilUs = await restores.sharedUntilUs(branch, point);
+  const check = async (): Promise<void> => {
+    await storage.endWrites(branch.timeline_id);
+    await refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head));
+  };
+  await endpoints.catalogSync.switchData(options.job, [branches.refuseReplaced(branch)], check, () => {
+    restores.exchangeHidden(branch, staged.id, options.backupName, sharedUntilUs);
+    metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
+    options.record({ end, counterparts });
   });
+  return metadata.byId('branches', staged.id)!;
 }
 
 async function prepare(

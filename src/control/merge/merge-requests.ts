@@ -3,6 +3,7 @@
  * branch until a maintainer reviews it (merge-reviews.ts).
  */
 import { randomUUID } from 'node:crypto';
+import { JobCancelled } from '../../api/jobs/job.ts';
 import type { MergeRequestStatus, RequestAttachments } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
@@ -35,12 +36,8 @@ export type Requester = Pick<MergeRequestRow, 'requester_user_id' | 'requester_k
 
 export class MergeRequests {
   readonly #parts: MergeParts;
-  /**
-   * Delays the recovery of merge requests that have the status `merging`. Maps a request's ID to the earliest time at
-   * which `look()` may check whether its merge committed. The value is Infinity while this process is working on the
-   * request.
-   */
-  readonly #busyUntilMs = new Map<string, number>();
+  /** The IDs of the requests that this process is merging, which need no recovery. */
+  readonly #merging = new Set<string>();
 
   constructor(parts: MergeParts) {
     this.#parts = parts;
@@ -154,13 +151,20 @@ export class MergeRequests {
   async whileMerging<T>(request: MergeRequestRow, by: string, merge: () => Promise<T>): Promise<T> {
     this.requireOpen(request);
     changeStatus(this.#parts.context.metadata, request.id, 'open', { status: 'merging', closed_by: by });
-    this.#busyUntilMs.set(request.id, Infinity);
+    this.#merging.add(request.id);
     try {
       return await merge();
+    } catch (error) {
+      // A cancelled merge has committed nothing, so do not wait for the project's other merges to find that out. A
+      // script that has begun can still have a session, which `#settle` ends.
+      const hasRun = this.find(request.project_id, request.number)?.script_run !== null;
+      if (error instanceof JobCancelled && !hasRun) this.#reopen(request.id);
+      throw error;
     } finally {
       // Update the merge request's status from the merge's outcome. A failure can be ignored here, because `look()`
       // tries again later and logs the error.
       await this.#settle(request).catch(() => {});
+      this.#merging.delete(request.id);
     }
   }
 
@@ -173,9 +177,9 @@ export class MergeRequests {
     for (const request of metadata.all(unfinishedRequests())) {
       const closure = closureOf(metadata, request, now());
       if (closure !== undefined) changeStatus(metadata, request.id, 'open', closure);
-      if (request.status !== 'merging' || now() < (this.#busyUntilMs.get(request.id) ?? 0)) continue;
-      this.#busyUntilMs.set(request.id, Infinity);
-      operations.inBackground(`recovery of merge request ${request.number}`, this.#settle(request));
+      if (request.status !== 'merging' || this.#merging.has(request.id)) continue;
+      const what = `recovery of merge request ${request.number} of project ${request.project_id}`;
+      operations.attempt(what, RETRY_MS, () => this.#settle(request));
     }
   }
 
@@ -184,23 +188,19 @@ export class MergeRequests {
    * and reopens the request if it did not.
    */
   async #settle({ id, project_id: projectId, branch_id: branchId }: MergeRequestRow): Promise<void> {
-    const { context, merges } = this.#parts;
-    const { metadata, now } = context;
-    try {
-      if (metadata.byId('merge_requests', id)?.status === 'merging') {
-        await merges.run(projectId, async () => {
-          const branch = metadata.byId('branches', branchId);
-          if (branch?.deleted_at !== null) return;
-          await recordStarted(this.#parts, branch);
-          await settleScript(this.#parts, id, branch);
-        });
-        changeStatus(metadata, id, 'merging', { status: 'open', closed_by: null });
-      }
-      this.#busyUntilMs.delete(id);
-    } catch (error) {
-      this.#busyUntilMs.set(id, now() + RETRY_MS);
-      throw error;
-    }
+    const { metadata } = this.#parts.context;
+    if (metadata.byId('merge_requests', id)?.status !== 'merging') return;
+    await this.#parts.merges.run(projectId, async () => {
+      const branch = metadata.byId('branches', branchId);
+      if (branch?.deleted_at !== null) return;
+      await recordStarted(this.#parts, branch);
+      await settleScript(this.#parts, id, branch);
+    });
+    this.#reopen(id);
+  }
+
+  #reopen(id: string): void {
+    changeStatus(this.#parts.context.metadata, id, 'merging', { status: 'open', closed_by: null });
   }
 
   /**

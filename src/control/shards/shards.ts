@@ -142,8 +142,8 @@ export class Shards {
     work: (home: BranchRow, job: Job) => Promise<T>,
   ): Promise<T> {
     const read = () => changeableBranch(this.#parts, projectId, branchId);
-    return this.#parts.branches.shardLocks.operation(read().id, name, () =>
-      this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId }, (job) => work(read(), job)),
+    return this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId: read().id }, (job) =>
+      this.#parts.branches.shardLocks.operation(branchId, name, () => work(read(), job), job.signal),
     );
   }
 }

@@ -221,7 +221,7 @@ export class Upgrades {
       metadata.update('operations', job.id, { branch_id: copy!.id });
     };
     job.signal.throwIfAborted();
-    await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, () => metadata.transaction(exchange));
+    await endpoints.catalogSync.restoreStopped([rejectChanged()], prepare, exchange);
     return copy!;
   }
 

@@ -243,7 +243,7 @@ export const SCENARIOS: Readonly<Record<JobKind, Scenario>> = {
     committedFrom: 'analyze',
     prepare: (s) => creates(s, `branches create ${s.other} --pg-version 18`),
   },
-  mask_copy: { doneFrom: 'start', prepare: (s) => creates(s, maskCommand(s)) },
+  mask_copy: { doneFrom: 'copy', prepare: (s) => creates(s, maskCommand(s)) },
   mask_refresh: {
     doneFrom: 'start',
     async prepare(s) {

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { DatabaseSync } from 'node:sqlite';
 import { after, before, test } from 'node:test';
 import { JOB_KINDS, type JobKind, type JobTraits } from '../../../src/api/jobs/job-kinds.ts';
 import { isRunning } from '../../../src/api/v2/client-helpers.ts';
@@ -41,12 +42,11 @@ for (const [kind, { steps = [], right }] of Object.entries(JOB_KINDS) as [JobKin
       await using stage = await createStage(`${kind}-${point}`);
       const trial = await scenario.prepare(stage);
       await settled();
-      const known = await storedBranches(stage);
+      const known = storedBranches();
       const assertUndone = async (): Promise<void> => {
         assert.equal(await trial.isDone(), false);
         await settled();
-        // Copies that the job has only read stay cached for a while.
-        const isClean = async () => (await storedBranches(stage)).every((each) => known.includes(each));
+        const isClean = () => storedBranches().every((each) => known.includes(each));
         await waitUntil(isClean, 'the branches of the job are removed', TIMEOUT_MS);
       };
 
@@ -122,6 +122,30 @@ for (const kind of ['merge', 'merge_script', 'upgrade'] as const) {
     await rejected;
     assert.equal(await trial.isDone(), false);
     if (kind !== 'upgrade') assert.deepEqual(await roles(), known);
+  });
+}
+
+for (const [kind, first, step] of [
+  ['merge_script', 'merge', 'merge'],
+  ['shard_split', 'shard_split', 'drain'],
+  ['mask_refresh', 'mask_refresh', 'copy'],
+] as const) {
+  const skip = kind !== 'merge_script' && unlessAll;
+  test(`${kind} can be seen and cancelled while it waits for another job`, { skip }, async () => {
+    await using stage = await createStage(`${kind}-queued`);
+    await using other = await createStage(`${kind}-ahead`);
+    const trial = await SCENARIOS[kind].prepare(stage);
+    const ahead = await pauseAt(kind === first ? trial : await SCENARIOS[first].prepare(other), first, step);
+    const rejected = assert.rejects(trial.run(), /was cancelled/);
+    const find = async () => (await running()).find((each) => each.kind === kind && each.id !== ahead.id);
+    await waitUntil(async () => (await find()) !== undefined, 'the job is queued');
+    await platform.cli(['operations', 'cancel', (await find())!.id]);
+    await rejected;
+    rmSync(pauseFile);
+    await ahead.request;
+    assert.equal(await statusOf(ahead.id), 'finished');
+    if (kind !== first) await trial.run();
+    assert.equal(await trial.isDone(), true);
   });
 }
 
@@ -214,11 +238,13 @@ async function statusOf(id: string): Promise<string | undefined> {
   return ((await platform.api('GET', `/operations/${id}`)).body as { operation?: Operation }).operation?.status;
 }
 
-/** Includes internal branches, except the cached copies of merges, and the history of a rolled-back refresh. */
-async function storedBranches(stage: Stage): Promise<string[]> {
-  const path = `${await stage.find('projects', 'first')}/storage`;
-  const { branches } = await stage.api<{ branches: { branch_id: string; label: string }[] }>('GET', path);
-  return branches
-    .map((each) => `${each.branch_id} ${each.label}`)
-    .filter((each) => !/diff|merge base|mask_refresh/.test(each));
+/**
+ * Includes internal branches, except merge bases, the history of a rolled-back refresh, and the copies that a job has
+ * only read. Those stay cached for a minute, with their endpoints.
+ */
+function storedBranches(): unknown[] {
+  using state = new DatabaseSync(join(platform.dataDir, 'state.db'), { readOnly: true, timeout: TIMEOUT_MS });
+  const stored = state.prepare(`SELECT id FROM branches WHERE kind <> 'merge_base' AND name NOT LIKE 'mask_refresh%'
+    AND NOT (kind = 'temporary' AND id IN (SELECT branch_id FROM endpoints WHERE deleted_at IS NULL))`);
+  return stored.all().map(({ id }) => id);
 }

@@ -11,6 +11,7 @@ import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
 import { compareObjects } from '../../diff/branch-objects.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
+import { withBackup } from '../branch-merge.ts';
 import {
   findRestored,
   findSourceChange,
@@ -96,15 +97,23 @@ export async function approveScript(
   const review = loadReview(parts, request, options.review_id) as ScriptReview;
   if (options.confirm_unverified !== true) rejectUnconfirmed(parts, request, review);
   let operationId: string | undefined;
-  const apply = async (): Promise<void> => {
+  const check = async (): Promise<void> => {
     const reason = await findVoidReason(parts, request, review);
     if (reason !== undefined) throw new StrataError('conflict', `${reason}, so nothing ran: review the request again`);
-    if (review.isFollowed) return markApproved(metadata, request, review.steps, now());
-    operationId = operations.begin('merge_script', { projectId, branchId });
-    await operations.run(operationId, (running) => run(parts, running, request, review, options));
   };
+  const approve = () => check().then(() => markApproved(metadata, request, review.steps, now()));
+  const apply = async (running: Job): Promise<void> => {
+    await check();
+    operationId = running.id;
+    await run(parts, running, request, review, options);
+  };
+  const queue = (running: Job) => parts.merges.run(projectId, () => apply(running), running.signal);
   try {
-    await parts.mergeRequests.whileMerging(request, by, () => parts.merges.run(projectId, apply));
+    await parts.mergeRequests.whileMerging(request, by, () =>
+      review.isFollowed
+        ? parts.merges.run(projectId, approve)
+        : operations.perform('merge_script', { projectId, branchId }, queue),
+    );
   } catch (error) {
     if (operationId === undefined) throw error;
     // The last transaction may have committed although its session was lost.
@@ -122,20 +131,17 @@ async function run(
   review: ScriptReview,
   options: ApprovalOptions,
 ) {
-  const { context, branches, projects, endpoints } = parts;
+  const { context, endpoints } = parts;
   const { metadata, storage, computeAdmin, now } = context;
   const { branch } = pairOf(parts, request);
   const { preserve_under_name: name, lock_timeout_ms: lockTimeoutMs = DEFAULT_LOCK_TIMEOUT_MS } = options;
   const { steps, digests: expectedDigests, timelineId, sourceTimelineId, sourceLsn } = review;
   const job = { ...jobOf(metadata, request), steps, expectedDigests, lockTimeoutMs };
-  const copy = { name, parent_id: branch.id, isCopy: true } as const;
-  const backup = name === undefined ? undefined : await branches.create(projects.get(branch.project_id), copy, []);
-  let mayHaveChanged = false;
   const rejectRestored = (): void => {
     const restored = findRestored(parts, request, review);
     if (restored !== undefined) throw restored;
   };
-  try {
+  await withBackup(parts, running, branch, name, async () => {
     const { failure } = await endpoints.lifecycle.withAwakeCompute(branch, async ({ id: endpointId }) => {
       await running.step('run');
       const start = partialRunOf(request) ?? { startedAtMs: now(), beforeLsn: await storage.headLsn(timelineId) };
@@ -147,9 +153,10 @@ async function run(
       return computeAdmin.runScript(endpointId, job, {
         signal: running.signal,
         willApply: async ({ last }, xid) => {
-          if (!mayHaveChanged) rejectRestored();
-          if (!running.isCommitted) running.commit();
-          mayHaveChanged = true;
+          if (!running.isCommitted) {
+            rejectRestored();
+            running.commit();
+          }
           updateRun(metadata, request.id, { pending: { last, xid } });
           await running.step('commit');
         },
@@ -167,9 +174,7 @@ async function run(
     updateRun(metadata, request.id, { failure: { number, message } });
     const how = sqlState === LOCK_NOT_AVAILABLE ? 'reached the lock timeout' : 'failed';
     throw new StrataError('conflict', `statement ${number} (line ${job.statements[number - 1]!.line}) ${how}`);
-  } finally {
-    if (backup !== undefined && !mayHaveChanged) branches.remove(backup.branch);
-  }
+  });
 }
 
 /** Names the other requests that have run the same script on the target, or an unfinished one of the same source. */
