@@ -85,11 +85,19 @@ const sortKey = enumOf('name', 'created_at', 'updated_at');
 
 const branchResponse = record({ branch, annotation });
 
-const branchList = record({
-  branches: list(branch),
-  annotations: map(annotation),
-  pagination: record({ sort_by: sortKey, sort_order: text }, { next: text }),
-});
+/** The last copy or major upgrade in the history of a branch, and the timeline that it created. */
+const origin = record({ kind: enumOf('project', 'upgrade', 'schema', 'masked'), timeline_id: timelineId });
+export type BranchOrigin = Static<typeof origin>;
+
+const branchList = record(
+  {
+    branches: list(branch),
+    annotations: map(annotation),
+    pagination: record({ sort_by: sortKey, sort_order: text }, { next: text }),
+  },
+  /** By branch ID. Not in Neon's API. */
+  { origins: map(origin) },
+);
 export type BranchList = Static<typeof branchList>;
 
 const upgradeMethod = enumOf('pg_upgrade', 'dump');

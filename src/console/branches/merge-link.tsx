@@ -26,10 +26,10 @@ export function MergeLink({ branch, branches }: { readonly branch: Branch; reado
 }
 
 export function useBranchPairs(project: string): BranchPairs {
-  const branches = useApi('GET /projects/:project/branches', { project, query: { limit: 10000 } }).data?.branches;
-  const hasMasks = branches?.some((each) => each.init_source === 'masked') === true;
+  const list = useApi('GET /projects/:project/branches', { project, query: { limit: 10000 } }).data;
+  const hasMasks = list?.branches.some((each) => each.init_source === 'masked') === true;
   const { data } = useApi('GET /projects/:project/masked_branches', hasMasks ? { project } : undefined);
-  return useMemo(() => new BranchPairs(branches ?? [], data?.masked_branches ?? []), [branches, data]);
+  return useMemo(() => new BranchPairs(list, data?.masked_branches ?? []), [list, data]);
 }
 
 /**

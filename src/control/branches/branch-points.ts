@@ -12,11 +12,13 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { TimelineStatus } from '../../api/control.ts';
+import type { BranchOrigin } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn, parseLsn, withoutPageHeader } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
+import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { BranchRow, RestoreRow } from '../metadata/metadata.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
@@ -332,6 +334,26 @@ export class BranchPoints {
     return (this.lastUpgrade(branch) ?? this.#rootOf(branch)).timeline_id;
   }
 
+  /** Describes the lineage of each branch, by branch ID. It reads each ancestor once. */
+  originsOf(branches: readonly BranchRow[]): Record<string, BranchOrigin> {
+    const startByTimeline = new Map<string | null, BranchRow>();
+    const originOf = (branch: BranchRow): BranchOrigin => {
+      const passed = [];
+      let start = branch;
+      while (start.upgraded_lsn === null) {
+        const known = startByTimeline.get(start.ancestor_timeline_id);
+        const next = known ?? this.#ancestorOf(start);
+        if (next === undefined) break;
+        passed.push(start.ancestor_timeline_id);
+        start = next;
+        if (known !== undefined) break;
+      }
+      for (const timelineId of passed) startByTimeline.set(timelineId, start);
+      return { kind: originKind(start), timeline_id: start.timeline_id };
+    };
+    return Object.fromEntries(branches.map((branch) => [branch.id, originOf(branch)]));
+  }
+
   /** Returns true if the two branches have a common ancestor. A schema-only branch has no ancestor. */
   areRelated(branch: BranchRow, other: BranchRow): boolean {
     return this.#rootOf(branch).id === this.#rootOf(other).id;
@@ -361,6 +383,12 @@ export class BranchPoints {
   #beginningUs({ project_id: projectId }: BranchRow): number {
     return this.#context.metadata.byId('projects', projectId)!.created_at * 1000;
   }
+}
+
+function originKind(start: BranchRow): BranchOrigin['kind'] {
+  if (start.upgraded_lsn !== null) return 'upgrade';
+  if (hasMaskedTimeline(start)) return 'masked';
+  return start.init_source === 'parent-data' ? 'project' : 'schema';
 }
 
 export function restrictedHistory(branch: BranchRow, restricted: BranchRow): StrataError {

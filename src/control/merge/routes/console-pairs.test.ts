@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../../test/clients/control-api.ts';
-import type { Branch } from '../../../api/v2/branches.ts';
+import type { Branch, BranchList } from '../../../api/v2/branches.ts';
 import type { Masking } from '../../../api/v2/masks/masks.ts';
 import { BranchPairs } from '../../../console/branches/branch-pairs.ts';
 
@@ -16,15 +16,17 @@ test('the console offers exactly the merge requests and row diffs that the platf
     return (made['branch'] as Branch).id;
   };
   const read = async () => {
-    const branches = (await api.ok(200, 'GET', `${at}/branches`))['branches'] as Branch[];
+    const list = (await api.ok(200, 'GET', `${at}/branches`)) as BranchList;
+    const { branches } = list;
     const maskings = (await api.ok(200, 'GET', `${at}/masked_branches`))['masked_branches'] as Masking[];
     const all = branches.flatMap((source) => branches.map((target) => [source, target] as const));
-    return { all, pairs: new BranchPairs(branches, maskings) };
+    return { all, pairs: new BranchPairs(list, maskings) };
   };
   const rules = { databases: { stratadb: { tables: { users: { email: 'email' } } } } };
   const safe = await add('safe', {}, 'masked_branches', { rules });
   await add('stale', { parent_id: safe });
-  await add('empty', { init_source: 'schema-only' });
+  const empty = await add('empty', { init_source: 'schema-only' });
+  await api.ok(200, 'POST', `${at}/branches/${await add('restored')}/restore`, { source_branch_id: empty });
   await api.ok(200, 'POST', `${at}/branches/${safe}/refresh`, { full: true });
   await add('work', { parent_id: safe });
   const sharded = await add('sharded', {}, 'branches', { endpoints: [{ type: 'read_write' }] });
