@@ -57,6 +57,8 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'cluster',
     'gateway',
     'client',
+    'backups.ts',
+    'database-imports.ts',
     'v2',
     '.',
     'jobs',

@@ -1,32 +1,17 @@
 /** The API's view of backups. orchestration/admin/backups.ts creates them. */
 import type { Lsn } from '../postgres/lsn.ts';
-
-export interface BackupStatus {
-  readonly id: string;
-  readonly directory: string;
-  readonly state: 'running' | 'finished' | 'failed';
-  /** Why the backup failed, with a hint. */
-  readonly error?: string;
-  readonly startedAtMs: number;
-  readonly finishedAtMs?: number;
-  /** The backup's progress in bytes, counting only data that the backup directory did not already have. */
-  readonly doneBytes: number;
-  readonly totalBytes: number;
-  /** The total size of the backup, once it has finished. */
-  readonly sizeBytes?: number;
-  readonly branchCount?: number;
-}
+import type { Backup } from './v2/backups.ts';
 
 export interface BackupAdmin {
   /**
    * Starts a backup, and resolves while it continues in the background. Throws `bad-request` or `conflict`, with a
    * hint, if the directory is unusable.
    */
-  begin(directory: string): Promise<BackupStatus>;
+  begin(directory: string): Promise<Backup>;
   /** Returns the status of the latest backup. Throws `not-found` for any other ID. */
-  get(id: string): BackupStatus;
+  get(id: string): Backup;
   /** Cancels the backup, and resolves when it has stopped. An earlier complete backup stays intact. */
-  cancel(id: string): Promise<BackupStatus>;
+  cancel(id: string): Promise<Backup>;
 }
 
 /** Bounds the state of a timeline in a backup. The backup captured the timeline at some LSN from `lsn` to `lastLsn`. */

@@ -1,26 +1,7 @@
 /** The API's view of database imports from a server or a dump. orchestration/admin/database-imports.ts runs them. */
 import type { Readable } from 'node:stream';
 import type { JobRunner } from './jobs/job.ts';
-
-export interface DatabaseImportStatus {
-  readonly id: string;
-  /** The name of the project that the import creates, or of the branch that it imports into. */
-  readonly name: string;
-  /** The import's state. `receiving` means that its dump file is still being uploaded. */
-  readonly state: 'receiving' | 'running' | 'finished' | 'failed';
-  readonly startedAtMs: number;
-  readonly finishedAtMs?: number;
-  /** A progress message for the user. */
-  readonly progress?: string;
-  /** Why the import failed, with a hint. */
-  readonly error?: string;
-  /** The project's ID. For a new project, it is set once the import has finished. */
-  readonly projectId?: string;
-  /** The ID of the branch that receives the import. Absent if the import creates a new project. */
-  readonly branchId?: string;
-  /** Notes about how the imported database differs from the original. */
-  readonly notes?: readonly string[];
-}
+import type { DatabaseImport } from './v2/imports.ts';
 
 /** An existing Postgres database of a branch, which receives the imported data. */
 export interface ImportTarget {
@@ -45,12 +26,12 @@ export interface DatabaseImportRequest {
 
 export interface DatabaseImportAdmin {
   /** Lists the imports, latest first. */
-  list(): readonly DatabaseImportStatus[];
+  list(): readonly DatabaseImport[];
   /**
    * Starts an import. Throws `bad-request` for an invalid connection string, and `conflict` if too many imports are in
    * progress.
    */
-  begin(request: DatabaseImportRequest, jobs: JobRunner): DatabaseImportStatus;
+  begin(request: DatabaseImportRequest, jobs: JobRunner): DatabaseImport;
   /**
    * Receives one part of a dump file of `size` bytes. The import begins after the last part. Throws `conflict` if the
    * part is out of order.
@@ -59,12 +40,12 @@ export interface DatabaseImportAdmin {
     id: string,
     part: Readable,
     place: { readonly offset: number; readonly size: number },
-  ): Promise<DatabaseImportStatus>;
+  ): Promise<DatabaseImport>;
   /**
    * Cancels the import, and resolves when it has been cleaned up. An import that has already ended is removed from the
    * list.
    */
-  cancel(id: string): Promise<DatabaseImportStatus>;
+  cancel(id: string): Promise<DatabaseImport>;
   /** Calls `onChange` whenever a database import changes. Returns a function that unsubscribes. */
   watch(onChange: () => void): () => void;
 }

@@ -1,19 +1,20 @@
 /** Fake safekeeper, backup and import services for API tests. Each response has every optional field set. */
-import type { BackupStatus } from '../../src/api/backups.ts';
+import type { Backup } from '../../src/api/v2/backups.ts';
 import type { ServedBackups } from '../../src/api/cluster/backups.ts';
-import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../src/api/database-imports.ts';
+import type { DatabaseImportAdmin } from '../../src/api/database-imports.ts';
+import type { DatabaseImport } from '../../src/api/v2/imports.ts';
 import type { SafekeeperAdmin } from '../../src/api/control.ts';
 
-const backup: BackupStatus = {
+const backup: Backup = {
   id: 'backup-1',
   directory: '/backups/strata',
   state: 'finished',
-  startedAtMs: Date.UTC(2026, 0, 31, 12),
-  finishedAtMs: Date.UTC(2026, 0, 31, 13),
-  doneBytes: 1000,
-  totalBytes: 1000,
-  sizeBytes: 2000,
-  branchCount: 3,
+  started_at: '2026-01-31T12:00:00.000Z',
+  finished_at: '2026-01-31T13:00:00.000Z',
+  done_bytes: 1000,
+  total_bytes: 1000,
+  size_bytes: 2000,
+  branch_count: 3,
 };
 
 export const fakeBackups: ServedBackups = {
@@ -30,15 +31,15 @@ export const fakeBackups: ServedBackups = {
   cancel: async () => ({ ...backup, state: 'failed', error: 'it was cancelled' }),
 };
 
-const databaseImport: DatabaseImportStatus = {
+const databaseImport: DatabaseImport = {
   id: 'import-1',
   name: 'shop',
   state: 'finished',
-  startedAtMs: Date.UTC(2026, 0, 31, 12),
-  finishedAtMs: Date.UTC(2026, 0, 31, 13),
+  started_at: '2026-01-31T12:00:00.000Z',
+  finished_at: '2026-01-31T13:00:00.000Z',
   progress: '3 of 3 tables',
   error: 'it was ended',
-  projectId: 'cold-sea-12345678',
+  project_id: 'cold-sea-12345678',
   notes: ['all objects are now owned by shop_owner; in the source they were owned by ann'],
 };
 

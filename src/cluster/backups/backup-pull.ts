@@ -9,7 +9,6 @@ import { OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { publicCode, StrataError } from '../../base/errors.ts';
-import { backupResponse } from '../../control/admin/backup-routes.ts';
 import { CountingStream } from '../../object-store/counting-stream.ts';
 import { ObjectStoreError } from '../../object-store/object-store.ts';
 import { type BackupSource, KEY_FILES } from '../../orchestration/admin/backup-source.ts';
@@ -24,7 +23,7 @@ export async function pullBackup(api: BackupApi, directory: string): Promise<Bac
   const { id } = await backups.begin(directory);
   const status = async () => {
     if (backups.get(id).state !== 'running') await backups.ended();
-    return backupResponse(backups.get(id));
+    return { backup: backups.get(id) };
   };
   return { status, cancel: () => backups.cancel(id) };
 }

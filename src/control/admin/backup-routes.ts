@@ -1,34 +1,13 @@
 /** API routes that start a backup, report its progress and cancel it. Neon's API has no equivalent. */
-import type { BackupStatus } from '../../api/backups.ts';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
-import type { BackupResponse } from '../../api/v2/backups.ts';
-import { formatTimestampMs } from '../core/timestamps.ts';
 import type { ApiScope } from '../routes/serve.ts';
 
 export function registerBackups(api: ApiScope, backups: ServedBackups): void {
   const { serve } = api;
   if (backups.source !== undefined) registerSource(api, backups.source);
-  serve('POST /backups', async ({ body }) => backupResponse(await backups.begin(body.backup.directory)));
-  serve('GET /backups/:id', ({ params }) => backupResponse(backups.get(params.id)));
-  serve('DELETE /backups/:id', async ({ params }) => backupResponse(await backups.cancel(params.id)));
-}
-
-export function backupResponse(status: BackupStatus): BackupResponse {
-  const { id, directory, state, error, startedAtMs, finishedAtMs, sizeBytes, branchCount } = status;
-  return {
-    backup: {
-      id,
-      directory,
-      state,
-      ...(error === undefined ? {} : { error }),
-      started_at: formatTimestampMs(startedAtMs),
-      ...(finishedAtMs === undefined ? {} : { finished_at: formatTimestampMs(finishedAtMs) }),
-      done_bytes: status.doneBytes,
-      total_bytes: status.totalBytes,
-      ...(sizeBytes === undefined ? {} : { size_bytes: sizeBytes }),
-      ...(branchCount === undefined ? {} : { branch_count: branchCount }),
-    },
-  };
+  serve('POST /backups', async ({ body }) => ({ backup: await backups.begin(body.backup.directory) }));
+  serve('GET /backups/:id', ({ params }) => ({ backup: backups.get(params.id) }));
+  serve('DELETE /backups/:id', async ({ params }) => ({ backup: await backups.cancel(params.id) }));
 }
 
 function registerSource({ serve }: ApiScope, source: ClusterBackupSource): void {

@@ -7,7 +7,8 @@ import { dirname, join, relative, resolve, sep } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
 import { formatProgress } from '../../base/format.ts';
-import type { BackupAdmin, BackupStatus } from '../../api/backups.ts';
+import type { BackupAdmin } from '../../api/backups.ts';
+import type { Backup } from '../../api/v2/backups.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { BackupDirectory, type BackupFile } from './backup-directory.ts';
@@ -29,14 +30,16 @@ export interface BackupsOptions {
 
 export class Backups implements BackupAdmin {
   readonly #options: BackupsOptions;
-  #latest: { status: BackupStatus; readonly job: Job; readonly run: BackupRun } | undefined;
+  #latest:
+    | { status: Omit<Backup, 'done_bytes' | 'total_bytes'>; readonly job: Job; readonly run: BackupRun }
+    | undefined;
   #running: Promise<unknown> | undefined;
 
   constructor(options: BackupsOptions) {
     this.#options = options;
   }
 
-  async begin(directory: string): Promise<BackupStatus> {
+  async begin(directory: string): Promise<Backup> {
     const { platform, strataVersion, source, jobs } = this.#options;
     const path = resolve(directory);
     if (this.#running !== undefined) {
@@ -46,18 +49,15 @@ export class Backups implements BackupAdmin {
       );
     }
     this.#assertApart(path);
-    const begun = Promise.withResolvers<BackupStatus>();
+    const begun = Promise.withResolvers<Backup>();
     const work = async (job: Job): Promise<void> => {
       const startedAtMs = Date.now();
       const file: BackupFile = { version: 1, platform, strataVersion, startedAtMs };
       const target = await BackupDirectory.open(path, file);
       const run = new BackupRun(source, target, job.signal);
-      this.#latest = {
-        job,
-        run,
-        status: { id: job.id, directory: path, state: 'running', startedAtMs, ...run.progress },
-      };
-      begun.resolve(this.#latest.status);
+      const startedAt = new Date(startedAtMs).toISOString();
+      this.#latest = { job, run, status: { id: job.id, directory: path, state: 'running', started_at: startedAt } };
+      begun.resolve(this.get(job.id));
       await this.#make(target, file);
     };
     this.#running = jobs
@@ -67,17 +67,18 @@ export class Backups implements BackupAdmin {
     return begun.promise;
   }
 
-  get(id: string): BackupStatus {
+  get(id: string): Backup {
     if (this.#latest?.job.id !== id) {
       throw new StrataError(
         'not-found',
         `backup ${id} is not known: the platform has restarted, or has run another backup since`,
       );
     }
-    return { ...this.#latest.status, ...this.#latest.run.progress };
+    const { doneBytes, totalBytes } = this.#latest.run.progress;
+    return { ...this.#latest.status, done_bytes: doneBytes, total_bytes: totalBytes };
   }
 
-  async cancel(id: string): Promise<BackupStatus> {
+  async cancel(id: string): Promise<Backup> {
     this.get(id);
     await this.close(new JobCancelled('the backup was cancelled'));
     return this.get(id);
@@ -97,7 +98,7 @@ export class Backups implements BackupAdmin {
   async #make(target: BackupDirectory, file: BackupFile): Promise<void> {
     const { log } = this.#options;
     const { job, run, status } = this.#latest!;
-    let end: Partial<BackupStatus> = {};
+    let end: Partial<Backup> = {};
     try {
       log?.info({ directory: target.path }, 'backup started');
       await job.step('copy');
@@ -107,13 +108,14 @@ export class Backups implements BackupAdmin {
       const finishedAtMs = Date.now();
       target.commit({ ...file, finishedAtMs });
       job.commit();
-      end = { state: 'finished', finishedAtMs, ...content };
+      const size = { size_bytes: content.sizeBytes, branch_count: content.branchCount };
+      end = { state: 'finished', finished_at: new Date(finishedAtMs).toISOString(), ...size };
       // Only log a failure to delete the older backup's layers, because the new backup is already complete.
       await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
-      log?.info({ directory: target.path, ...end, ...run.progress }, 'backup completed');
+      log?.info({ directory: target.path, ...content, ...run.progress }, 'backup completed');
     } catch (error) {
       const failure = explainDiskFull(error, target.path);
-      end = { state: 'failed', finishedAtMs: Date.now(), error: failure.message };
+      end = { state: 'failed', finished_at: new Date().toISOString(), error: failure.message };
       log?.error({ directory: target.path, err: error }, 'backup failed');
       throw failure;
     } finally {

@@ -13,12 +13,8 @@ import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { text } from 'node:stream/consumers';
 import { interruptible, type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
-import type {
-  DatabaseImportAdmin,
-  DatabaseImportRequest,
-  DatabaseImportStatus,
-  ImportTarget,
-} from '../../api/database-imports.ts';
+import type { DatabaseImportAdmin, DatabaseImportRequest, ImportTarget } from '../../api/database-imports.ts';
+import type { DatabaseImport } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { formatBytes } from '../../base/format.ts';
@@ -37,7 +33,7 @@ export interface DatabaseImportsOptions {
 }
 
 interface Import {
-  status: DatabaseImportStatus;
+  status: DatabaseImport;
   readonly target: ImportTarget | undefined;
   readonly folder: string;
   isReceiving: boolean;
@@ -70,11 +66,11 @@ export class DatabaseImports implements DatabaseImportAdmin {
     rmSync(this.#directory, { recursive: true, force: true });
   }
 
-  list(): readonly DatabaseImportStatus[] {
+  list(): readonly DatabaseImport[] {
     return Array.from(this.#imports.values(), ({ status }) => status).reverse();
   }
 
-  begin({ name, target, connectionString }: DatabaseImportRequest, jobs: JobRunner): DatabaseImportStatus {
+  begin({ name, target, connectionString }: DatabaseImportRequest, jobs: JobRunner): DatabaseImport {
     if (connectionString !== undefined && !looksLikeConnectionString(connectionString)) {
       throw new StrataError(
         'bad-request',
@@ -94,15 +90,15 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const state = connectionString === undefined ? 'receiving' : 'running';
     const directory = join(this.#directory, id);
     mkdirSync(directory, { recursive: true, mode: 0o700 });
-    const into = target === undefined ? {} : { projectId: target.projectId, branchId: target.branchId };
-    const status = { id, name, state, startedAtMs: Date.now(), ...into } as const;
+    const into = target && { project_id: target.projectId, branch_id: target.branchId };
+    const status = { id, name, state, started_at: new Date().toISOString(), ...into } as const;
     const made: Import = { status, target, folder: directory, isReceiving: false, uploaded: Promise.withResolvers() };
     this.#imports.set(id, made);
     for (const each of [...this.#imports.values()].slice(0, -REMEMBERED_MAX)) {
       if (!isUnderway(each.status)) this.#imports.delete(each.status.id);
     }
     made.done = jobs
-      .perform('dump_import', into, (job) => this.#run(made, job, connectionString))
+      .perform('dump_import', target ?? {}, (job) => this.#run(made, job, connectionString))
       .catch((error: unknown) => {
         const { message } = toStrataError(error);
         this.#options.log.warn({ import: id, reason: message }, 'could not import a database');
@@ -110,7 +106,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
       })
       .then((outcome) => {
         rmSync(directory, { recursive: true, force: true });
-        this.#changed(made, { ...outcome, progress: undefined, finishedAtMs: Date.now() });
+        this.#changed(made, { ...outcome, progress: undefined, finished_at: new Date().toISOString() });
       });
     this.#changed(made, {});
     return made.status;
@@ -120,7 +116,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     id: string,
     part: Readable,
     { offset, size }: { readonly offset: number; readonly size: number },
-  ): Promise<DatabaseImportStatus> {
+  ): Promise<DatabaseImport> {
     const found = this.#get(id);
     const refusal = (next: string) =>
       new StrataError('conflict', `import ${id} cannot accept a part at offset ${offset}: ${next}`);
@@ -149,7 +145,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     return found.status;
   }
 
-  async cancel(id: string): Promise<DatabaseImportStatus> {
+  async cancel(id: string): Promise<DatabaseImport> {
     const found = this.#get(id);
     if (isUnderway(found.status)) found.job?.cancel(new JobCancelled('it was cancelled'));
     else this.#imports.delete(id);
@@ -178,7 +174,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     );
   }
 
-  async #run(started: Import, job: Job, input: string | undefined): Promise<Partial<DatabaseImportStatus>> {
+  async #run(started: Import, job: Job, input: string | undefined): Promise<Partial<DatabaseImport>> {
     const { dataDirectory, apiEnvironment } = this.#options;
     started.job = job;
     if (input === undefined) {
@@ -223,10 +219,10 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const report = JSON.parse(output) as Report;
     const notRestored = report.not_restored.map((each) => `not restored: ${each.kind} ${each.name}: ${each.message}`);
     const notes = [...notRestored, ...report.notes].slice(0, NOTES_MAX);
-    return { state: 'finished', projectId: report.project_id, notes };
+    return { state: 'finished', project_id: report.project_id, notes };
   }
 
-  #changed(changed: Import, change: Partial<DatabaseImportStatus>): void {
+  #changed(changed: Import, change: Partial<DatabaseImport>): void {
     changed.status = { ...changed.status, ...change };
     for (const onChange of this.#watchers) onChange();
   }
@@ -242,7 +238,7 @@ function whereTo(name: string, target: ImportTarget | undefined): string[] {
   ];
 }
 
-function isUnderway({ state }: DatabaseImportStatus): boolean {
+function isUnderway({ state }: DatabaseImport): boolean {
   return state === 'receiving' || state === 'running';
 }
 

@@ -3,13 +3,11 @@
  * long.
  */
 import type { Readable } from 'node:stream';
-import type { DatabaseImportAdmin, DatabaseImportStatus } from '../../../api/database-imports.ts';
-import type { DatabaseImport } from '../../../api/v2/imports.ts';
+import type { DatabaseImportAdmin } from '../../../api/database-imports.ts';
 import type { BodyOf } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { HIDDEN_ERROR } from '../../access/access.ts';
 import { requireAllowed } from '../../core/branch-traits.ts';
-import { formatTimestampMs } from '../../core/timestamps.ts';
 import { type ApiScope, apiOf } from '../../routes/serve.ts';
 
 type Asked = BodyOf<'POST /database_imports'>['import'];
@@ -34,9 +32,9 @@ export function registerDatabaseImports({ server, serve, control }: ApiScope, im
   const { branches, operations, context } = control;
   serve('GET /database_imports', ({ access }) => ({
     imports: imports.list().map((status) => {
-      const { error, projectId, branchId = null } = status;
+      const { error, project_id: projectId, branch_id: branchId = null } = status;
       const isHidden = error !== undefined && projectId !== undefined && !access.seesErrorsOf(projectId, branchId);
-      return shown(isHidden ? { ...status, error: HIDDEN_ERROR } : status);
+      return isHidden ? { ...status, error: HIDDEN_ERROR } : status;
     }),
   }));
 
@@ -59,12 +57,10 @@ export function registerDatabaseImports({ server, serve, control }: ApiScope, im
         'the import has no target: specify name for a new project, or project_id and branch_id for an existing branch',
       );
     }
-    return { import: shown(imports.begin({ name, target: into?.target, connectionString }, operations)) };
+    return { import: imports.begin({ name, target: into?.target, connectionString }, operations) };
   });
 
-  serve('DELETE /database_imports/:import', async ({ params }) => ({
-    import: shown(await imports.cancel(params.import)),
-  }));
+  serve('DELETE /database_imports/:import', async ({ params }) => ({ import: await imports.cancel(params.import) }));
 
   server.register(async (binary) => {
     binary.addContentTypeParser('application/octet-stream', (_request, payload, done) => done(null, new Part(payload)));
@@ -73,23 +69,7 @@ export function registerDatabaseImports({ server, serve, control }: ApiScope, im
         throw new StrataError('bad-request', 'a dump part must be sent as application/octet-stream');
       }
       const place = { offset: Number(query.offset), size: Number(query.size) };
-      return { import: shown(await imports.receive(params.import, body.stream, place)) };
+      return { import: await imports.receive(params.import, body.stream, place) };
     });
   });
-}
-
-function shown(status: DatabaseImportStatus): DatabaseImport {
-  const { id, name, state, startedAtMs, finishedAtMs, progress, error, projectId, branchId, notes } = status;
-  return {
-    id,
-    name,
-    state,
-    started_at: formatTimestampMs(startedAtMs),
-    ...(finishedAtMs === undefined ? {} : { finished_at: formatTimestampMs(finishedAtMs) }),
-    ...(progress === undefined ? {} : { progress }),
-    ...(error === undefined ? {} : { error }),
-    ...(projectId === undefined ? {} : { project_id: projectId }),
-    ...(branchId === undefined ? {} : { branch_id: branchId }),
-    ...(notes === undefined ? {} : { notes }),
-  };
 }
