@@ -120,9 +120,10 @@ async function copy(
     }
   };
   signal.throwIfAborted();
-  const restored = await withClient(target.uri, (client) => {
-    // Closing the import's Postgres connection aborts the statement in progress.
+  const restored = await withClient(target.uri, async (client) => {
+    // Closing the import's Postgres connection aborts the statement in progress, if Postgres checks for that.
     signal.addEventListener('abort', () => void client.end(), { once: true });
+    await client.query("SET client_connection_check_interval = '100ms'");
     return restore(
       client,
       readScript(script()),

@@ -451,6 +451,17 @@ export class Branches {
     });
   }
 
+  /** Removes a visible branch that a failed job has created, unless someone has begun to use it since. */
+  removeIfUnused(created: BranchRow): void {
+    const branch = this.find(created.id);
+    if (branch === undefined || this.#hasChildTimelines(branch)) return;
+    const columns = ['name', 'timeline_id', 'protected', 'is_default'] as const;
+    if (columns.some((column) => branch[column] !== created[column])) return;
+    const ofProject = db.selectFrom('operations').select('id').where('project_id', '=', branch.project_id);
+    const starts = ofProject.where('branch_id', '=', branch.id).where('action', '=', lit('start_compute'));
+    if (!this.#context.metadata.has(starts)) this.remove(branch);
+  }
+
   #hide(branch: BranchRow): void {
     const { metadata, now } = this.#context;
     // An internal branch loses its kind here, so its label becomes its name.

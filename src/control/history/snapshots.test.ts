@@ -243,6 +243,19 @@ test('a cancelled finalization removes the restored branch only if the same requ
   assert.equal(world.control.branches.defaultBranch(project.id).id, main.id);
 });
 
+test('the branch of a failed job is kept once it was started, branched or protected', async () => {
+  const { world, project, branches: names } = await worldWithSnapshot();
+  await using _ = world;
+  const { branches, endpoints } = world.control;
+  const create = (name: string) => branches.create(project, { name }, [{ type: 'read_write' }]);
+  const all = await Promise.all([create('started'), create('branched'), create('protected'), create('unused')]);
+  await endpoints.lifecycle.wake(all[0].endpoints[0]!.id);
+  await branches.create(project, { name: 'child', parent_id: all[1].branch.id }, []);
+  branches.update(project.id, all[2].branch.id, { protected: true });
+  for (const { branch } of all) branches.removeIfUnused(branch);
+  assert.deepEqual(names(), ['branched', 'child', 'main', 'protected', 'started']);
+});
+
 test("a snapshot schedule's due times follow the calendar", () => {
   // The test's current date, 28 February 2026, is a Saturday. The weekly cases below depend on that.
   const now = Date.UTC(2026, 1, 28, 12, 34);

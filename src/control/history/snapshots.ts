@@ -205,14 +205,12 @@ export class Snapshots {
       return { endpoint, operationId: operations.begin('snapshot_restore', { projectId: project.id, branchId: id }) };
     });
     await this.#branches.finishCreate(begun.operationId, id);
+    const created = this.#row(id);
     const operationIds = [begun.operationId];
     try {
       if (isFinal) operationIds.push(...(await this.finalize(project, id, undefined)));
     } catch (error) {
-      // Cancelling undoes the whole request, unless another request has finalized the new branch meanwhile.
-      if (error instanceof JobCancelled && this.#branches.find(id)?.restore_status === 'restored') {
-        metadata.transaction(() => this.#branches.remove(this.#branches.deletable(project.id, id)));
-      }
+      if (error instanceof JobCancelled) this.#branches.removeIfUnused(created);
       throw error;
     }
     return {

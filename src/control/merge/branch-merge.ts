@@ -151,6 +151,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
     mayFastForward && !options.job?.signal.aborted && wakes.together(() => canFastForward(parts, pair));
   const run = () => merge(parts, pair, options);
   const { job, preserve_under_name: name } = options;
+  if (!isPreview) parts.branches.refuseNameInUse(pair.branch.project_id, name);
   const merging = isPreview ? run() : withBackup(parts, job!, pair.branch, name, () => wakes.together(run));
   const merged = await merging.catch(async (error: unknown) => {
     throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
@@ -183,7 +184,7 @@ export async function withBackup<T>(
   try {
     return await work();
   } finally {
-    if (!job.isCommitted) branches.remove(backup);
+    if (!job.isCommitted) branches.removeIfUnused(backup);
   }
 }
 

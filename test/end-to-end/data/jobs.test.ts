@@ -164,6 +164,18 @@ test('an import that a command runs shows its progress, and cancelling it remove
   assert.equal(await stage.find('projects'), undefined);
 });
 
+test('cancelling an import into an existing branch ends its statement', async () => {
+  await using stage = await createStage('existing');
+  writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
+  const command = `import --from ${stage.file} --branch ${stage.name} --into-nonempty`;
+  const rejected = assert.rejects(stage.cli(command), /was cancelled/);
+  const count = () => stage.sql(`SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'`);
+  await waitUntil(async () => (await count()) === '1', 'the statement runs', TIMEOUT_MS);
+  await platform.cli(['operations', 'cancel', (await running()).find(({ kind }) => kind === 'dump_import')!.id]);
+  await rejected;
+  await waitUntil(async () => (await count()) === '0', 'the statement has ended');
+});
+
 test('a cancelled merge of several databases leaves no prepared transaction', async () => {
   await using stage = await createStage('joint');
   const inSecond = async (text: string, branch?: string) =>
