@@ -5,6 +5,7 @@
  * Passwords are never passed as program arguments, which other users of the machine can read. main.ts removes a
  * password in this process's own arguments from the process title as soon as it is read.
  */
+import type { Client } from 'pg';
 import { clientJobs } from '../../api/client/client-jobs.ts';
 import type { Job } from '../../api/jobs/job.ts';
 import { withClient } from '../projects/connect.ts';
@@ -68,7 +69,10 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
         });
       }
       context.printError('restore complete; gathering statistics');
-      await withClient(target.uri, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
+      // The data is complete, so an interruption only skips the statistics.
+      await withSession(target, interrupted.signal, (client) =>
+        client.query('SET statement_timeout = 0; ANALYZE'),
+      ).catch(() => {});
       report(context, options, {
         target,
         source,
@@ -119,23 +123,24 @@ async function copy(
       yield chunk;
     }
   };
-  signal.throwIfAborted();
-  const restored = await withClient(target.uri, async (client) => {
-    // Closing the import's Postgres connection aborts the statement in progress, if Postgres checks for that.
+  const onTable = (table: string, tableCount: number): void => advance({ table, tableCount });
+  const restored = await withSession(target, signal, (client) =>
+    restore(client, readScript(script()), onTable, keepsOwners, target.applyGrants),
+  );
+  return { restored, bytes: progress.bytes };
+}
+
+/** Runs `use` in a session of the target. The signal ends the session and its statement. */
+function withSession<T>(target: Target, signal: AbortSignal, use: (client: Client) => Promise<T>): Promise<T> {
+  return withClient(target.uri, async (client) => {
+    signal.throwIfAborted();
     signal.addEventListener('abort', () => void client.end(), { once: true });
     await client.query("SET client_connection_check_interval = '100ms'");
-    return restore(
-      client,
-      readScript(script()),
-      (table, tableCount) => advance({ table, tableCount }),
-      keepsOwners,
-      target.applyGrants,
-    );
+    return use(client);
   }).catch((error: unknown) => {
     signal.throwIfAborted();
     throw error;
   });
-  return { restored, bytes: progress.bytes };
 }
 
 function progressLine(source: ImportSource, { bytes, table, tableCount }: Progress, elapsedMs: number): string {

@@ -108,6 +108,8 @@ export async function awaitCopy(
     const next = `Strata keeps trying; to cancel and drop the slot, run "strata unfollow ${follow.project_id}"`;
     throw new CliError(`the copy is failing: ${printable(follow.error!)}\n${next}`);
   }
+  // Cancelling a first copy removes the project, so the advice of the summary would not apply.
+  if (follow.stop_reason === 'cancelled') throw new CliError('the copy was cancelled');
   if (follow.state === 'stopped') throw new CliError(followSummary(follow));
   const { branch_name: name, project_id: id, source = '', method } = follow;
   const create = `strata branches create dev --project ${quoteForShell(follow.project_name)}`;

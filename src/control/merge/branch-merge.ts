@@ -154,6 +154,8 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   if (!isPreview) parts.branches.refuseNameInUse(pair.branch.project_id, name);
   const merging = isPreview ? run() : withBackup(parts, job!, pair.branch, name, () => wakes.together(run));
   const merged = await merging.catch(async (error: unknown) => {
+    // Deleting the target stops its compute. Report the deletion instead of the lost connection.
+    if (!isPreview && !job!.isCommitted) parts.branches.get(pair.branch.project_id, pair.branch.id);
     throw isRejection(error, options) && (await isPossible()) ? new FastForwardPossible(error, pair) : error;
   });
   const conflicts = merged.databases.flatMap((each) => each.conflicts);
