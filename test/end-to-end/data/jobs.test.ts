@@ -178,13 +178,12 @@ test('cancelling an import into an existing branch ends its statement', async ()
 
 test('a merge whose target is deleted reports the deletion', async () => {
   await using stage = await createStage('deleted-target');
-  await stage.sql(`CREATE FUNCTION waits() RETURNS bool LANGUAGE sql AS 'SELECT pg_advisory_xact_lock(1) IS NOT NULL';
-    ALTER TABLE items ADD CHECK (waits())`);
-  const trial = await SCENARIOS.merge.prepare(stage);
+  await using source = await createStage('source-of-deleted');
+  await source.sql('DELETE FROM items');
   const client = (await platform.connect(await stage.url())).on('error', () => {});
   stage.defer(() => client.end());
-  await client.query('SELECT pg_advisory_lock(1)');
-  const rejected = assert.rejects(trial.run(), /branch .*(not found|deleted)/);
+  await client.query('BEGIN; LOCK items IN SHARE MODE');
+  const rejected = assert.rejects(stage.cli(`branches merge ${source.name} --into ${stage.name}`), /does not exist in/);
   const isWaiting = async () => (await client.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount !== 0;
   await waitUntil(isWaiting, 'the merge waits', TIMEOUT_MS);
   await stage.cli(`branches delete ${stage.name}`);
