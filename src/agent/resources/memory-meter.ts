@@ -51,8 +51,8 @@ const INTERVAL_MS = 1_000;
 const STEADY_INTERVAL_MS = 3_000;
 /** The pause after measuring one compute. It bounds the meter's work per second, however many computes run. */
 const PAUSE_MS = 20;
-/** Two per CPU, because a start also waits for the disk. Read once, because the agent may later pin itself to a CPU. */
-const STARTS_MAX = Math.max(4, 2 * availableParallelism());
+/** One per CPU, because further starts delay commits. Read once, because the agent may later pin itself to a CPU. */
+const STARTS_MAX = Math.max(2, availableParallelism());
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 
 export const WAKE_BYTES = SHARED_BYTES + PRIVATE_BYTES;

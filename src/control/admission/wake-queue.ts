@@ -14,7 +14,8 @@ import { formatBytes, formatCount } from '../../base/format.ts';
 import { counters, histograms } from '../../base/metrics.ts';
 import { inRequest } from '../../base/request-id.ts';
 import type { ControlContext } from '../core/context.ts';
-import { Slots } from './slots.ts';
+import { Pacer } from './pacer.ts';
+import { Slots, SLOW_TASK_MS } from './slots.ts';
 import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from './wake-decision.ts';
 
 export const WAIT_LIMIT_MS = 30_000;
@@ -116,6 +117,8 @@ export class WakeQueue {
   readonly #arrivals = new KeyedMutex();
   #lastArrival: Promise<void> = Promise.resolve();
   readonly #slots = new Slots(Infinity);
+  #slotCount = Infinity;
+  readonly #pacer = new Pacer();
   /** The wakes of `#starting` that wait for a slot, each with the controller that ends its wait. */
   readonly #withoutSlot = new Map<Waiter, AbortController>();
   /** Start time of each suspend that is in progress to free memory, by endpoint ID. */
@@ -252,7 +255,10 @@ export class WakeQueue {
     }
     const isAlone = this.#slots.isIdle;
     const begin = async (): Promise<T> => {
-      if (this.#withoutSlot.delete(waiter)) this.#progressAtMs = now();
+      if (this.#withoutSlot.delete(waiter)) {
+        this.#progressAtMs = now();
+        await this.#pacer.next();
+      }
       slotWaits.observe((now() - sinceMs) / 1000);
       if (!isAlone) await sharedTurn('starts');
       return start();
@@ -293,7 +299,8 @@ export class WakeQueue {
     const memory = await this.#context.computes.memory();
     for (const waiter of this.#waiting) if (waiter.hasWaited) this.#dropIfUnwanted(waiter);
     for (const waiter of this.#withoutSlot.keys()) this.#dropIfUnwanted(waiter);
-    this.#slots.resize(memory.isElastic === true ? Infinity : (memory.startsMax ?? Infinity));
+    this.#slotCount = memory.isElastic === true ? Infinity : (memory.startsMax ?? Infinity);
+    this.#slots.resize(this.#slotCount);
     for (const [id, atMs] of this.#interruptedAtMs) {
       if (this.#context.now() - atMs > RESTART_MS) this.#interruptedAtMs.delete(id);
     }
@@ -383,7 +390,10 @@ export class WakeQueue {
       .map((compute) => ({ ...compute, usedAtMs: this.#usedAtMs.get(compute.endpointId) ?? 0 }))
       .filter(({ usedAtMs }) => nowMs - usedAtMs >= IDLE_AFTER_MS);
     const chosen = chooseSuspends(candidates, missingBytes - comingBytes);
-    for (const { endpointId } of chosen.slice(0, SUSPENDS_MAX - this.#suspending.size)) void this.#suspend(endpointId);
+    // Suspends compete with commits for the CPUs as starts do, so they have the same limit. Slow ones do not count.
+    const recentCount = [...this.#suspending.values()].filter((atMs) => nowMs - atMs < SLOW_TASK_MS).length;
+    const room = Math.min(SUSPENDS_MAX - this.#suspending.size, Math.max(0, this.#slotCount - recentCount));
+    for (const { endpointId } of chosen.slice(0, room)) void this.#suspend(endpointId);
   }
 
   async #suspend(endpointId: string): Promise<void> {
