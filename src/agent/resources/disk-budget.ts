@@ -64,7 +64,12 @@ export class DiskBudget {
     await this.#measured;
     const sum = (caches: readonly CacheState[]): number => caches.reduce((total, { bytes }) => total + bytes, 0);
     const limitBytes = this.#limitOf(readDiskSpace(this.#options.computesDir).totalBytes);
-    return { limitBytes, sharedBytes: sum(this.#bases()), privateBytes: sum(this.sizes.list()) };
+    const { bases, all } = this.#options.computes;
+    return {
+      limitBytes,
+      sharedBytes: sum(this.#bases(bases.listInUse())) + bases.unusedBytes,
+      privateBytes: sum(this.sizes.list(all.keys())) + this.sizes.stoppedBytes,
+    };
   }
 
   async close(): Promise<void> {
