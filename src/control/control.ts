@@ -441,8 +441,13 @@ export class Control implements WakeService {
       .where('is_incomplete', '=', lit(1));
     for (const project of metadata.all(incomplete)) {
       const { id, name } = project;
-      log.info({ projectId: id, name }, 'removing a project whose import did not finish');
       try {
+        if (this.branches.count(id) > 1) {
+          log.warn({ projectId: id, name }, 'keeping a project whose import did not finish, because it has branches');
+          metadata.update('projects', id, { is_incomplete: 0 });
+          continue;
+        }
+        log.info({ projectId: id, name }, 'removing a project whose import did not finish');
         auditAutomaticChange(this.context, 'unfinished import', projectRemoval(project), () =>
           this.deletedProjects.remove(id),
         );

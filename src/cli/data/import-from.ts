@@ -62,12 +62,8 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       );
       await roles?.finish();
       await database.finish();
-      if (target.isNew && !options.keep) {
-        await platform.api.request('PATCH /projects/:project', {
-          project: target.project.id,
-          body: { project: { incomplete: false } },
-        });
-      }
+      interrupted.signal.throwIfAborted();
+      if (target.isNew && !options.keep) await keepProject(platform, target.project.id);
       context.printError('restore complete; gathering statistics');
       // The data is complete, so an interruption only skips the statistics.
       await withSession(target, interrupted.signal, (client) =>
@@ -152,7 +148,7 @@ function progressLine(source: ImportSource, { bytes, table, tableCount }: Progre
 
 /**
  * Cleans up after a failed import, and returns the error to report. Deletes a newly created project unless `--keep` is
- * set.
+ * set, or it has further branches.
  */
 async function cleanUpFailedImport(
   platform: SelectedPlatform,
@@ -173,6 +169,13 @@ async function cleanUpFailedImport(
   }
   if (options.keep) return failure(`; project ${project.id} was kept`);
   try {
+    const { count } = await platform.api.request('GET /projects/:project/branches/count', { project: project.id });
+    if (count > 1) {
+      await keepProject(platform, project.id);
+      return failure(
+        `; project ${project.id} has partial data, and was kept because someone has created a branch in it`,
+      );
+    }
     await platform.api.request('DELETE /projects/:project', { project: project.id, query: { hard_delete: true } });
     return failure('; the new project was removed');
   } catch (problem) {
@@ -180,6 +183,11 @@ async function cleanUpFailedImport(
       `; could not remove the new project (${messageOf(problem)}): strata projects delete --now ${project.id}`,
     );
   }
+}
+
+/** The platform removes an incomplete project at its next start. */
+async function keepProject({ api }: SelectedPlatform, project: string): Promise<void> {
+  await api.request('PATCH /projects/:project', { project, body: { project: { incomplete: false } } });
 }
 
 function messageOf(error: unknown): string {

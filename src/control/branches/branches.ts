@@ -458,8 +458,13 @@ export class Branches {
     const columns = ['name', 'timeline_id', 'protected', 'is_default'] as const;
     if (columns.some((column) => branch[column] !== created[column])) return;
     const ofProject = db.selectFrom('operations').select('id').where('project_id', '=', branch.project_id);
-    const starts = ofProject.where('branch_id', '=', branch.id).where('action', '=', lit('start_compute'));
-    if (!this.#context.metadata.has(starts)) this.remove(branch);
+    const uses = [
+      ofProject.where('branch_id', '=', branch.id).where('action', '=', lit('start_compute')),
+      db.selectFrom('branches').select('id').where('schema_source_id', '=', branch.id),
+      db.selectFrom('masked_branches').select('id').where('source_branch_id', '=', branch.id),
+      db.selectFrom('api_keys').select('sandbox_branch_id').where('sandbox_branch_id', '=', branch.id),
+    ];
+    if (!uses.some((use) => this.#context.metadata.has(use))) this.remove(branch);
   }
 
   #hide(branch: BranchRow): void {

@@ -248,12 +248,19 @@ test('the branch of a failed job is kept once it was started, branched or protec
   await using _ = world;
   const { branches, endpoints } = world.control;
   const create = (name: string) => branches.create(project, { name }, [{ type: 'read_write' }]);
-  const all = await Promise.all([create('started'), create('branched'), create('protected'), create('unused')]);
+  const all = await Promise.all([
+    create('started'),
+    create('branched'),
+    create('protected'),
+    create('copied'),
+    create('unused'),
+  ]);
   await endpoints.lifecycle.wake(all[0].endpoints[0]!.id);
   await branches.create(project, { name: 'child', parent_id: all[1].branch.id }, []);
   branches.update(project.id, all[2].branch.id, { protected: true });
+  world.metadata.update('branches', all[0].branch.id, { schema_source_id: all[3].branch.id });
   for (const { branch } of all) branches.removeIfUnused(branch);
-  assert.deepEqual(names(), ['branched', 'child', 'main', 'protected', 'started']);
+  assert.deepEqual(names(), ['branched', 'child', 'copied', 'main', 'protected', 'started']);
 });
 
 test("a snapshot schedule's due times follow the calendar", () => {

@@ -164,6 +164,23 @@ test('an import that a command runs shows its progress, and cancelling it remove
   assert.equal(await stage.find('projects'), undefined);
 });
 
+for (const ending of ['cancellation', 'crash']) {
+  test(`the new project of an import survives a ${ending} if someone has branched it`, async () => {
+    await using stage = await createStage(`branched-${ending}`);
+    writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
+    const rejected = assert.rejects(platform.cli(['import', '--from', stage.file, '--name', stage.other]));
+    const find = async () => (await running()).find(({ kind }) => kind === 'dump_import');
+    await waitUntil(async () => (await find()) !== undefined, 'the import runs', TIMEOUT_MS);
+    await platform.cli(['branches', 'create', 'mine', '--project', stage.other]);
+    await stage.sql('CREATE TABLE work AS SELECT 7', 'mine', stage.other);
+    if (ending === 'cancellation') await platform.cli(['operations', 'cancel', (await find())!.id]);
+    else await platform.killEverything();
+    await rejected;
+    if (ending === 'crash') await platform.start();
+    assert.equal(await stage.sql('TABLE work', 'mine', stage.other), '7');
+  });
+}
+
 test('cancelling an import into an existing branch ends its statement', async () => {
   await using stage = await createStage('existing');
   writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
