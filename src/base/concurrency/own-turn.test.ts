@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ownTurn, sharedTurn } from './own-turn.ts';
+import { setImmediate as turn } from 'node:timers/promises';
+import { noteNewConnection, ownTurn, POSTPONED_ITERATIONS_MAX, sharedTurn } from './own-turn.ts';
 
 test('groups take turns, and a step that uses up the time budget ends the iteration', async () => {
   const events: string[] = [];
@@ -23,4 +24,13 @@ test('callers waiting in ownTurn resume one at a time, in separate event loop it
   };
   await Promise.all([job('first'), job('second'), job('third')]);
   assert.deepEqual(events, ['first', 'loop', 'second', 'loop', 'third']);
+});
+
+test('a stream of new connections postpones even a single step, but not for ever', async (context) => {
+  context.mock.method(performance, 'now', () => 0);
+  noteNewConnection();
+  const served = sharedTurn('request').then(() => true);
+  let acceptedCount = 0;
+  for (; !(await Promise.race([served, turn(false)])); acceptedCount++) noteNewConnection();
+  assert.equal(acceptedCount, POSTPONED_ITERATIONS_MAX);
 });

@@ -12,8 +12,12 @@ import { RoundRobin } from './round-robin.ts';
 const BUDGET_MS_MIN = 3;
 const BUDGET_MS_MAX = 15;
 const STEPS_PER_ITERATION_MAX = 16;
-/** How long new connections can postpone all steps. */
-const POSTPONED_MS_MAX = 50;
+/**
+ * How long new connections can postpone all steps. Each step may bring its client back on a new connection, so the
+ * listen queue shrinks only if many more connections are accepted than steps are run.
+ */
+export const POSTPONED_ITERATIONS_MAX = 128;
+const POSTPONED_MS_MAX = 1_000;
 
 const waiting = new RoundRobin<() => void>();
 let isServing = false;
@@ -41,17 +45,19 @@ export function ownTurn(): Promise<void> {
 }
 
 /**
- * Postpones the waiting steps by one iteration. Node accepts only one connection per iteration, so iterations must be
+ * Postpones the next steps by one iteration. Node accepts only one connection per iteration, so iterations must be
  * short until the listen queue is empty.
  */
 export function noteNewConnection(): void {
-  hasNewConnection = isServing;
+  hasNewConnection = true;
 }
 
 async function serve(): Promise<void> {
   isServing = true;
   let servedAtMs = performance.now();
+  let iterationCount = 0;
   while (waiting.size > 0) {
+    const mayPostpone = iterationCount++ < POSTPONED_ITERATIONS_MAX;
     // Each step gets an immediate of its own. Node runs a step's promise callbacks before the next immediate, so their
     // time counts towards the budget.
     const yieldedAtMs = performance.now();
@@ -59,10 +65,11 @@ async function serve(): Promise<void> {
     const step = (): void => {
       const nowMs = performance.now();
       const budgetMs = Math.min(BUDGET_MS_MAX, Math.max(BUDGET_MS_MIN, nowMs - yieldedAtMs));
-      endMs ??= hasNewConnection && nowMs - servedAtMs < POSTPONED_MS_MAX ? nowMs : nowMs + budgetMs;
+      endMs ??= hasNewConnection && mayPostpone && nowMs - servedAtMs < POSTPONED_MS_MAX ? nowMs : nowMs + budgetMs;
       hasNewConnection = false;
       if (nowMs >= endMs) return;
       servedAtMs = nowMs;
+      iterationCount = 0;
       waiting.take()?.();
     };
     const length = Math.min(waiting.size, STEPS_PER_ITERATION_MAX);

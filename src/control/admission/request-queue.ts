@@ -3,6 +3,7 @@
  * a caller and a route has its own queue and its own slots. The queues share the event loop's time (own-turn.ts).
  * Concurrent changes in one queue are also paced (pacer.ts).
  */
+import { setImmediate as nextIteration } from 'node:timers/promises';
 import type { FastifyInstance } from 'fastify';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { histograms } from '../../base/metrics.ts';
@@ -11,6 +12,8 @@ import { QueueLimit } from './queue-limit.ts';
 import { Slots } from './slots.ts';
 
 export const SLOTS_PER_QUEUE = 16;
+/** Only one read in this many iterations skips its turn, so that a stream of reads is queued. */
+const SKIP_ITERATIONS = 3;
 
 const waits = histograms('strata_request_wait_duration_seconds', 'Time that API requests were queued').of();
 
@@ -19,10 +22,11 @@ export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requ
   const queues = new Map<string, { readonly slots: Slots; readonly pacer: Pacer }>();
   let waitingCount = 0;
   let hasSkippedTurn = false;
-  /** One read per iteration needs no turn, if it is alone in its queue. During a burst, turns are far apart. */
-  const skipTurn = (): void => {
+  /** A read needs no turn if it is alone in its queue. During a burst, turns are far apart. */
+  const skipTurn = async (): Promise<void> => {
     hasSkippedTurn = true;
-    setImmediate(() => (hasSkippedTurn = false));
+    for (let count = 0; count < SKIP_ITERATIONS; count++) await nextIteration();
+    hasSkippedTurn = false;
   };
   api.addHook('onRequest', (request, reply, done) => {
     const name = `${request.method} ${request.routeOptions.url} ${request.headers.authorization}`;
@@ -41,7 +45,7 @@ export function queueRequests(api: FastifyInstance, limit = new QueueLimit('requ
     const handle = async (): Promise<void> => {
       waitingCount -= counted;
       if (!isRead && !isAlone) await pacer.next(closed.signal);
-      if (isRead && isAlone && !hasSkippedTurn) skipTurn();
+      if (isRead && isAlone && !hasSkippedTurn) void skipTurn();
       else await sharedTurn(name);
       if (closed.signal.aborted) return;
       waits.observe((performance.now() - sinceMs) / 1000);
