@@ -189,8 +189,8 @@ test("doctor, imports and the audit log show a restricted branch's errors to no 
   control.follows.records.stop(id, 'diverged', 'row of a source');
   const failed = {
     ...fakeDatabaseImports.list()[0]!,
-    projectId: project,
-    branchId: main.branch,
+    project_id: project,
+    branch_id: main.branch,
     error: 'row of a dump',
   };
   context.mock.method(fakeDatabaseImports, 'list', () => [failed]);
