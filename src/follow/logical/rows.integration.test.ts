@@ -100,6 +100,7 @@ test('following applies all kinds of row change without recopying, under any sou
   await followed.inSource(`ALTER DATABASE kinds SET DateStyle = 'SQL, DMY'; ALTER DATABASE kinds SET TimeZone = 'Japan';
     ALTER DATABASE kinds SET IntervalStyle = sql_standard; ALTER DATABASE kinds SET extra_float_digits = -3;
     ALTER DATABASE kinds SET bytea_output = escape`);
+  followed.scheduleMs = 3_600_000; // On a busy machine, the test outlasts the default interval.
   followed.start();
   await followed.settle();
   // Wait for a batch, which follows the first scheduled check. That check would copy a truncated table again.
