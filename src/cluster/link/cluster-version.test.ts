@@ -17,6 +17,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   9: 44,
   10: 48,
   11: 51,
+  12: 51,
 };
 
 /**
