@@ -38,6 +38,10 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
     ...['base', 'postgres', 'consensus', 'api', 'object-store', 'compute', 'agent'],
     ...['safekeeper', 'pageserver', 'proxy', 'control', 'orchestration'],
   ],
+  recovery: [
+    ...['base', 'postgres', 'consensus', 'api', 'object-store', 'compute', 'safekeeper'],
+    ...['pageserver', 'control', 'orchestration', 'platform', 'cluster'],
+  ],
 };
 
 /**

@@ -24,6 +24,7 @@ export const OTHER_MAJORS = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_V
 const endToEnd = (...names: string[]): string[] => names.map((name) => `test/end-to-end/${name}`);
 
 const CONSOLE = endToEnd('platform/console', 'masks/console', 'shards/console', 'follow/console', 'branches/rules/');
+const RECOVERY = ['src/recovery/', ...endToEnd('recovery/')];
 const PACKAGE = endToEnd('platform/install', 'platform/start');
 /**
  * The tests that must run after a change to a storage service: those that check stored data, and those of the code that
@@ -34,6 +35,7 @@ const STORAGE = [
   ...endToEnd('storage/', 'branches/', 'compute/', 'data/', 'cluster/', 'shards/backup', 'shards/moves'),
   ...endToEnd('connect/wake', 'connect/suspend', 'platform/doctor', 'platform/metrics', 'platform/stop'),
   ...endToEnd('platform/consumption', 'platform/tokens'),
+  ...RECOVERY,
 ];
 /**
  * The tests that start a platform. Their directories are listed one by one, so that a new test directory must be added
@@ -43,6 +45,7 @@ const PLATFORM = [
   ...['src/orchestration/', 'src/platform/', 'src/cluster/'],
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'data/', 'library/', 'merge/', 'platform/'),
   ...endToEnd('agents/', 'masks/', 'pool/', 'shards/', 'storage/', 'follow/'),
+  ...RECOVERY,
 ];
 /** The parts of the proxy that every connection can use. */
 const PROXY = 'clients listener main proxy relayed-login http/ native/ pool/ remote/ session/'
@@ -91,6 +94,9 @@ export const ROWS: readonly Row[] = [
   // Source directories of individual features, with the tests that a change to each selects.
   { paths: ['src/console/', 'tools/build-console.ts'], tests: CONSOLE },
   { paths: ['src/library/', 'tools/build-library.ts'], tests: [...endToEnd('library/'), ...PACKAGE] },
+  // Only `strata recover` loads this directory.
+  { paths: ['src/recovery/'], tests: RECOVERY },
+  { paths: ['src/cluster/', 'src/follow/'], tests: endToEnd('recovery/') },
   { paths: ['src/mcp/'], tests: ['src/mcp/', ...endToEnd('agents/', 'cluster/agents', 'branches/rules/'), ...PACKAGE] },
   {
     paths: ['src/merge/'],
@@ -170,7 +176,7 @@ export const ROWS: readonly Row[] = [
   // If a fixture or script in a test directory changes, run all tests of that directory. If a test module changes, the
   // tests that import it run too.
   ...endToEnd('branches/', 'cluster/', 'compute/', 'connect/', 'library/', 'merge/', 'platform/', 'pool/', 'shards/')
-    .concat(endToEnd('agents/', 'masks/', 'storage/'), 'test/simulation/')
+    .concat(endToEnd('agents/', 'masks/', 'storage/', 'recovery/'), 'test/simulation/')
     .map((area) => ({ paths: [area], tests: [area] })),
   { paths: endToEnd('drivers/', 'neon-clients/'), tests: endToEnd('connect/', 'compute/publications') },
 ];
