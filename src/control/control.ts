@@ -442,11 +442,7 @@ export class Control implements WakeService {
     for (const project of metadata.all(incomplete)) {
       const { id, name } = project;
       try {
-        if (this.branches.count(id) > 1) {
-          log.warn({ projectId: id, name }, 'keeping a project whose import did not finish, because it has branches');
-          metadata.update('projects', id, { is_incomplete: 0 });
-          continue;
-        }
+        if (this.deletedProjects.keepIfBranched(id)) continue;
         log.info({ projectId: id, name }, 'removing a project whose import did not finish');
         auditAutomaticChange(this.context, 'unfinished import', projectRemoval(project), () =>
           this.deletedProjects.remove(id),

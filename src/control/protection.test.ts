@@ -23,3 +23,16 @@ test("a protected branch blocks its project's deletion, and stays protected afte
   await api.ok(200, 'PATCH', live, { branch: { protected: false } });
   await api.ok(200, 'DELETE', path);
 });
+
+test('one request decides whether the project of a failed import is removed', async () => {
+  await using api = new Api();
+  const { projects, branches, context } = api.world.control;
+  const { project: used } = await projects.create({ name: 'used', incomplete: true });
+  await branches.create(used, { name: 'mine' }, []);
+  await api.refused(409, [used.id, 'created a branch'], 'DELETE', `/projects/${used.id}?failed_import=true`);
+  assert.equal(context.metadata.byId('projects', used.id)!.is_incomplete, 0);
+
+  const { project: unused } = await projects.create({ name: 'unused', incomplete: true });
+  await api.ok(200, 'DELETE', `/projects/${unused.id}?failed_import=true`);
+  await api.refused(404, [unused.id], 'POST', `/projects/${unused.id}/recover`);
+});

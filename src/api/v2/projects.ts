@@ -16,9 +16,9 @@ import { enumOf, list, object, record, typed } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
-  deleteQuery,
   digits,
   displayName,
+  flagText,
   identifier,
   pageFields,
   shortText,
@@ -182,7 +182,7 @@ export const projectRoutes = {
   },
   'DELETE /projects/:project': {
     action: 'platform.manage',
-    query: deleteQuery,
+    query: object({ hard_delete: flagText, failed_import: flagText }),
     response: record({ project }, { left_in_source: list(leftover) }),
   },
   'POST /projects/:project/recover': { action: 'platform.manage', response: projectRecovered },

@@ -169,16 +169,10 @@ async function cleanUpFailedImport(
   }
   if (options.keep) return failure(`; project ${project.id} was kept`);
   try {
-    const { count } = await platform.api.request('GET /projects/:project/branches/count', { project: project.id });
-    if (count > 1) {
-      await keepProject(platform, project.id);
-      return failure(
-        `; project ${project.id} has partial data, and was kept because someone has created a branch in it`,
-      );
-    }
-    await platform.api.request('DELETE /projects/:project', { project: project.id, query: { hard_delete: true } });
+    await platform.api.request('DELETE /projects/:project', { project: project.id, query: { failed_import: true } });
     return failure('; the new project was removed');
   } catch (problem) {
+    if (problem instanceof CliError && problem.code === 'CONFLICT') return failure(`; ${problem.message}`);
     return failure(
       `; could not remove the new project (${messageOf(problem)}): strata projects delete --now ${project.id}`,
     );

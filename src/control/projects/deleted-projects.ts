@@ -79,6 +79,18 @@ export class DeletedProjects {
     });
   }
 
+  /**
+   * Decides about the project of a failed import. If a user has created a branch in it, marks it as complete and
+   * returns true. Otherwise, the caller must remove it synchronously, so that no branch can appear in between.
+   */
+  keepIfBranched(projectId: string): boolean {
+    if (this.#branches.count(projectId) <= 1) return false;
+    const { metadata, log } = this.#context;
+    log.warn({ projectId }, 'keeping a project whose import did not finish, because it has branches');
+    metadata.update('projects', projectId, { is_incomplete: 0 });
+    return true;
+  }
+
   removeExpired(): void {
     const { metadata, now, log } = this.#context;
     const expired = db.selectFrom('projects').selectAll().where('recoverable_until', '<=', now());

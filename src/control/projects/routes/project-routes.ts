@@ -1,4 +1,5 @@
 /** API routes for projects and for imports of data directories. */
+import { StrataError } from '../../../base/errors.ts';
 import { db } from '../../metadata/query.ts';
 import type { Control } from '../../control.ts';
 import { providePassword } from '../../follow/logins.ts';
@@ -120,8 +121,13 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
   // With `hard_delete`, the project is deleted permanently and its space is freed at once. This also works for a
   // project that is deleted but still recoverable. Neon's API has this parameter only for branches.
   serve('DELETE /projects/:project', async ({ params, query }) => {
-    const isForGood = query.hard_delete === 'true';
+    const isFailedImport = query.failed_import === 'true';
+    const isForGood = isFailedImport || query.hard_delete === 'true';
     const row = isForGood ? projects.kept(params.project) : projects.get(params.project);
+    if (isFailedImport && deletedProjects.keepIfBranched(row.id)) {
+      const reason = 'someone has created a branch in it';
+      throw new StrataError('conflict', `project ${row.id} has partial data, and was kept because ${reason}`);
+    }
     deletedProjects.refuseProtected(row);
     const project = shown(isForGood ? deletedProjects.remove(row.id) : deletedProjects.delete(row.id));
     const left = await control.follows.reconciler.settle(row.id);
