@@ -205,6 +205,19 @@ export interface TimelineProgress {
   readonly flushLsn: Lsn;
 }
 
+/**
+ * How much of a timeline's committed WAL a recovery from the object store would find, as far as one safekeeper knows.
+ * Among several safekeepers, the one with the highest `storedLsn` is right.
+ */
+export interface WalUpload {
+  /** All WAL before this LSN is in the object store, in segments or batches. It can lie inside a record. */
+  readonly storedLsn: Lsn;
+  /** The age of the oldest committed WAL after `storedLsn`, or 0 if there is none. */
+  readonly delayMs: number;
+  /** True if WAL is waiting, and the last attempt to upload it failed. */
+  readonly isFailing: boolean;
+}
+
 /** The status of one safekeeper's copy of a timeline's WAL. */
 export interface TimelineWalStatus extends TimelineProgress {
   /** The LSN of the timeline's first WAL byte on the safekeeper's disk. */
@@ -212,6 +225,8 @@ export interface TimelineWalStatus extends TimelineProgress {
   readonly offloadedLsn: Lsn;
   /** True if the last attempt to offload WAL to the object store failed. */
   readonly isOffloadFailing: boolean;
+  /** Absent if the safekeeper does not upload continuously. */
+  readonly upload?: WalUpload;
   /** The pageserver's progress. Absent if no pageserver has reported it since the safekeeper started. */
   readonly feedback?: PageserverFeedback;
   /** Why the safekeeper does not serve this timeline. */

@@ -39,6 +39,7 @@ import {
   type TimelineProgress,
   type TimelineWalStatus,
   type WalChunk,
+  type WalUpload,
 } from './safekeeper-protocol.ts';
 
 export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk } from './safekeeper-protocol.ts';
@@ -91,6 +92,8 @@ export interface SafekeeperTimelineStatus extends TimelineIdentity {
   readonly localStartLsn: Lsn;
   /** The safekeeper has confirmed that the object store has the WAL before this LSN. */
   readonly offloadedLsn: Lsn;
+  /** Absent if the safekeeper does not upload continuously. */
+  readonly upload?: WalUpload;
   /** False if the safekeeper's copy of the WAL is corrupt, or was lost and recreated and has not caught up yet. */
   readonly isVoter: boolean;
   /**
