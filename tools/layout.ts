@@ -131,7 +131,8 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   library: ['.', 'broker'],
   masks: ['suggest', '.', 'rows', 'schema', 'plan', 'core', 'values'],
   merge: ['.', 'shards', 'rowless', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
-  orchestration: ['.', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
+  'object-store': ['open-object-store.ts', 'encryption', 'overlay', '.'],
+  orchestration: ['.', 'upload', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
   pageserver: [
     ...['main.ts', 'tenants', 'scrub', 'serve', 'verify', 'import', 'ingest', 'store'],
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', 'disk', '.'],
