@@ -1,0 +1,85 @@
+/**
+ * Decides which platform owns an object store (docs/internals/recovery/ownership.md). The first owner has epoch 0, and
+ * each recovery claims the next one. Epochs have 8 hex digits.
+ *
+ *   owners/<epoch>              the claim, which ends the previous epoch
+ *   owners/<epoch>-<random>     one for each recovery that has tried to get the epoch
+ *   owners/<epoch>.heartbeat    rewritten while the owner runs
+ *
+ * Each object contains `strata-owner 1\n`, except that the heartbeat is empty after a shutdown. A listing thus shows all
+ * that they say. They are never encrypted or deleted.
+ */
+import { randomBytes } from 'node:crypto';
+import { StrataError } from '../base/errors.ts';
+import { type CallOptions, isObjectError, listAll, type ObjectStore } from './object-store.ts';
+
+export const OWNERS_PREFIX = 'owners/';
+export const HEARTBEAT_INTERVAL_MS = 10_000;
+/** A store counts as in use if its last heartbeat is younger than this. */
+export const IN_USE_MS = 3 * HEARTBEAT_INTERVAL_MS;
+
+const CONTENT = Buffer.from('strata-owner 1\n');
+const NAME = /^owners\/([0-9a-f]{8})(\.heartbeat|-[0-9a-f]+)?$/;
+
+/**
+ * Takes the store from its owner, and returns the new epoch. `store` must have been opened without an epoch.
+ *
+ * It needs no conditional put: each contender writes its own object before it lists them, so at most one sees no other.
+ */
+export async function claimOwnership(store: ObjectStore): Promise<number> {
+  const epoch = (await latestEpoch(store)) + 1;
+  const claim = claimName(epoch);
+  const own = `${claim}-${randomBytes(16).toString('hex')}`;
+  await store.put(claim, CONTENT);
+  await store.put(own, CONTENT);
+  const { objects } = await store.list(`${claim}-`);
+  if (objects.length === 1 && objects[0]!.name === own) return epoch;
+  throw new StrataError(
+    'conflict',
+    `another recovery from ${store.description} began at the same time: make sure that only one runs, and try again`,
+  );
+}
+
+export async function latestEpoch(store: Pick<ObjectStore, 'list'>): Promise<number> {
+  return Math.max(0, ...(await listOwners(store)).map(({ epoch }) => epoch));
+}
+
+/** Returns the heartbeat of the latest epoch that has one. `atMs` is on the store's clock. */
+export async function lastHeartbeat(
+  store: Pick<ObjectStore, 'list'>,
+): Promise<{ readonly epoch: number; readonly atMs: number; readonly isStopped: boolean } | undefined> {
+  const last = (await listOwners(store)).findLast(({ isHeartbeat }) => isHeartbeat);
+  return last && { epoch: last.epoch, atMs: last.modifiedMs, isStopped: last.sizeBytes === 0 };
+}
+
+export function writeHeartbeat(
+  store: ObjectStore,
+  epoch: number,
+  state: 'running' | 'stopped',
+  options?: CallOptions,
+): Promise<void> {
+  return store.put(`${claimName(epoch)}.heartbeat`, state === 'running' ? CONTENT : Buffer.alloc(0), options);
+}
+
+/** Returns when a recovery ended `epoch`, on the store's clock. Returns undefined if none has. */
+export async function replacedAtMs(store: ObjectStore, epoch: number, options?: CallOptions) {
+  try {
+    return (await store.head(claimName(epoch + 1), options)).modifiedMs;
+  } catch (error) {
+    if (isObjectError(error, 'not-found')) return undefined;
+    throw error;
+  }
+}
+
+function claimName(epoch: number): string {
+  return `${OWNERS_PREFIX}${epoch.toString(16).padStart(8, '0')}`;
+}
+
+async function listOwners(store: Pick<ObjectStore, 'list'>) {
+  const found = [];
+  for await (const object of listAll(store, OWNERS_PREFIX)) {
+    const match = NAME.exec(object.name);
+    if (match) found.push({ ...object, epoch: Number.parseInt(match[1]!, 16), isHeartbeat: match[2] === '.heartbeat' });
+  }
+  return found;
+}
