@@ -19,6 +19,7 @@ export interface ClusterInitOptions {
   /** The connection string of the metadata database. */
   readonly state: string;
   readonly objectStore: string;
+  readonly encrypts?: boolean | undefined;
   readonly domain: string | undefined;
   /** The directory of a backup from which the cluster is initialized. */
   readonly backup?: string | undefined;
@@ -73,6 +74,7 @@ export interface KubernetesOptions {
   readonly podName: string;
   /** The object store's location. It is used at the control plane's first start, to initialize the Strata cluster. */
   readonly objectStore: string;
+  readonly encrypts?: boolean;
   /** How long an idle compute pod keeps its cache before it is deleted. */
   readonly lingerSeconds: number;
   /**
@@ -98,6 +100,8 @@ export interface ControlRunOptions extends RoleRunOptions {
   readonly suspendTimeoutSeconds: number;
   /** How long a safekeeper may be down before the control plane replaces it with an unused safekeeper node. */
   readonly replaceAfterSeconds: number;
+  /** The time within which a commit must reach the object store. Undefined selects the default. */
+  readonly uploadIntervalMs?: number | undefined;
   /** The DNS domain of the endpoints' host names. It overrides the one that was given to `strata cluster init`. */
   readonly domain?: string | undefined;
   /**

@@ -8,6 +8,7 @@
  *
  * Every method may reject with a StrataError. Callers retry `unavailable` and `timeout` where that can help.
  */
+import type { StoreAccess } from '../base/store-access.ts';
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Follower, FollowMethod } from './follow/follower.ts';
 import type { SourceState } from './follow/source-state.ts';
@@ -602,6 +603,8 @@ export interface PlatformFile {
   readonly safekeepers: readonly { readonly id?: number; readonly host: string; readonly port: number }[];
   /** The object store's URL, which contains no secrets. Absent if there is no object store. */
   readonly objectStore?: string;
+  /** Contains the key of an encrypted object store. */
+  readonly storeAccess?: StoreAccess;
   /**
    * How much WAL of one branch may accumulate on the safekeepers' disks. If absent, the default of
    * api/settings/backpressure-limits.ts applies.

@@ -2,6 +2,7 @@
  * The configuration of each role that runs as a child process. The supervisor sends it as one line of JSON
  * (base/process/service-process.ts), so it holds plain data only. Both sides use these types.
  */
+import type { StoreAccess } from '../base/store-access.ts';
 import type { Credentials } from '../base/trust/credentials.ts';
 
 export interface ProcessConfigs {
@@ -37,6 +38,7 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
    * disk.
    */
   readonly objectStore?: string;
+  readonly storeAccess?: StoreAccess;
   readonly safekeeperCount?: number;
   /**
    * If true, the safekeeper uses the object store to detect that its disk has been replaced by an older copy
@@ -60,6 +62,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   readonly safekeepers: readonly ServiceAddress[];
   readonly objectStore: {
     readonly url: string;
+    readonly access?: StoreAccess;
     /** The address of the supervisor, from which the pageserver gets its generation number. */
     readonly supervisor: ServiceAddress;
     readonly cacheBytes?: number;

@@ -45,6 +45,12 @@ export interface StartOptions {
    * replacement.
    */
   readonly refillObjectStore: boolean;
+  /** Encrypts a new object store. An encrypted store stays encrypted without this option. */
+  readonly encrypts?: true;
+  /** The time within which a commit must reach the object store. Undefined selects the default. */
+  readonly uploadIntervalMs?: number;
+  /** In a drill, the directory that receives all writes to the object store. It cannot be set on the command line. */
+  readonly overlayDirectory?: string;
   /**
    * The location of the metadata database: a Postgres connection string, or `file`. Defaults to the previous location.
    */

@@ -121,6 +121,7 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
       tool && (await import('./data/export.ts')).exportCommand(context, tool),
     backup: async ({ context, options }) =>
       (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
+    'recovery-key': async ({ context }) => (await import('./admin/recovery-key.ts')).recoveryKeyCommand(context),
   },
   'Monitoring and troubleshooting': {
     logs: async ({ context }) => (await import('./admin/logs.ts')).logsCommand(context),

@@ -41,7 +41,7 @@ const RETRY_MS_MAX = 10_000;
  */
 export async function provideKeys(
   options: ControlRunOptions,
-  { name, objectStore, isTrial }: KubernetesOptions,
+  { name, objectStore, encrypts, isTrial }: KubernetesOptions,
   context: RoleContext,
 ): Promise<ControlRunOptions> {
   const { dataDir } = options;
@@ -50,7 +50,7 @@ export async function provideKeys(
   let state = isTrial ? undefined : options.state;
   const setUp = async (): Promise<undefined> => {
     state ??= await useTrialPasswords(objects, options.state!);
-    await loadOrInitialize(objects, { dataDir, state, objectStore });
+    await loadOrInitialize(objects, { dataDir, state, objectStore }, encrypts);
   };
   let reported: string | undefined;
   try {
@@ -74,6 +74,7 @@ export async function provideKeys(
 async function loadOrInitialize(
   objects: StoredObjects,
   { dataDir, state, objectStore }: Record<'dataDir' | 'state' | 'objectStore', string>,
+  encrypts: boolean | undefined,
 ): Promise<void> {
   const copy = await objects.find(KEYS_COPY);
   let secret = await objects.find(KEYS);
@@ -94,7 +95,7 @@ async function loadOrInitialize(
   await loadCommitCount(objects, dataDir, copy);
   await objects.write(TRUST, readTrust(dataDir));
   if (isInitialized(dataDir)) return;
-  await initCluster({ dataDir, state, objectStore, domain: undefined });
+  await initCluster({ dataDir, state, objectStore, encrypts, domain: undefined });
   await objects.update(KEYS, readSecretData(dataDir), secret);
 }
 

@@ -52,6 +52,7 @@ import type {
   ObjectInfo,
   ObjectStore,
   PutOptions,
+  Source,
 } from './object-store.ts';
 
 export interface FileSystemStoreOptions {
@@ -111,13 +112,15 @@ export class FileSystemStore implements ObjectStore {
   putFile(name: string, path: string, options: PutOptions & FileOptions = {}): Promise<void> {
     const shared = options.share === true ? path : undefined;
     return this.#put(name, options, shared, async (file, signal) => {
-      await using source = await open(path, 'r');
+      await using handle = await open(path, 'r');
+      const source: Source = options.encode?.({ file: handle, sizeBytes: (await handle.stat()).size }).file ?? handle;
       const chunk = Buffer.allocUnsafe(CHUNK_BYTES);
-      for (;;) {
+      for (let position = 0; ;) {
         signal.throwIfAborted();
-        const { bytesRead } = await source.read(chunk, 0, chunk.length, null);
+        const { bytesRead } = await source.read(chunk, 0, chunk.length, position);
         if (bytesRead === 0) return;
         await writeAll(file, chunk.subarray(0, bytesRead));
+        position += bytesRead;
       }
     });
   }
@@ -158,7 +161,8 @@ export class FileSystemStore implements ObjectStore {
           throw new ObjectStoreError('rejected', `get ${name}: ${messageOf(error)}`, { cause: error });
         });
         const from = createReadStream(source, { fd: file, autoClose: false, highWaterMark: CHUNK_BYTES });
-        await pipeline(from, counter, to.createWriteStream(), { signal });
+        const decoders = options.decode === undefined ? [] : [options.decode()];
+        await pipeline([from, counter, ...decoders, to.createWriteStream()], { signal });
       } catch (error) {
         await unlink(path).catch(() => {});
         throw error;

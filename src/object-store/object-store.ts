@@ -15,6 +15,7 @@
  * name at most 900 (S3 allows 1,024 including the prefix). Such names are portable across all stores and file systems.
  * A name must not also be the directory of another name, such as `a` and `a/b`.
  */
+import type { Transform } from 'node:stream';
 import { StrataError } from '../base/errors.ts';
 import type { ErrorCode } from '../base/errors.ts';
 
@@ -36,6 +37,25 @@ export interface FileOptions extends CallOptions {
   readonly share?: boolean;
   /** Called by `getToFile` each time that more bytes have arrived. */
   readonly onProgress?: () => void;
+  /** Makes `putFile` store other bytes than the file's. It is called for each attempt, and excludes `share`. */
+  readonly encode?: (source: SizedSource) => SizedSource;
+  /** Makes `getToFile` pass the object through a stream. It is called for each attempt, and excludes `share`. */
+  readonly decode?: () => Transform;
+}
+
+/** The part of a file handle that an upload needs. */
+export interface Source {
+  read(bytes: Buffer, offset: number, length: number, position: number): Promise<{ readonly bytesRead: number }>;
+}
+
+export interface SizedSource {
+  readonly file: Source;
+  readonly sizeBytes: number;
+}
+
+export interface RangeOptions extends CallOptions {
+  /** The size of the whole object, if the caller knows it. It saves an encrypted store a request. */
+  readonly objectSizeBytes?: number;
 }
 
 export interface PutOptions extends CallOptions {
@@ -87,6 +107,8 @@ export interface ObjectStore {
   readonly supportsIfAbsent: boolean;
   /** True if the store is a directory, which may hard-link files instead of copying them (`FileOptions.share`). */
   readonly canShareFiles?: boolean;
+  /** The epoch in which this platform owns the store. Undefined if continuous upload is off. */
+  readonly ownerEpoch?: number | undefined;
 
   /** Writes or replaces an object. */
   put(name: string, bytes: Uint8Array, options?: PutOptions): Promise<void>;
@@ -98,7 +120,7 @@ export interface ObjectStore {
    * Reads exactly the bytes `[start, end)`. Fails with `damaged` if the object ends before `end`. An empty range sends
    * no request.
    */
-  getRange(name: string, start: number, end: number, options?: CallOptions): Promise<Buffer>;
+  getRange(name: string, start: number, end: number, options?: RangeOptions): Promise<Buffer>;
   /**
    * Downloads an object to a new or replaced file, using bounded memory. The file is not fsynced. After a failure the
    * file is either absent or unchanged.

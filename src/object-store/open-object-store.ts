@@ -10,9 +10,12 @@
  * a server's features once and records them in the URL for everything that opens the store later.
  */
 import { fileURLToPath } from 'node:url';
+import type { StoreAccess } from '../base/store-access.ts';
+import { EncryptedStore } from './encryption/encrypted-store.ts';
 import { FileSystemStore } from './file-system-store.ts';
 import { ObjectStoreError } from './object-store.ts';
 import type { ObjectStore } from './object-store.ts';
+import { OwnershipGuard } from './ownership-guard.ts';
 import { DEFAULT_RETRY, REAL_ENVIRONMENT, RetryingStore } from './retry.ts';
 import type { RetryEnvironment, RetryPolicy } from './retry.ts';
 import type { S3StoreOptions } from './s3-store.ts';
@@ -25,12 +28,20 @@ export interface OpenOptions {
   readonly mayCreate?: boolean;
   readonly retry?: RetryPolicy;
   readonly environment?: RetryEnvironment;
+  readonly access?: StoreAccess | undefined;
 }
 
 const S3_SETTINGS = ['endpoint', 'region', 'profile', 'path-style', 'checksums', 'conditional-puts'];
 
 /** Throws `rejected` if the URL is invalid. Opening a store sends no request to an S3 server. */
 export async function openObjectStore(url: string, options: OpenOptions = {}): Promise<ObjectStore> {
+  const { ownerEpoch, dataKey } = options.access ?? {};
+  let store = await openBackend(url, options);
+  if (ownerEpoch !== undefined) store = new OwnershipGuard(store, ownerEpoch);
+  return dataKey === undefined ? store : new EncryptedStore(store, dataKey);
+}
+
+async function openBackend(url: string, options: OpenOptions): Promise<ObjectStore> {
   const { mayCreate = false, retry = DEFAULT_RETRY, environment = REAL_ENVIRONMENT } = options;
   const openDirectory = async (path: string): Promise<ObjectStore> => {
     const store = mayCreate ? await FileSystemStore.open(path) : FileSystemStore.at(path);

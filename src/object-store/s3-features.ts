@@ -3,9 +3,8 @@
  * support and in whether they reject or ignore the rest, and their documentation is often out of date.
  */
 import { crc32 } from 'node:zlib';
-import { isObjectError, ObjectStoreError } from './object-store.ts';
+import { isObjectError, ObjectStoreError, type Source } from './object-store.ts';
 import type { S3Checksums } from './s3-checksum.ts';
-import type { Source } from './s3-multipart.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 

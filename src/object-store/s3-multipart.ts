@@ -14,7 +14,7 @@ import {
 } from '@aws-sdk/client-s3';
 import type { CompletedPart, MultipartUpload, S3Client } from '@aws-sdk/client-s3';
 import { isObjectError, ObjectStoreError } from './object-store.ts';
-import type { ObjectInfo } from './object-store.ts';
+import type { ObjectInfo, Source } from './object-store.ts';
 import { checksumOf, checksumToBase64 } from './s3-checksum.ts';
 import type { S3Checksums } from './s3-checksum.ts';
 
@@ -26,11 +26,6 @@ export interface S3Connection {
   readonly prefix: string;
   /** Sends a request with retries, and converts errors to `ObjectStoreError`. */
   request<T>(what: string, signal: AbortSignal, run: (signal: AbortSignal) => Promise<T>): Promise<T>;
-}
-
-/** The part of a file handle that an upload needs. */
-export interface Source {
-  read(bytes: Buffer, offset: number, length: number, position: number): Promise<{ readonly bytesRead: number }>;
 }
 
 export interface Upload {

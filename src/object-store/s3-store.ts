@@ -53,6 +53,7 @@ import type {
   ObjectInfo,
   ObjectStore,
   PutOptions,
+  Source,
 } from './object-store.ts';
 import { DEFAULT_RETRY, REAL_ENVIRONMENT, retry } from './retry.ts';
 import type { RetryEnvironment, RetryPolicy } from './retry.ts';
@@ -62,7 +63,7 @@ import { S3Connector } from './s3-connector.ts';
 import type { S3ConnectorOptions, SentRequest } from './s3-connector.ts';
 import { kindOfS3Error, toObjectError } from './s3-error.ts';
 import { abortStaleUploads, uploadInParts } from './s3-multipart.ts';
-import type { S3Connection, Source } from './s3-multipart.ts';
+import type { S3Connection } from './s3-multipart.ts';
 
 export interface S3StoreOptions extends S3ConnectorOptions {
   readonly bucket: string;
@@ -123,16 +124,17 @@ export class S3Store implements ObjectStore {
     );
   }
 
-  async putFile(name: string, path: string, options: PutOptions = {}): Promise<void> {
+  async putFile(name: string, path: string, options: PutOptions & FileOptions = {}): Promise<void> {
     this.#checkPut(name, options);
     const what = `put ${name} (${this.description})`;
     // A file upload has no overall timeout unless the caller sets one. Each part of a multipart upload still has its
     // own timeout.
     await withDeadline(what, options, Infinity, async (signal) => {
-      await using file = await open(path, 'r').catch((error: unknown) => {
+      await using handle = await open(path, 'r').catch((error: unknown) => {
         throw toObjectError(error, what);
       });
-      const { size } = await file.stat();
+      const source = { file: handle, sizeBytes: (await handle.stat()).size };
+      const { file, sizeBytes: size } = options.encode?.(source) ?? source;
       if (size <= this.#partSizeBytes) {
         const bytes = Buffer.allocUnsafe(size);
         const { bytesRead } = await file.read(bytes, 0, size, 0);
@@ -199,7 +201,8 @@ export class S3Store implements ObjectStore {
       const output = await this.#getWithChecksum(name, signal);
       const counter = new CountingStream(options.onProgress);
       try {
-        await pipeline(bodyOf(output), counter, createWriteStream(path), { signal });
+        const decoders = options.decode === undefined ? [] : [options.decode()];
+        await pipeline([bodyOf(output), counter, ...decoders, createWriteStream(path)], { signal });
         this.#checkReceived(name, output, counter.sizeBytes, () => counter.crc32);
       } catch (error) {
         await unlink(path).catch(() => {});

@@ -100,9 +100,9 @@ const CLOSE_UPLOADS_MS = 5_000;
 export function runPageserverProcess(): Promise<void> {
   return runServiceProcess(async (config: PageserverProcessConfig, identity) => {
     const log = createLog({ name: 'pageserver' });
-    const { url, supervisor, cacheBytes } = config.objectStore;
+    const { url, access, supervisor, cacheBytes } = config.objectStore;
     const generations = new GenerationsClient({ ...supervisor, token: identity });
-    const store = await openObjectStore(url, { retry: BRIEF_RETRY });
+    const store = await openObjectStore(url, { retry: BRIEF_RETRY, access });
     const remote = { store, generations, ...(cacheBytes === undefined ? {} : { cacheBytes }) };
     const leaseSeconds = process.env['STRATA_TEST_LEASE_SECONDS'];
     const limits = leaseSeconds === undefined ? {} : { leaseMs: Number(leaseSeconds) * 1000 };

@@ -8,6 +8,7 @@ import { PLATFORM_FILE_NAME, type PlatformFile } from '../api/control.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { writeFileDurably } from '../base/disk/durable-file.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
+import type { StoreAccess } from '../base/store-access.ts';
 import { packagesDirectory } from '../compute/packages/directories.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
@@ -19,6 +20,7 @@ export interface PlatformDescription {
   readonly host: Host;
   readonly services: Services;
   readonly objectStoreUrl: string;
+  readonly storeAccess: StoreAccess;
 }
 
 export async function publishPlatformFile(description: PlatformDescription, cleanup: Cleanup): Promise<void> {
@@ -35,6 +37,7 @@ export async function publishPlatformFile(description: PlatformDescription, clea
     pageserver: pageserverAddress,
     safekeepers: [],
     objectStore: objectStoreUrl,
+    storeAccess: description.storeAccess,
     ...(options.walLimitBytes === undefined ? {} : { walLimitBytes: options.walLimitBytes }),
     installations: installations.all(),
     extensionsDir: packagesDirectory(),

@@ -14,9 +14,14 @@ import { logDirectory } from '../base/disk/log-directory.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { TlsServer } from '../base/net/tls-server.ts';
+import type { StoreAccess } from '../base/store-access.ts';
 import type { BranchRecycler } from '../control/branches/branch-recycler.ts';
 import { ControlRole, type ControlRoleConfig } from '../control/main.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
+import { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
+import { RecoveryKeys } from '../orchestration/storage/recovery-keys.ts';
+import { storeAccessOf } from '../orchestration/storage/store-access.ts';
+import { prepareEncryption } from '../orchestration/storage/store-encryption.ts';
 import { claimDirectory, type Host, prepareHost } from './host/prepare-host.ts';
 import { changeCount, oneSafekeeperCheck } from './safekeepers.ts';
 import { StorageAdmin, type StorageAdminOptions } from '../orchestration/storage/storage.ts';
@@ -67,6 +72,8 @@ interface OpenedMetadata {
   readonly metadata: Metadata;
   readonly settings: Settings;
   readonly objectStoreUrl: string;
+  readonly storeAccess: StoreAccess;
+  readonly keys: PlatformKeys;
   /** Resolves to the reason when the metadata database can no longer be used. */
   readonly lost: Promise<string>;
 }
@@ -123,7 +130,9 @@ async function bringUp(
   proxy.catch(() => {});
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
-  const store = await openObjectStore(opened.objectStoreUrl);
+  const store = await openObjectStore(opened.objectStoreUrl, { access: opened.storeAccess });
+  const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup);
+  const published = recoveryKeys.publish();
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
 
   const agent = await startAgent(agentConfig(foundation, storage), cleanup);
@@ -145,6 +154,7 @@ async function bringUp(
   const api = control.createApi({
     safekeepers: walRepair.safekeeperAdmin,
     backups,
+    ...{ recoveryKeys },
     databaseImports,
     readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
     problems: () => (children.started.some(({ isSilent }) => isSilent) ? ['process-down'] : []),
@@ -155,6 +165,8 @@ async function bringUp(
   await proxy;
   control.start();
 
+  await published;
+  recoveryKeys.advice().forEach((text) => progress(text));
   await publishPlatformFile(foundation, cleanup);
   safekeepers.resume();
   cleanup.add(() => safekeepers.close());
@@ -193,13 +205,18 @@ async function openPlatformMetadata(
   cleanup.add(() => metadata.close());
   metadata.onFullDisk(() => disk.reserve.release());
   const settings = new Settings(metadata);
+  const keys = new PlatformKeys(directory.path, settings);
+  await prepareEncryption(options, keys, settings, progress);
   const objectStoreUrl = await chooseObjectStore(
     options.objectStore,
     directory.path,
     settings,
     options.refillObjectStore,
+    { overlayDirectory: options.overlayDirectory, dataKey: keys.dataKey },
   );
-  return { metadata, settings, objectStoreUrl, lost: lost.promise };
+  await keys.adopt(await openObjectStore(objectStoreUrl));
+  const storeAccess = storeAccessOf(objectStoreUrl, settings, options);
+  return { metadata, settings, objectStoreUrl, storeAccess, keys, lost: lost.promise };
 }
 
 function createUpgrades({ host, services: { pageserver }, shim }: Foundation): LocalUpgrades {

@@ -15,6 +15,7 @@ import { LOOPBACK } from '../base/net/addresses.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { findCpus, SharedCpu } from '../base/process/cpu-affinity.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
+import type { StoreAccess } from '../base/store-access.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
 import { keepFresh } from '../base/trust/renewal.ts';
@@ -37,6 +38,7 @@ export interface ServicesConfig {
   readonly host: Host;
   readonly settings: Settings;
   readonly objectStoreUrl: string;
+  readonly storeAccess: StoreAccess;
   /** The proxy's wake requests wait until this promise resolves. */
   readonly wakeService: Promise<WakeService>;
 }
@@ -172,7 +174,7 @@ async function ownIdentity(issuer: Issuer, role: Role, log: Logger, cleanup: Cle
 }
 
 function createSafekeepers(
-  { host, settings, objectStoreUrl }: ServicesConfig,
+  { host, settings, objectStoreUrl, storeAccess }: ServicesConfig,
   { children, pageserver, supervisor, token }: Pick<Services, 'children' | 'pageserver' | 'supervisor' | 'token'>,
 ): Safekeepers {
   const { directory, progress, log } = host;
@@ -193,6 +195,7 @@ function createSafekeepers(
           port,
           socketPath,
           objectStore: objectStoreUrl,
+          storeAccess,
           checksDisk: true,
           safekeeperCount: safekeepers.current.configuration.members.length,
         }),
@@ -206,7 +209,10 @@ function createSafekeepers(
   return safekeepers;
 }
 
-function startPageserver({ options, host, objectStoreUrl }: ServicesConfig, services: Services): Promise<ChildService> {
+function startPageserver(
+  { options, host, objectStoreUrl, storeAccess }: ServicesConfig,
+  services: Services,
+): Promise<ChildService> {
   const { directory } = host;
   return services.children.start('pageserver', () => ({
     host: LOOPBACK,
@@ -217,6 +223,7 @@ function startPageserver({ options, host, objectStoreUrl }: ServicesConfig, serv
     safekeepers: addressesOf(services.safekeepers.current),
     objectStore: {
       url: objectStoreUrl,
+      access: storeAccess,
       supervisor: services.supervisor,
       ...(options.cacheBytes === undefined ? {} : { cacheBytes: options.cacheBytes }),
     },

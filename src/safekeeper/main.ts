@@ -14,6 +14,7 @@ import { createLog, type Logger } from '../base/log.ts';
 import { listen } from '../base/net/rpc.ts';
 import { runServiceProcess } from '../base/process/service-process.ts';
 import { createRoleServer } from '../base/net/transport.ts';
+import type { StoreAccess } from '../base/store-access.ts';
 import type { Identity } from '../base/trust/identity.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
@@ -44,6 +45,7 @@ export interface SafekeeperConfig {
   readonly readerTimeoutMs?: number;
   /** The object store to offload WAL to (object-store/open-object-store.ts). If absent, all WAL stays on this disk. */
   readonly objectStore?: string;
+  readonly storeAccess?: StoreAccess;
   /** The number of safekeepers, whose node IDs normally run from 1 to this value. Defaults to 3. */
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
@@ -103,7 +105,8 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
   let epoch: DiskEpoch | undefined;
   try {
-    const store = config.objectStore === undefined ? undefined : await openObjectStore(config.objectStore);
+    const { objectStore: url, storeAccess: access } = config;
+    const store = url === undefined ? undefined : await openObjectStore(url, { access });
     let { onLost } = config;
     const lost = (path: string): void => {
       onLost?.(path);

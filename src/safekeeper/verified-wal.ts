@@ -91,7 +91,7 @@ export async function* verifiedWal(options: VerifiedWalOptions): AsyncGenerator<
  * throws.
  */
 function corruptionReason(error: unknown): string {
-  if (error instanceof ObjectStoreError && error.kind !== 'not-found')
+  if (error instanceof ObjectStoreError && error.kind !== 'not-found' && error.kind !== 'damaged')
     throw new StrataError('unavailable', `object store: ${error.message}`, { cause: error });
   const { code, message } = toStrataError(error);
   if (code !== 'internal' && code !== 'history-gone') throw error;

@@ -72,6 +72,13 @@ export class Api implements AsyncDisposable {
       ...(counts ? { consumption: this.consumption } : {}),
       safekeepers: fakeSafekeepers,
       backups: fakeBackups,
+      recoveryKeys: {
+        status: () => ({ id: null, confirmed: false, encrypted: false }),
+        advice: () => [],
+        reveal: () => 'key',
+        change: async () => 'new key',
+        confirm: async () => {},
+      },
       databaseImports: fakeDatabaseImports,
       metrics: async () => this.metrics,
       history: this.history,

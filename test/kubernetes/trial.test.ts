@@ -33,7 +33,7 @@ test('one helm install gives a working database', async () => {
     restarted.map((pod) => pod.metadata.name),
     [],
   );
-  assert.match(await release.cli('doctor'), /^no problems found(\nnote: the loss of .*)*$/);
+  assert.match(await release.cli('doctor'), /^no problems found(\nnote: (the loss of|a recovery needs) .*)*$/);
 });
 
 test('helm test passes', async () => {

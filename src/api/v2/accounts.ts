@@ -1,11 +1,11 @@
 /**
- * API routes and schemas for the caller's account and organization, for API keys, and for the audit log of changes
- * made with those keys.
+ * API routes and schemas for the caller's account and organization, for API keys and the recovery key, and for the
+ * audit log.
  */
 import type { Static } from 'typebox';
 import { AUDIT_KINDS } from '../access/audit-kinds.ts';
 import { API_KEY_SCOPES, PROJECT_ROLES } from '../access/policy.ts';
-import { described, enumOf, exactObject, list, map, object, record } from './json-schema.ts';
+import { described, enumOf, exactObject, list, map, object, orNull, record } from './json-schema.ts';
 import { displayName, expiry, id, limitUpTo1000 } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { seenPassword } from './team/users.ts';
@@ -102,6 +102,13 @@ const organization = record({
 });
 const member = record({ id: text, user_id: text, org_id: text, role: text });
 
+const recoveryKeyStatus = record({
+  id: orNull(text),
+  confirmed: flag,
+  encrypted: described(flag, 'Whether the whole object store is encrypted'),
+});
+export type RecoveryKeyStatus = Static<typeof recoveryKeyStatus>;
+
 export const accountRoutes = {
   'GET /api_keys': listKeys,
   'POST /api_keys': createKey,
@@ -176,4 +183,25 @@ export const accountRoutes = {
     response: record({ members: list(record({ member, user: record({ email: text }) })), pagination: record({}) }),
   },
   'GET /organizations/:organization/members/:member': { action: 'platform.read', response: member },
+  'GET /recovery_key': {
+    action: 'platform.read',
+    summary: 'Get the ID of the recovery key, and whether a copy of it was confirmed',
+    response: recoveryKeyStatus,
+  },
+  'POST /recovery_key/reveal': {
+    action: 'platform.manage',
+    summary: 'Get the recovery key',
+    response: record({ key: text }),
+  },
+  'POST /recovery_key/change': {
+    action: 'platform.manage',
+    summary: 'Create a new recovery key. The previous key works until the new one is confirmed.',
+    response: record({ key: text }),
+  },
+  'POST /recovery_key/confirm': {
+    action: 'platform.manage',
+    summary: 'Confirm a saved copy of the recovery key, and revoke all earlier keys',
+    body: exactObject({ key: text }, ['key']),
+    response: recoveryKeyStatus,
+  },
 } satisfies RouteTable;

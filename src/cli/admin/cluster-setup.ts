@@ -15,7 +15,7 @@ import { formatFields } from '../../base/format.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 import { controlAddresses, dataDirOption, proxyAddressOption, readToken } from './run.ts';
-import { domainOption, notEmpty, refusePassword } from './start.ts';
+import { domainOption, encryptOption, notEmpty, refusePassword } from './start.ts';
 
 interface HostFlags extends CommonOptions {
   readonly host?: string;
@@ -27,6 +27,7 @@ interface HostFlags extends CommonOptions {
 interface InitFlags extends HostFlags {
   readonly state?: string;
   readonly objectStore: string;
+  readonly encrypt?: true;
   readonly domain?: string;
   readonly proxyAddress?: ServiceAddress;
 }
@@ -77,6 +78,7 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
         .env('STRATA_OBJECT_STORE')
         .makeOptionMandatory(),
     )
+    .addOption(encryptOption())
     .addOption(domainOption())
     .addOption(proxyAddressOption());
   return withHostOptions(command, 'without --host, the directory of the control plane; with --foreground, of all roles')
@@ -87,7 +89,7 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
       const { host, dataDir, objectStore, domain, proxyAddress, state = context.environment['STRATA_STATE'] } = flags;
       if (flags.state !== undefined) refusePassword(flags.state);
       if (!state) throw new CliError('a cluster keeps its metadata in Postgres: set STRATA_STATE or --state', 2);
-      const cluster = { state, objectStore, domain, backup };
+      const cluster = { state, objectStore, domain, backup, ...(flags.encrypt && { encrypts: true }) };
       if (host !== undefined) {
         const options = { ...cluster, ...hostOptions(command), host, proxyAddress };
         return tools.initHost(options, (done) => showHost(context, flags, done));

@@ -27,6 +27,7 @@ import {
   sizeInBytes,
   suspendTimeout,
   totalForComputes,
+  uploadIntervalOption,
   walLimit,
 } from './start.ts';
 
@@ -40,6 +41,7 @@ interface ControlOptions extends RoleOptions {
   readonly httpPort: number;
   readonly suspendTimeout: number;
   readonly replaceSafekeeperAfter: number;
+  readonly uploadInterval?: number;
   readonly tlsCert?: string;
   readonly tlsKey?: string;
   readonly domain?: string;
@@ -126,6 +128,7 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
     .addOption(
       new Option('--tls-key <file>', 'private key of the TLS certificate').env('STRATA_TLS_KEY').argParser(notEmpty),
     )
+    .addOption(uploadIntervalOption('5s'))
     .addOption(domainOption())
     .addOption(proxyAddressOption())
     .addOption(
@@ -152,6 +155,7 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
       return run({
         role: 'control',
         ...(signIn === undefined ? {} : { signIn }),
+        ...(given.uploadInterval === undefined ? {} : { uploadIntervalMs: given.uploadInterval }),
         ...commonOptions(given),
         ...{ httpPort, state, tls, suspendTimeoutSeconds, replaceAfterSeconds, domain, proxyAddress },
         kubernetes: kubernetesOptions(given, environment),
@@ -194,7 +198,8 @@ function kubernetesOptions(given: ControlOptions, environment: NodeJS.ProcessEnv
   if (name === undefined) return undefined;
   const { STRATA_POD_NAME: podName, STRATA_OBJECT_STORE: objectStore, STRATA_STATE: state } = environment;
   const isTrial = environment['STRATA_KUBERNETES_TRIAL'] === '1';
-  if (podName && objectStore && state) return { name, podName, objectStore, lingerSeconds, isTrial };
+  const encrypts = environment['STRATA_KUBERNETES_ENCRYPT'] === '1';
+  if (podName && objectStore && state) return { name, podName, objectStore, encrypts, lingerSeconds, isTrial };
   throw new CliError('--kubernetes-name needs STRATA_POD_NAME, STRATA_OBJECT_STORE and STRATA_STATE', 2);
 }
 

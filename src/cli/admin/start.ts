@@ -16,6 +16,7 @@ import { signInConfig, withSignInOptions } from './sign-in-options.ts';
 export const DEFAULT_PG_PORT = 55432;
 export const DEFAULT_HTTP_PORT = 55480;
 const MAX_SUSPEND_TIMEOUT_SECONDS = 604_800;
+const MAX_UPLOAD_INTERVAL_SECONDS = 300;
 const SAFEKEEPER_COUNTS = [1, 3, 5, 7];
 
 interface GivenOptions extends CommonOptions {
@@ -33,6 +34,8 @@ interface GivenOptions extends CommonOptions {
   readonly suspendTimeout: number;
   readonly objectStore?: string;
   readonly refillObjectStore: boolean;
+  readonly uploadInterval?: number;
+  readonly encrypt?: true;
   readonly state?: string;
   readonly cacheSize?: number;
   readonly computeCacheSize?: number;
@@ -102,6 +105,8 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         'and refill it with the data that remains on the local disk',
       false,
     )
+    .addOption(encryptOption())
+    .addOption(uploadIntervalOption('5s, unless the object store is inside the data directory'))
     .option(
       '--state <url>',
       'Postgres server for the metadata database, as postgres://user@host/database; ' +
@@ -164,6 +169,8 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         suspendTimeoutSeconds: given.suspendTimeout,
         ...(given.objectStore === undefined ? {} : { objectStore: given.objectStore }),
         refillObjectStore: given.refillObjectStore,
+        ...(given.encrypt && { encrypts: true }),
+        ...(given.uploadInterval === undefined ? {} : { uploadIntervalMs: given.uploadInterval }),
         ...(state === undefined || state === '' ? {} : { state }),
         ...(given.cacheSize === undefined ? {} : { cacheBytes: given.cacheSize }),
         ...(given.computeCacheSize === undefined ? {} : { computeCacheBytes: given.computeCacheSize }),
@@ -258,6 +265,23 @@ export function extensionNames(text: string): readonly string[] {
   const wrong = names.find((name) => !/^[\w-]+$/.test(name));
   if (wrong === undefined) return names;
   throw new CliError(`--allow-extensions ${text}: ${JSON.stringify(wrong)} is not a valid extension name`, 2);
+}
+
+export function encryptOption(): Option {
+  return new Option('--encrypt', 'encrypt everything in a new object store; it then stays encrypted');
+}
+
+/** The option's value is in milliseconds. */
+export function uploadIntervalOption(defaultText: string): Option {
+  const description = 'time within which commits and metadata reach the object store, such as 30s or 2m';
+  return new Option('--upload-interval <time>', `${description} (default: ${defaultText})`)
+    .env('STRATA_UPLOAD_INTERVAL')
+    .argParser((text) => {
+      const [, count, unit] = /^(\d+)(s|m|min)?$/.exec(text) ?? [];
+      const seconds = Number(count) * (unit?.startsWith('m') ? 60 : 1);
+      if (seconds >= 1 && seconds <= MAX_UPLOAD_INTERVAL_SECONDS) return seconds * 1000;
+      throw new InvalidArgumentError('It must be a time from 1s to 5m.');
+    });
 }
 
 export function domainOption(): Option {

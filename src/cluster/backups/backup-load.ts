@@ -11,6 +11,7 @@ import { makeDirectories } from '../../base/disk/directories.ts';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
+import type { StoreAccess } from '../../base/store-access.ts';
 import { db } from '../../control/metadata/query.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
@@ -88,10 +89,10 @@ export class BackupLoad {
   }
 
   /** Uploads the backup's objects. Uploads are atomic, so objects from an earlier attempt are skipped. */
-  async upload(url: string, settings: Settings): Promise<void> {
-    await claimEmptyObjectStore(url, settings);
+  async upload(url: string, settings: Settings, access: StoreAccess): Promise<void> {
+    await claimEmptyObjectStore(url, settings, access);
     this.#progress(`copying ${formatBytes(sizeOf(this.#indexes.values()))} to the object store`);
-    const store = await openObjectStore(await withDetectedFeatures(url));
+    const store = await openObjectStore(await withDetectedFeatures(url), { access });
     const missing = new Set([...layersOf(this.#indexes.values()).map(({ name }) => name), ...this.#indexes.keys()]);
     for await (const { name } of listAll(store, '')) missing.delete(name);
     await forEachLimited(missing, OBJECTS_AT_A_TIME, (name) =>

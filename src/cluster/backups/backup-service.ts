@@ -36,11 +36,11 @@ export function serveBackups(options: BackupServiceOptions): ServedBackups {
  * Verifies and opens the cluster's object store. Call it only when the store is needed, because the control plane must
  * be able to start while the S3 bucket is unreachable.
  */
-export async function openBucket({ url, id }: ClusterObjectStore): Promise<ObjectStore> {
+export async function openBucket({ url, id, access }: ClusterObjectStore): Promise<ObjectStore> {
   await verifyObjectStore(url, id).catch((error: StrataError) => {
     throw new StrataError('unavailable', `on the control plane: ${error.message}`, { cause: error });
   });
-  return openObjectStore(url);
+  return openObjectStore(url, { access });
 }
 
 function clusterSource(options: BackupServiceOptions): ClusterBackupSource {

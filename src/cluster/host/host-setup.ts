@@ -143,6 +143,7 @@ async function initializeAs(user: RoleUser | undefined, dataDir: string, options
   const args = [
     ...['cluster', ...(backup === undefined ? ['init'] : ['load', resolve(backup)])],
     ...['--data-dir', dataDir, '--object-store', objectStore, ...(domain === undefined ? [] : ['--domain', domain])],
+    ...(options.encrypts === true ? ['--encrypt'] : []),
   ];
   const child = spawn(EXECUTABLE, args, {
     ...(user && { uid: user.uid, gid: user.gid, cwd: '/' }),

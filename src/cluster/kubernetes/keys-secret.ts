@@ -13,6 +13,7 @@ import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import { CommitCount } from '../../control/metadata/commit-count.ts';
 import { SECRETS_FILE_NAME } from '../../orchestration/host/platform-directory.ts';
 import { COMMIT_COUNT_FILE_NAME, METADATA_LOCATION_FILE_NAME } from '../../orchestration/host/metadata-location.ts';
+import { RECOVERY_KEY_FILE_NAME } from '../../orchestration/storage/platform-keys.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { DataObject } from './objects.ts';
 import { CLUSTER_CA_NAME } from './pod-identity.ts';
@@ -47,6 +48,7 @@ const FILES = [
   PASSWORD_KEY_FILE_NAME,
   METADATA_LOCATION_FILE_NAME,
   API_KEY_FILE_NAME,
+  RECOVERY_KEY_FILE_NAME,
   'tls/key.pem',
   'tls/cert.pem',
   COMMIT_COUNT_FILE_NAME,

@@ -26,6 +26,7 @@ import type { NodeRole } from '../../api/cluster-options.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
+import { DEFAULT_UPLOAD_INTERVAL_MS, type StoreAccess } from '../../base/store-access.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 import type { Roster } from '../../base/trust/revocations.ts';
 
@@ -35,6 +36,9 @@ export const HEARTBEAT_MS = 1_000;
 /** A node is down after this many consecutive missed heartbeats. Tests on an overloaded machine raise it. */
 export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
 export const SAFEKEEPER_COUNT = 3;
+
+/** Applies to a node that has not had orders from release 0.10 or later. */
+export const DEFAULT_STORE_ACCESS: StoreAccess = { ownerEpoch: 0, uploadIntervalMs: DEFAULT_UPLOAD_INTERVAL_MS };
 
 export interface EnrollRequest extends ServiceAddress {
   readonly role: NodeRole;
@@ -76,6 +80,8 @@ export interface ClusterObjectStore {
    * (orchestration/storage/object-store.ts).
    */
   readonly id: string;
+  /** Added by the leading control plane, unless it runs a release before 0.10. */
+  readonly access?: StoreAccess;
 }
 
 /** Configuration that the control plane sends to a node. Each role gets only the fields that it needs. */

@@ -22,6 +22,7 @@ import { sendHeartbeat } from '../../control/metadata/leadership.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db, lit } from '../../control/metadata/query.ts';
 import { generationMethods, Settings } from '../../control/metadata/settings.ts';
+import { openObjectStore } from '../../object-store/open-object-store.ts';
 import {
   type Certificates,
   LOCAL_DOMAIN,
@@ -29,6 +30,10 @@ import {
   rootCertificateFile,
   withLocalNames,
 } from '../../orchestration/host/certificates.ts';
+import { PlatformKeys } from '../../orchestration/storage/platform-keys.ts';
+import { RecoveryKeys } from '../../orchestration/storage/recovery-keys.ts';
+import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
+import { requireEncryption } from '../../orchestration/storage/store-encryption.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
 import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { IdentityForPods } from '../kubernetes/pod-tokens.ts';
@@ -100,7 +105,9 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     (provided ?? certificates).for(withLocalNames(names)),
   );
   const settings = new Settings(metadata);
-  const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, keys);
+  if (kubernetes?.encrypts === true) requireEncryption(new PlatformKeys(directory.path, settings), settings);
+  const objectStore = { ...keys.objectStore, access: storeAccessOf(keys.objectStore.url, settings, options) };
+  const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, { ...keys, objectStore });
   const link: LinkServer = new LinkServer({ host, port, metadata, issuer, identity, ordersFor, log });
   apiPort.obstacle = () => describeMissingStorage(link);
   const attachments = new AttachmentTable(metadata);
@@ -126,7 +133,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const domain = keys.domain ?? LOCAL_DOMAIN;
     const parts = { link, metadata, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
-    const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore: keys.objectStore };
+    const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore };
     await serve(options, { ...parts, ...places, config, provided, pods, apiPort }, context);
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
@@ -163,7 +170,15 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   table.follow((endpointId, timelineId) => control.adopt(endpointId, timelineId));
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const backups = connected.serveBackups(control.holdShards);
-  const api = control.createApi({ ...clusterAdmin({ ...parts, ...connected, backups, version }), ...tools });
+  const store = await openObjectStore(parts.objectStore.url, { access: parts.objectStore.access });
+  const recoveryKeys = new RecoveryKeys(new PlatformKeys(dataDirectory, parts.settings), store, cleanup);
+  recoveryKeys.advice().forEach((text) => progress(text));
+  void recoveryKeys.publish(); // The control plane must start during an outage of the bucket.
+  const api = control.createApi({
+    ...clusterAdmin({ ...parts, ...connected, backups, version }),
+    ...tools,
+    ...{ recoveryKeys },
+  });
   await apiPort.attach(api);
 
   // Wait for the agents' reports. Otherwise a running endpoint would look idle, and would be started a second time.

@@ -10,7 +10,7 @@ import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
 import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
-import { SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
+import { DEFAULT_STORE_ACCESS, SAFEKEEPER_COUNT, secondAddress } from '../link/protocol.ts';
 import type { TemplateService } from '../pageservers/templates.ts';
 import { scrubService } from '../tools/scrub-service.ts';
 import { uploadService } from '../tools/upload-service.ts';
@@ -33,7 +33,8 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     link.store({ objectStore });
   }
   const safekeepers = () => link.safekeeperGroups.flatMap(({ current }) => addressesOf(current));
-  const store = await openObjectStore(objectStore.url, { retry: BRIEF_RETRY });
+  const { access = DEFAULT_STORE_ACCESS } = objectStore;
+  const store = await openObjectStore(objectStore.url, { retry: BRIEF_RETRY, access });
   const dataDir = join(directory.path, 'pageserver');
   const pageserver = await runPageserver({
     dataDir,

@@ -8,10 +8,11 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { StoreAccess } from '../../base/store-access.ts';
 import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { UnconfirmedDiskError } from '../../safekeeper/disk-epoch.ts';
 import { runSafekeeper, type Safekeeper, type SafekeeperConfig } from '../../safekeeper/main.ts';
-import { SAFEKEEPER_COUNT } from '../link/protocol.ts';
+import { DEFAULT_STORE_ACCESS, SAFEKEEPER_COUNT, type Welcome } from '../link/protocol.ts';
 import { type Node, openNode } from './node.ts';
 import type { RoleContext, RunningRole } from './role.ts';
 
@@ -39,6 +40,7 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
     port: options.port,
     identity: link.identity,
     objectStore: link.file.objectStore!.url,
+    storeAccess: followStoreAccess(node),
     safekeeperCount: SAFEKEEPER_COUNT,
     isInCluster: true,
     checksDisk: true,
@@ -55,6 +57,17 @@ export async function startSafekeeper(options: NodeRunOptions, context: RoleCont
   link.once('caughtUp', noteCaughtUp);
   node.offer({ workDir: dataDir });
   return { isReady: () => link.isCaughtUp };
+}
+
+/** Returns the stored access to the object store, and keeps its upload interval at that of the latest orders. */
+function followStoreAccess(node: Node): StoreAccess {
+  const access = { ...(node.link.file.objectStore!.access ?? DEFAULT_STORE_ACCESS) };
+  const follow = ({ orders }: Welcome): void => {
+    access.uploadIntervalMs = orders.objectStore?.access?.uploadIntervalMs ?? access.uploadIntervalMs;
+  };
+  node.link.on('join', follow);
+  node.joined().then(follow, () => {});
+  return access;
 }
 
 /**

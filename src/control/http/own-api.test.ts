@@ -38,6 +38,9 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'PATCH', '/audit_log', { retention_days: 90 });
   await api.ok(200, 'POST', '/doctor');
+  await api.ok(200, 'GET', '/recovery_key');
+  await api.ok(200, 'POST', '/recovery_key/reveal');
+  await api.ok(200, 'POST', '/recovery_key/confirm', await api.ok(200, 'POST', '/recovery_key/change'));
   await api.ok(200, 'DELETE', '/nodes/agent-1');
   await api.ok(200, 'POST', '/nodes/finalize');
   await api.ok(200, 'POST', `${project}/move`, { pageserver: 'pageserver-2' });

@@ -18,6 +18,7 @@ import { isDiskFull } from '../../base/disk/disk-space.ts';
 import type { LogSource } from '../../base/disk/log-directory.ts';
 import { chooseRequestId, inRequest } from '../../base/request-id.ts';
 import type { Access } from '../access/access.ts';
+import { type RecoveryKeyAdmin, registerRecoveryKey } from '../admin/recovery-key-routes.ts';
 import { queueRequests } from '../admission/request-queue.ts';
 import { requireOperation, admit } from '../routes/access.ts';
 import { registerApiKeys } from '../access/routes/api-key-routes.ts';
@@ -84,6 +85,7 @@ export interface ApiServerOptions {
   readonly safekeepers?: SafekeeperAdmin;
   /** Runs backups. If absent, the backup routes are not registered. */
   readonly backups?: BackupAdmin;
+  readonly recoveryKeys?: RecoveryKeyAdmin;
   /** Runs database imports. If absent, databases can be imported only with the CLI. */
   readonly databaseImports?: DatabaseImportAdmin;
   /** The usage meter. If absent, the API reports no consumption. */
@@ -196,6 +198,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerApiKeys(api);
       if (options.consumption !== undefined) registerConsumption(api, options.consumption);
       if (options.backups !== undefined) registerBackups(api, options.backups);
+      if (options.recoveryKeys !== undefined) registerRecoveryKey(api, options.recoveryKeys);
       if (options.databaseImports !== undefined) registerDatabaseImports(api, options.databaseImports);
       registerFollows(api);
       registerExtensions(api);
@@ -226,7 +229,12 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerNodes(api, options.nodes);
       const report = async (access: Access, repair: boolean) => {
         const risks = (await options.nodes?.risks()) ?? [];
-        const notes = [...unexamined(control), ...risks, ...restrictionAdvice(control.context.metadata)];
+        const notes = [
+          ...unexamined(control),
+          ...risks,
+          ...restrictionAdvice(control.context.metadata),
+          ...(options.recoveryKeys?.advice() ?? []),
+        ];
         const findings = [
           ...(options.nodes?.examine() ?? []),
           ...(await examine(control, repair, access)),

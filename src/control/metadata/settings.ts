@@ -22,6 +22,8 @@ export type SettingName =
   | 'control-addresses'
   | 'object-store-url'
   | 'object-store-id'
+  | 'owner-epoch'
+  | 'keyring'
   | 'safekeepers'
   | `safekeepers-${number}`
   | `template-${string}`

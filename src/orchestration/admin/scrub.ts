@@ -58,7 +58,10 @@ export async function scrubPlatform(options: PlatformScrubOptions): Promise<Scru
   const scratchDirectory = mkdtempSync(join(tmpdir(), 'strata-scrub-'));
   try {
     const status = await pageserver.objectStoreStatus();
-    const store = file.objectStore === undefined ? undefined : await openObjectStore(file.objectStore);
+    const store =
+      file.objectStore === undefined
+        ? undefined
+        : await openObjectStore(file.objectStore, { access: file.storeAccess });
     const safekeepers = file.safekeepers.map((address) => ({ address, token }));
     const rebuilt = new Set(readRebuiltLogs(dataDirectory).map(({ timelineId }) => timelineId));
     const wal =

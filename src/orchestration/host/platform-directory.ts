@@ -7,6 +7,7 @@
  *                   passwords, and the platform's kind, so that no copy of the directory works without it; 0600
  *   sessions/       the socket, lock and client ports of a test platform (private/main.ts); 0700
  *   api-key         an API key for the CLI; 0600
+ *   recovery-key    the key that a recovery needs (orchestration/storage/platform-keys.ts); 0600
  *   platform.json   the addresses of the running platform (api/control.ts)
  *   state.db        the metadata database; 0600
  *   state.json      replaces state.db, and names the Postgres that has the metadata (metadata-location.ts); 0600
@@ -73,7 +74,15 @@ export const SECRETS_FILE_NAME = 'secrets.json';
 const OWN_ENTRIES = [
   ...['secrets.json*', 'api-key*', 'password-key*', 'tls', 'platform.json*', 'ports.json*', 'rebuilt-logs.json*'],
   ...['state.db*', 'state.json*', 'state-commits', 'audit.db*', 'consumption.db*', 'metrics.db*', 'lock', 'logs'],
-  ...['node.json*', '.probe', 'safekeeper', 'sessions/socket', 'sessions/lock', 'sessions/ports.json*'],
+  ...[
+    'node.json*',
+    '.probe',
+    'safekeeper',
+    'sessions/socket',
+    'sessions/lock',
+    'sessions/ports.json*',
+    'recovery-key*',
+  ],
   ...['pageserver', 'safekeeper-[0-9]*', 'object-store', 'own-wal', 'computes', 'imports', 'reserve', 'strata-*.so'],
 ];
 

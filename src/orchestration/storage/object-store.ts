@@ -19,6 +19,7 @@ import { join, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { StoreAccess } from '../../base/store-access.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
@@ -53,6 +54,7 @@ export async function chooseObjectStore(
   dataDirectory: string,
   settings: Settings,
   isRefill = false,
+  access: StoreAccess = {},
 ): Promise<string> {
   const recorded = settings.get('object-store-url');
   const isUrl = given !== undefined && /^[a-z][a-z0-9+.-]*:/i.test(given);
@@ -93,18 +95,19 @@ export async function chooseObjectStore(
   }
   let found: string;
   try {
-    const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
+    const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true, access });
     // Check that the object store or the pageserver's disk has the branches' data. Do this even if the settings name no
     // object store yet, because the data directory may be a restored backup. The branches must then be in the backup's
     // own object store, or in a copy of it.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
-    if (foundId === undefined) await writeIdentity(store, id!);
-    found = await withDetectedFeatures(url, { retry: START_RETRY });
+    if (foundId === undefined) await writeIdentity(store, id!, access);
+    // The detection writes an object, which a drill must not do.
+    found = access.overlayDirectory !== undefined ? url : await withDetectedFeatures(url, { retry: START_RETRY });
   } catch (error) {
     throw explained(url, error);
   }
-  if (chosen !== DEFAULT && !isS3(url)) {
-    const patterns = [IDENTITY_NAME, '.partial', 'indexes', 'layers', 'wal'];
+  if (chosen !== DEFAULT && !isS3(url) && access.overlayDirectory === undefined) {
+    const patterns = [IDENTITY_NAME, '.partial', 'indexes', 'layers', 'wal', 'keyring'];
     ignoreOwnEntries(/^file:/i.test(url) ? fileURLToPath(url) : url, { marker: IDENTITY_NAME, patterns });
   }
   if (recorded !== chosen) settings.set('object-store-url', chosen);
@@ -115,17 +118,17 @@ export async function chooseObjectStore(
  * Marks an empty object store as belonging to this platform, so that a backup can be copied into it. Does nothing if
  * the store already has this platform's store ID. Throws `conflict` for any other store that is not empty.
  */
-export async function claimEmptyObjectStore(url: string, settings: Settings): Promise<void> {
+export async function claimEmptyObjectStore(url: string, settings: Settings, access: StoreAccess = {}): Promise<void> {
   const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
   settings.set('object-store-id', id);
   try {
-    const store = await openObjectStore(url, { retry: START_RETRY });
+    const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
     if ((await readIdentity(store, url)) === id) return;
     if ((await store.list('', { limit: 1 })).objects.length > 0) {
       const next = 'choose another bucket or prefix with --object-store';
       throw new StrataError('conflict', `the object store ${url} is not empty: ${next}`);
     }
-    await writeIdentity(store, id);
+    await writeIdentity(store, id, access);
   } catch (error) {
     throw explained(url, error);
   }
@@ -175,7 +178,7 @@ function assertCanRefill(dataDirectory: string, url: string): void {
 async function readIdentity(store: ObjectStore, url: string): Promise<string | undefined> {
   try {
     const text = (await store.get(IDENTITY_NAME)).toString('latin1');
-    const match = /^strata-object-store 1 ([0-9a-f]{32})\n$/.exec(text);
+    const match = /^strata-object-store 1 ([0-9a-f]{32})(?: encrypted)?\n$/.exec(text);
     if (match === null)
       throw new ObjectStoreError('rejected', `its object "${IDENTITY_NAME}" was not written by Strata`);
     return match[1];
@@ -187,8 +190,12 @@ async function readIdentity(store: ObjectStore, url: string): Promise<string | u
   }
 }
 
-async function writeIdentity(store: ObjectStore, id: string): Promise<void> {
-  await store.put(IDENTITY_NAME, Buffer.from(`strata-object-store 1 ${id}\n`));
+async function writeIdentity(store: ObjectStore, id: string, { dataKey }: StoreAccess): Promise<void> {
+  // The suffix makes earlier releases reject the store, to which they would add unencrypted objects.
+  await store.put(
+    IDENTITY_NAME,
+    Buffer.from(`strata-object-store 1 ${id}${dataKey === undefined ? '' : ' encrypted'}\n`),
+  );
 }
 
 function shown(recorded: string | undefined, dataDirectory: string): string {

@@ -348,7 +348,7 @@ export class Remote implements Remotes {
     const stored = await this.#of(timeline).storedLayer(layer);
     if (stored === undefined) throw new ObjectStoreError('not-found', 'no uploaded index references the layer');
     const name = objectNameOf(timeline.index, stored);
-    const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS };
+    const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS, objectSizeBytes: layer.sizeBytes };
     return this.#transfers.ranges.run(() => this.#options.store.getRange(name, start, end, options));
   }
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { Ajv } from 'ajv';
 import { encodeRequest, type RequestInput } from '../../../src/api/client/api-client.ts';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
-import { type ResponseOf, type RouteName, ROUTES } from '../../../src/api/v2/routes.ts';
+import { type ResponseOf, type RouteName, findRoute } from '../../../src/api/v2/routes.ts';
 import type { CommandResult } from '../../harness/cli.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -18,7 +18,7 @@ export async function request<Name extends RouteName>(
   const { method, path, body } = encodeRequest(name, input);
   const response = await platform.api(method, path.replace('/api/v2', ''), body);
   if (response.status >= 300) throw new Error(`${response.status} ${(response.body as Error).message}`);
-  if (name.includes('/follow')) assert(ajv.validate(ROUTES[name].response, response.body), ajv.errorsText());
+  if (name.includes('/follow')) assert(ajv.validate(findRoute(name)!.response, response.body), ajv.errorsText());
   return response.body as ResponseOf<Name>;
 }
 

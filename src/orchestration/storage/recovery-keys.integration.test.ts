@@ -1,0 +1,76 @@
+import assert from 'node:assert/strict';
+import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test, type TestContext } from 'node:test';
+import { Cleanup } from '../../base/process/cleanup.ts';
+import { listKeyring, openKeyring } from '../../object-store/encryption/keyring.ts';
+import { openObjectStore } from '../../object-store/open-object-store.ts';
+import { claimOwnership } from '../../object-store/ownership.ts';
+import { PlatformKeys, writeRecoveryKey } from './platform-keys.ts';
+import { RecoveryKeys } from './recovery-keys.ts';
+
+async function start(context: TestContext) {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-keys-'));
+  const cleanup = new Cleanup();
+  cleanup.add(() => rmSync(directory, { recursive: true }));
+  context.after(() => cleanup.run());
+  const settings = new Map<string, string>();
+  const keys = new PlatformKeys(directory, settings);
+  const url = join(directory, 'store');
+  const store = await openObjectStore(url, { mayCreate: true });
+  const admin = new RecoveryKeys(keys, await openObjectStore(url, { access: { ownerEpoch: 0 } }), cleanup);
+  await admin.publish();
+  return { directory, url, settings, keys, store, admin, first: admin.reveal() };
+}
+
+test('the previous recovery key works until the new one is confirmed', async (context) => {
+  const { directory, keys, store, admin, first } = await start(context);
+  const expected = keys.ensure();
+  const second = await admin.change();
+  for (const key of [first, second]) assert.deepEqual(await openKeyring(store, key), expected);
+  await assert.rejects(admin.confirm(first), /wrong recovery key/);
+  await assert.rejects(admin.confirm(second.slice(0, -1) + (second.endsWith('0') ? '1' : '0')), /typing error/);
+  assert.equal(admin.advice().length, 1);
+  await admin.confirm(second);
+  assert.deepEqual([admin.advice(), await openKeyring(store, second)], [[], expected]);
+  await assert.rejects(openKeyring(store, first), /wrong recovery key/);
+
+  writeRecoveryKey(directory, first); // As on a standby control plane.
+  assert.throws(() => admin.reveal(), /does not hold the current recovery key/);
+  keys.removeRevokedFile();
+  assert(!existsSync(keys.file));
+});
+
+test('a corrupt keyring is written again, without the key file', async (context) => {
+  const { keys, store, admin, first } = await start(context);
+  rmSync(keys.file);
+  await store.put((await listKeyring(store))[0]!, Buffer.from('corrupt'));
+  await assert.rejects(openKeyring(store, first), /altered/);
+  await admin.publish();
+  await openKeyring(store, first);
+});
+
+test('the key does not change during an outage of the store', async (context) => {
+  const { url, admin, first } = await start(context);
+  renameSync(url, `${url}.away`);
+  await assert.rejects(admin.change(), /could not update the keyring/);
+  assert.equal(admin.reveal(), first);
+});
+
+test('a replaced platform does not bring back a revoked key', async (context) => {
+  const { store, admin } = await start(context);
+  await claimOwnership(store);
+  await store.deleteMany(await listKeyring(store));
+  await assert.rejects(admin.change(), /replaced this platform/);
+  assert.deepEqual(await listKeyring(store), []);
+});
+
+test('metadata from before the keyring gets the same keys, and another platform is rejected', async (context) => {
+  const { settings, keys, store } = await start(context);
+  const expected = keys.ensure();
+  settings.clear();
+  await keys.adopt(store);
+  assert.deepEqual(keys.ensure(), expected);
+  await assert.rejects((await start(context)).keys.publish(store), /keyring of another platform/);
+});
