@@ -177,6 +177,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
       ['StrataNotRedundant', `strata_cluster_redundant${own}`, '1x30', '0x30'],
       ['StrataComputeHung', `strata_compute_hangs_total${own}`, '1x30', '0+1x30'],
       ['StrataObjectStoreFailing', `strata_object_store_failing${own}`, '0x30', '1x30'],
+      ['StrataObjectStoreBehind', `strata_object_store_delay_seconds${own}`, '2x30', '60x30'],
       ['StrataTimelineStopped', `strata_timelines_stopped${own}`, '0x30', '1x30'],
       ['StrataWalLagHigh', `strata_wal_lag_max_bytes${own}`, '1000x30', '1000000000x30'],
       ['StrataReplicaLagHigh', `strata_replica_lag_bytes${own}`, '1000x30', '1000000000x30'],
@@ -193,6 +194,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
       input_series: Object.entries({
         ...Object.fromEntries(cases.map(([, series, healthy]) => [series, healthy])),
         [`kube_cronjob_status_last_schedule_time${job}`]: '100x30',
+        [`strata_object_store_interval_seconds${own}`]: '5x30',
         'strata_process_up{namespace="other", service="strata-api"}': '0x30',
         ...(failing && { [failing[1]]: failing[3] }),
       }).map(([series, values]) => ({ series, values })),

@@ -26,6 +26,7 @@ import type {
   ObjectStoreStatus,
   TimelineSizes,
 } from './pageserver.ts';
+import type { UploadDelay } from './settings/upload-delay.ts';
 import type { ShardSpec } from './shards/layout.ts';
 import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
@@ -179,6 +180,13 @@ export interface Storage {
   sizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]>;
   /** Returns the status of uploads to the object store, or undefined if there is no object store. */
   objectStore(): Promise<ObjectStoreStatus | undefined>;
+  /** Returns undefined if continuous upload is off. */
+  uploadDelay?(): Promise<UploadDelay | undefined>;
+  /**
+   * Uploads the metadata now, if continuous upload is on. Returns false if the changes so far are not in the object
+   * store within the timeout.
+   */
+  storeMetadata?(timeoutMs: number): Promise<boolean>;
   /**
    * Lists the blocks that changed between two ingested LSNs, as one page of a paginated result. Throws `history-gone`
    * if either LSN is no longer retained.

@@ -15,6 +15,7 @@ import { lostWalAdvice } from '../api/wal-status.ts';
 import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.ts';
 import { formatCount } from '../base/format.ts';
 import type { Access } from './access/access.ts';
+import { examineUploads } from './usage/upload-report.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { ControlContext } from './core/context.ts';
 import { examineMasks } from './masks/mask-status.ts';
@@ -76,6 +77,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     ...examineMasks(parts.context),
     ...(await examineUnknown(storage, timelines, new Set(branches.map((row) => row.timeline_id)))),
     ...ofObjectStore,
+    ...(await examineUploads(storage)),
     ...(await examineReferenceCopies(parts, nameOf)),
   ];
 }

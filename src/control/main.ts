@@ -18,6 +18,7 @@ import type { LogSource } from '../base/disk/log-directory.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import type { Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
+import { uploadMetrics } from './usage/upload-report.ts';
 import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { BranchRecycler, type RecyclerParts } from './branches/branch-recycler.ts';
 import { Control } from './control.ts';
@@ -110,7 +111,7 @@ export class ControlRole {
       control,
       accounts: this.#accounts,
       consumption: this.#consumption,
-      metrics,
+      metrics: async () => (await Promise.all([metrics(), uploadMetrics(control.context.storage)])).flat(),
       history,
       isReady: () => this.#isReady,
       published: () => this.#gateways?.settled(),

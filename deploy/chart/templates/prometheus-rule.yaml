@@ -32,6 +32,11 @@ StrataObjectStoreFailing:
   for: 5m
   severity: critical
   summary: Uploads to the object store are failing. Commits continue until a disk is full.
+StrataObjectStoreBehind:
+  expr: strata_object_store_delay_seconds{{ $own }} > strata_object_store_interval_seconds{{ $own }}
+  for: 2m
+  severity: critical
+  summary: A recovery from the object store would lose more than the upload interval. Run "strata doctor".
 StrataTimelineStopped:
   expr: strata_timelines_stopped{{ $own }} > 0
   for: 1m

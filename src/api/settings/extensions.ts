@@ -27,6 +27,8 @@ export interface PackageBuild {
   readonly pgVersion: number;
 }
 
+export type InstalledPackage = Omit<PackageBuild, 'version'>;
+
 export function describeBuild({ name, version, pgVersion }: PackageBuild): string {
   return `${name} ${version} for Postgres ${pgVersion}`;
 }

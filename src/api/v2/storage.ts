@@ -2,7 +2,7 @@
 import type { Static } from 'typebox';
 import { described, enumOf, list, orNull, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
-import { bytes, count, flag, lsn, text, time } from './values.ts';
+import { amount, bytes, count, flag, lsn, text, time } from './values.ts';
 
 const objectStore = record(
   {
@@ -13,7 +13,13 @@ const objectStore = record(
     pending_size: bytes,
     pending_deletions: count,
   },
-  { failure: text, failing_since: time },
+  {
+    failure: text,
+    failing_since: time,
+    /** The age of the oldest commit or metadata change that is not uploaded. Null if the safekeepers do not respond. */
+    upload_delay_seconds: orNull(amount),
+    upload_interval_seconds: amount,
+  },
 );
 export type ObjectStore = Static<typeof objectStore>;
 

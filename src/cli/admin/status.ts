@@ -9,6 +9,7 @@ import type { Health } from '../../api/v2/monitoring.ts';
 import { FREE_SPACE_ADVICE } from '../../base/disk/disk-monitor.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type BackpressureLimits, backpressureLimits } from '../../api/settings/backpressure-limits.ts';
+import { describeDelay } from '../../api/settings/upload-delay.ts';
 import { lostWalAdvice, type WalLag, type WalLags } from '../../api/wal-status.ts';
 import { type PlatformClient, isLocal, type RunningPlatform } from '../client/platform.ts';
 import { branchNames, listEndpoints, listProjects, ofAllProjects } from '../client/entities.ts';
@@ -122,7 +123,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
           ['API', status.api_url],
           ['services', describeServices(services)],
           ...(typeof objectStore === 'object'
-            ? [['object store', describeObjectStore(objectStore, server)] as const]
+            ? [['object store', describeObjectStore(objectStore, server)] as const, ...delayFields(objectStore)]
             : []),
           ['projects', String(projects.length)],
           ['endpoints', `${endpoints.length}, ${activeCount} active`],
@@ -185,6 +186,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
       ['API', status.api_url],
       ...(nodes.length === 0 ? [] : [['nodes', nodeSummary] as const]),
       ['object store', typeof store === 'object' ? describeObjectStore(store, undefined) : 'unknown'],
+      ...(typeof store === 'object' ? delayFields(store) : []),
       ['projects', String(projects.length)],
       ['endpoints', `${endpoints.length}, ${status.active_endpoint_count} active`],
       ...followFields(follows),
@@ -302,6 +304,11 @@ function describeObjectStore(store: ObjectStore, server: ServerCapabilities | un
       ? ''
       : ` (checksums: ${server.checksums}; conditional puts: ${server.conditional_puts ? 'yes' : 'no'})`;
   return `${location}${can}, ${store.stale ? 'taken over by a newer pageserver' : pending}${trouble}`;
+}
+
+function delayFields(store: ObjectStore): [string, string][] {
+  const { upload_delay_seconds: delay, upload_interval_seconds: interval } = store;
+  return interval === undefined ? [] : [['upload delay', describeDelay(delay, interval)]];
 }
 
 export interface ServiceStatus {

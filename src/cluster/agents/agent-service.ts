@@ -7,9 +7,11 @@ import type { AnyCompute } from '../../agent/computes.ts';
 import type { LocalAgent } from '../../agent/main.ts';
 import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
+import type { InstalledPackage } from '../../api/settings/extensions.ts';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
+import { installedPackages } from '../../compute/packages/server-environment.ts';
 import { mergerService } from './remote-merger.ts';
 
 export interface ReportedCompute extends Pick<
@@ -29,6 +31,8 @@ export interface AgentReport {
   readonly memory: HostMemory;
   readonly isDiskFull: boolean;
   readonly sizeRefusal?: string | undefined;
+  /** Releases before 0.10.0 do not report their extension packages. */
+  readonly packages?: readonly InstalledPackage[];
 }
 
 /**
@@ -86,7 +90,8 @@ export class AgentService {
     };
     const computes = [...agent.computes.all.values()].flatMap(reported);
     const sizeRefusal = agent.sizes.refusal;
-    return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal };
+    const packages = installedPackages();
+    return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages };
   }
 
   /**

@@ -1,8 +1,8 @@
 /** The environment variables that a Postgres server needs to use installed extension packages. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { describeMissingBuild, installCommandOf } from '../../api/settings/extensions.ts';
-import { buildsOf, EXTENSION_PACKAGES, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
+import { describeMissingBuild, installCommandOf, type InstalledPackage } from '../../api/settings/extensions.ts';
+import { buildsOf, EXTENSION_PACKAGES, extensionBuilds, NEEDS_RUNTIME, type PackageName } from './catalog.ts';
 import { isInPod, packagePath, packagesDirectory } from './directories.ts';
 
 /**
@@ -14,6 +14,13 @@ export function packagesEnvironment(pgVersion: number): Readonly<Record<string, 
     STRATA_PACKAGES_DIR: join(packagesDirectory(), String(pgVersion)),
     STRATA_PACKAGES: EXTENSION_PACKAGES.map((name) => `${name}=${missingHint(name, pgVersion)}`).join('\n'),
   };
+}
+
+/** Lists the extension packages that are installed on this host. */
+export function installedPackages(): InstalledPackage[] {
+  return extensionBuilds().flatMap(({ name, pgVersion }) =>
+    existsSync(packagePath(name, pgVersion)) ? { name, pgVersion } : [],
+  );
 }
 
 function missingHint(name: PackageName, pgVersion: number): string {

@@ -1,6 +1,7 @@
 /** The Platform page: unresponsive services with next steps, process metrics and logs. */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
+import { describeDelay } from '../../api/settings/upload-delay.ts';
 import type { Service } from '../../api/v2/monitoring.ts';
 import { formatBytes } from '../../base/format.ts';
 import { api } from '../api.ts';
@@ -122,6 +123,11 @@ function Findings() {
         <p class="quiet">
           Object store: <span class="path">{data.store.location}</span>,{' '}
           {data.store.pending_size === 0 ? 'up to date' : `${formatBytes(data.store.pending_size)} pending upload`}
+        </p>
+      )}
+      {data?.store?.upload_interval_seconds !== undefined && (
+        <p class="quiet">
+          Upload delay: {describeDelay(data.store.upload_delay_seconds, data.store.upload_interval_seconds)}
         </p>
       )}
     </section>

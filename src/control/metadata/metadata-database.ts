@@ -7,6 +7,7 @@
  * be rolled back.
  */
 import type { SQLInputValue } from 'node:sqlite';
+import type { RowListener, TableShape } from './changes/row-tracking.ts';
 
 export type Parameters = readonly SQLInputValue[];
 
@@ -32,9 +33,11 @@ export interface MetadataDatabase {
   run(sql: string, parameters: Parameters): number;
   /**
    * Like `run`, for a caller that needs no result. In a transaction, the statement may run later, so the commit may
-   * throw its error. Returns false only if it is known that no row changed.
+   * throw its error. Returns false only if it is known that no row changed. `id` is that of the only written row.
    */
-  write(sql: string, parameters: Parameters): boolean;
+  write(sql: string, parameters: Parameters, id?: string | number): boolean;
+  /** Reports every row that is written from now on, and returns the tables. Call it once, after `migrate`. */
+  trackRows(listener: RowListener, migrations: readonly string[]): readonly TableShape[];
   /** Throws if another control plane has taken over the metadata database. A successful read does not rule that out. */
   assertHeld?(): void;
   begin(): void;

@@ -11,6 +11,7 @@
  */
 import assert from 'node:assert/strict';
 import type { DatabaseSync, SQLInputValue, StatementSync } from 'node:sqlite';
+import { type RowListener, trackRows } from './changes/row-tracking.ts';
 import { type Parameters, writtenTable } from './metadata-database.ts';
 import { emptyDatabase, tablesOf } from './postgres-schema.ts';
 import type { Statement } from './postgres-pipeline.ts';
@@ -72,6 +73,10 @@ export class MetadataMirror {
   execute<T>(sql: string, run: (statement: StatementSync) => T): readonly [result: T, changes: readonly Statement[]] {
     this.#changes = [];
     return [run(this.#statements.prepare(sql)), this.#changes];
+  }
+
+  trackRows(listener: RowListener): void {
+    trackRows(this.#database, listener);
   }
 
   begin(): void {

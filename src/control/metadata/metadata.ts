@@ -20,6 +20,7 @@ import type { SQLInputValue } from 'node:sqlite';
 import type { Generated, Selectable } from 'kysely';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
+import { ChangeFeed } from './changes/change-feed.ts';
 import { outdatedKinds, withKeptFor } from './kinds/kept-for.ts';
 import { MIGRATIONS } from './migrations.ts';
 import { compile, type Query } from './query.ts';
@@ -183,6 +184,11 @@ export class Metadata {
     else await this.#database.copyWithPauses(path, MIGRATIONS.slice(0, this.#database.version));
   }
 
+  /** Starts to record which rows change. Can be called only once. */
+  openChangeFeed(): ChangeFeed {
+    return new ChangeFeed(this.#database, MIGRATIONS);
+  }
+
   #assertSchemaIsKnown(): void {
     const { name, version } = this.#database;
     if (version <= MIGRATIONS.length) return;
@@ -293,7 +299,7 @@ export class Metadata {
 
   #write(id: MetadataChange['id'], sql: string, parameters: Parameters): void {
     const write = (): void => {
-      if (this.#database.write(sql, parameters)) this.#noteChange(id, sql);
+      if (this.#database.write(sql, parameters, id)) this.#noteChange(id, sql);
     };
     if (typeof id !== 'string' || !isGuarded(sql)) return this.#accompanied(write);
     this.transaction(() => {

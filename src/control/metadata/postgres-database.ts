@@ -17,6 +17,7 @@ import { setImmediate } from 'node:timers/promises';
 import { MessageChannel, receiveMessageOnPort, Worker } from 'node:worker_threads';
 import { StrataError } from '../../base/errors.ts';
 import type { ConnectionParameters } from '../../pg-tools/source/connection-parameters.ts';
+import { listOf, ROUTINE_TABLE, type RowListener, shapesOf, type TableShape } from './changes/row-tracking.ts';
 import { compile, queryBuilder } from './query.ts';
 import { copyDatabase } from './sqlite-database.ts';
 import { type MetadataDatabase, type Parameters, writtenTable } from './metadata-database.ts';
@@ -89,6 +90,7 @@ export class PostgresDatabase implements MetadataDatabase {
   #writeProblem: { readonly text: string; readonly atMs: number } | undefined;
   /** The in-memory copy of the metadata. Undefined until the schema is migrated. */
   #mirror: MetadataMirror | undefined;
+  #tracking: { readonly listener: RowListener; readonly tables: readonly TableShape[] } | undefined;
   /** The open transaction. `isOnServer` is true once a part of it has been sent. */
   #transaction: { readonly unsent: Statement[]; isOnServer: boolean } | undefined;
 
@@ -141,23 +143,36 @@ export class PostgresDatabase implements MetadataDatabase {
   }
 
   get(sql: string, parameters: Parameters): unknown {
-    const onServer = () => this.#onServer({ sql, parameters }).rows[0];
+    const onServer = () => this.#tracked({ sql, parameters }).rows[0];
     return this.#execute({ sql, parameters }, (statement) => statement.get(...parameters), onServer);
   }
 
   all(sql: string, parameters: Parameters): unknown[] {
-    const onServer = () => [...this.#onServer({ sql, parameters }).rows];
+    const onServer = () => [...this.#tracked({ sql, parameters }).rows];
     return this.#execute({ sql, parameters }, (statement) => statement.all(...parameters), onServer);
   }
 
   run(sql: string, parameters: Parameters): number {
-    const onServer = () => this.#onServer({ sql, parameters }).count;
+    const onServer = () => this.#tracked({ sql, parameters }).count;
     return this.#execute({ sql, parameters }, (statement) => Number(statement.run(...parameters).changes), onServer);
   }
 
-  write(sql: string, parameters: Parameters): boolean {
-    const atCommit = () => this.#transaction!.unsent.push({ sql, parameters }) > 0;
+  write(sql: string, parameters: Parameters, id?: string | number): boolean {
+    const atCommit = (): boolean => {
+      if (id !== undefined) this.#tracking?.listener(writtenTable(sql)!, [id], false);
+      else if (this.#tracking !== undefined) return this.#tracked({ sql, parameters }).count > 0;
+      return this.#transaction!.unsent.push({ sql, parameters }) > 0;
+    };
     return this.#execute({ sql, parameters }, (statement) => statement.run(...parameters).changes > 0, atCommit);
+  }
+
+  trackRows(listener: RowListener, migrations: readonly string[]): readonly TableShape[] {
+    const empty = emptyDatabase(migrations);
+    const tables = shapesOf(empty);
+    empty.close();
+    this.#mirror!.trackRows(listener);
+    this.#tracking = { listener, tables };
+    return tables;
   }
 
   assertHeld(): void {
@@ -263,6 +278,18 @@ export class PostgresDatabase implements MetadataDatabase {
       return result;
     };
     return this.#transaction === undefined && writtenTable(sql) !== undefined ? this.#change(run) : run();
+  }
+
+  /** Like `#onServer`, and reports the written rows. The statement cannot have a RETURNING clause of its own. */
+  #tracked({ sql, parameters }: Statement): StatementResult {
+    const written = writtenTable(sql);
+    const table = this.#tracking?.tables.find(({ name }) => name === written);
+    if (table === undefined) return this.#onServer({ sql, parameters });
+    const { rows, count } = this.#onServer({ sql: `${sql} RETURNING ${listOf(table.key)}`, parameters });
+    for (const row of rows as CopiedRow[]) {
+      this.#tracking!.listener(table.name, Object.values(row), table.name === ROUTINE_TABLE);
+    }
+    return { rows: [], count };
   }
 
   /** Runs a statement on the server now, after the open transaction's unsent changes. */

@@ -27,6 +27,7 @@ export type SettingName =
   | 'safekeepers'
   | `safekeepers-${number}`
   | `template-${string}`
+  | 'metadata-log'
   | 'rebuilt-logs'
   | 'loaded-backup'
   | 'last-safekeeper-id'

@@ -4,6 +4,7 @@
  */
 import { closeSync, fsyncSync, openSync, rmSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
+import { type RowListener, type TableShape, trackRows } from './changes/row-tracking.ts';
 import { SqliteStatements } from './sqlite-statements.ts';
 import type { Parameters, MetadataDatabase } from './metadata-database.ts';
 
@@ -69,6 +70,10 @@ export class SqliteDatabase implements MetadataDatabase {
 
   write(sql: string, parameters: Parameters): boolean {
     return this.run(sql, parameters) > 0;
+  }
+
+  trackRows(listener: RowListener): readonly TableShape[] {
+    return trackRows(this.#database, listener);
   }
 
   begin(): void {

@@ -6,6 +6,7 @@
 import { traitsOf } from '../../api/jobs/job-kinds.ts';
 import { INSTALLATION_USER_ID } from '../../api/access/policy.ts';
 import type { ImportProgress, ObjectStoreStatus, TimelineSizes } from '../../api/pageserver.ts';
+import { delaySeconds, type UploadDelay } from '../../api/settings/upload-delay.ts';
 import type { SizeInForce } from '../../api/settings/compute-sizes.ts';
 import type { Branch, BranchAnnotation, HistoryPoint } from '../../api/v2/branches.ts';
 import type { Database } from '../../api/v2/databases.ts';
@@ -339,7 +340,7 @@ export function branchChanges(changes: BranchChanges): BlockChanges {
 
 const FORK_NAMES = ['main', 'fsm', 'vm', 'init'];
 
-export function objectStore(status: ObjectStoreStatus): ObjectStore {
+export function objectStore(status: ObjectStoreStatus, delay: UploadDelay | undefined): ObjectStore {
   return {
     location: status.store,
     generation: status.generation,
@@ -347,6 +348,7 @@ export function objectStore(status: ObjectStoreStatus): ObjectStore {
     pending_branches: status.pendingTimelines,
     pending_size: status.pendingBytes,
     pending_deletions: status.pendingDeletions,
+    ...(delay && { upload_delay_seconds: delaySeconds(delay), upload_interval_seconds: delay.intervalMs / 1000 }),
     ...(status.failure === undefined ? {} : { failure: status.failure }),
     ...(status.failingSinceMs === undefined ? {} : { failing_since: formatTimestampMs(status.failingSinceMs) }),
   };

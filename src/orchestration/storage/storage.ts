@@ -27,6 +27,7 @@ import type { CommitPoint } from '../../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { addressesOf, type SafekeeperDirectory, type SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { BackpressureLimits } from '../../api/settings/backpressure-limits.ts';
+import type { UploadDelay } from '../../api/settings/upload-delay.ts';
 import type { TimelineUpgrades } from '../../api/upgrade/timelines.ts';
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { toStrataError } from '../../base/errors.ts';
@@ -38,7 +39,9 @@ import { commitsIn } from '../../merge/commit-point.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { readRanges, type WalRange } from './branch-wal.ts';
+import { type MetadataUploads, RetentionSender } from './continuous-upload.ts';
 import { storedTimelines } from './stored-timelines.ts';
+import { walDelayMs } from './wal-delay.ts';
 
 export interface StorageAdminOptions {
   readonly pageserver: PageserverClient;
@@ -72,7 +75,10 @@ const LEADER_WAIT_MS = 10;
 const STRAGGLER_WAIT_MS = 1_000;
 
 export class StorageAdmin implements Storage {
+  /** Set while continuous upload is on. */
+  uploads: MetadataUploads | undefined;
   readonly #options: StorageAdminOptions;
+  readonly #retention: RetentionSender;
   /** Safekeeper clients by node ID. */
   readonly #safekeepers = new Map<number, SafekeeperClient>();
   readonly #templates = new Map<number, Promise<BranchPoint>>();
@@ -80,6 +86,7 @@ export class StorageAdmin implements Storage {
 
   constructor(options: StorageAdminOptions) {
     this.#options = options;
+    this.#retention = new RetentionSender(options.pageserver, options.log);
   }
 
   get upgrades(): TimelineUpgrades | undefined {
@@ -141,6 +148,9 @@ export class StorageAdmin implements Storage {
     const { pageserver, reserve } = this.#options;
     const group = this.#options.safekeepers.of(timelineId);
     await rm(this.#spoolPath(timelineId), { force: true });
+    // Otherwise a recovery could find a branch without its timeline. The deletion needs the object store anyway.
+    const { uploads } = this;
+    if (uploads !== undefined) await reserve.withRoom(() => uploads.flush());
     await reserve.withRoom(() => pageserver.deleteTimeline(tenantId, timelineId));
     const safekeepers = [...this.#clientsOf(group).values()];
     await reserve.withRoom(() => Promise.all(safekeepers.map((each) => each.deleteTimeline(tenantId, timelineId))));
@@ -233,6 +243,18 @@ export class StorageAdmin implements Storage {
     return this.#options.pageserver.objectStoreStatus();
   }
 
+  async storeMetadata(timeoutMs: number): Promise<boolean> {
+    const [{ status }] = await Promise.allSettled([this.uploads?.flush(timeoutMs)]);
+    return status === 'fulfilled';
+  }
+
+  async uploadDelay(): Promise<UploadDelay | undefined> {
+    if (this.uploads === undefined) return undefined;
+    const { intervalMs, delayMs: metadataMs, failure } = this.uploads;
+    const groups = this.#options.safekeepers.all().map((group) => [...this.#clientsOf(group).values()]);
+    return { intervalMs, metadataMs, failure, walMs: await walDelayMs(groups) };
+  }
+
   sizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]> {
     return this.#options.pageserver.storageSizes(timelineIds);
   }
@@ -272,7 +294,7 @@ export class StorageAdmin implements Storage {
   }
 
   async setRetention(tenantId: string, retentionSeconds: number): Promise<void> {
-    await this.#options.pageserver.setRetention(tenantId, retentionSeconds * 1000);
+    await this.#retention.send(tenantId, retentionSeconds * 1000, this.uploads);
   }
 
   /**

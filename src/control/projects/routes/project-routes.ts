@@ -104,8 +104,8 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
 
   // An extension to Neon's API: the status of uploads to the object store.
   serve('GET /object_store', async () => {
-    const status = await context.storage.objectStore();
-    return { object_store: status === undefined ? null : shapes.objectStore(status) };
+    const [status, delay] = await Promise.all([context.storage.objectStore(), context.storage.uploadDelay?.()]);
+    return { object_store: status === undefined ? null : shapes.objectStore(status, delay) };
   });
 
   // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
