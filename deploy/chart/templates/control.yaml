@@ -11,6 +11,10 @@
 - { name: STRATA_STATE, valueFrom: { secretKeyRef: { name: {{ quote .Values.metadata.existingSecret }}, key: url } } }
 {{- end }}
 - { name: STRATA_OBJECT_STORE, value: {{ .Values.objectStore.url | default $trialUrl | quote }} }
+{{- if .Values.objectStore.encrypt }}
+- { name: STRATA_KUBERNETES_ENCRYPT, value: "1" }
+{{- end }}
+- { name: STRATA_UPLOAD_INTERVAL, value: "{{ .Values.objectStore.uploadIntervalSeconds | default 5 | int }}s" }
 - { name: STRATA_PROXY_ADDRESS, value: "{{ include "strata.proxyHost" . }}:{{ int .Values.proxy.service.port }}" }
 - { name: STRATA_SUSPEND_TIMEOUT, value: "{{ int .Values.suspendTimeoutSeconds }}" }
 - { name: STRATA_POD_LINGER, value: "{{ int .Values.compute.lingerSeconds }}" }

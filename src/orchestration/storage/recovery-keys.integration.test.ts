@@ -19,13 +19,20 @@ async function start(context: TestContext) {
   const keys = new PlatformKeys(directory, settings);
   const url = join(directory, 'store');
   const store = await openObjectStore(url, { mayCreate: true });
-  const admin = new RecoveryKeys(keys, await openObjectStore(url, { access: { ownerEpoch: 0 } }), cleanup);
+  const backups = await openObjectStore(`${url}-backups`, { mayCreate: true });
+  const admin = new RecoveryKeys(
+    keys,
+    await openObjectStore(url, { access: { ownerEpoch: 0 } }),
+    cleanup,
+    `${url}-backups`,
+  );
   await admin.publish();
-  return { directory, url, settings, keys, store, admin, first: admin.reveal() };
+  return { directory, url, settings, keys, store, backups, admin, first: admin.reveal() };
 }
 
 test('the previous recovery key works until the new one is confirmed', async (context) => {
-  const { directory, keys, store, admin, first } = await start(context);
+  const { directory, keys, store, backups, admin, first } = await start(context);
+  await keys.publish(backups);
   const expected = keys.ensure();
   const second = await admin.change();
   for (const key of [first, second]) assert.deepEqual(await openKeyring(store, key), expected);
@@ -35,6 +42,7 @@ test('the previous recovery key works until the new one is confirmed', async (co
   await admin.confirm(second);
   assert.deepEqual([admin.advice(), await openKeyring(store, second)], [[], expected]);
   await assert.rejects(openKeyring(store, first), /wrong recovery key/);
+  assert.deepEqual(await listKeyring(backups), await listKeyring(store));
 
   writeRecoveryKey(directory, first); // As on a standby control plane.
   assert.throws(() => admin.reveal(), /does not hold the current recovery key/);

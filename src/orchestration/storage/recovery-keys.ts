@@ -6,6 +6,7 @@ import type { Cleanup } from '../../base/process/cleanup.ts';
 import type { RecoveryKeyAdmin } from '../../control/admin/recovery-key-routes.ts';
 import { listKeyring } from '../../object-store/encryption/keyring.ts';
 import type { CallOptions, ObjectStore } from '../../object-store/object-store.ts';
+import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { replacedAtMs } from '../../object-store/ownership.ts';
 import type { PlatformKeys } from './platform-keys.ts';
 
@@ -17,13 +18,16 @@ const CHECK_MS = 60 * 60_000;
 export class RecoveryKeys implements RecoveryKeyAdmin {
   readonly #keys: PlatformKeys;
   readonly #store: ObjectStore;
+  readonly #backupLocation: string | undefined;
   readonly #mutex = new KeyedMutex();
   readonly #closing = new AbortController();
   readonly #call: CallOptions = { signal: this.#closing.signal, timeoutMs: TIMEOUT_MS };
   #timer: NodeJS.Timeout | undefined;
   #failure: string | undefined;
 
-  constructor(keys: PlatformKeys, store: ObjectStore, cleanup: Cleanup) {
+  /** `backupLocation` is the store of the scheduled backups. */
+  constructor(keys: PlatformKeys, store: ObjectStore, cleanup: Cleanup, backupLocation?: string) {
+    this.#backupLocation = backupLocation;
     this.#keys = keys;
     this.#store = store;
     if (store.ownerEpoch !== undefined) keys.ensure();
@@ -86,8 +90,20 @@ export class RecoveryKeys implements RecoveryKeyAdmin {
   async #publishNow(): Promise<void> {
     await this.publish();
     if (this.#failure !== undefined) throw new StrataError('unavailable', `${this.#failure}; run the command again`);
-    if (!(await this.#isReplaced())) return;
+    if (!(await this.#isReplaced())) return this.#publishToBackups();
     throw new StrataError('conflict', 'a recovery has replaced this platform: run the command on the new one');
+  }
+
+  /** Cannot wait for the next backup, because the operator may discard the previous key at once. */
+  async #publishToBackups(): Promise<void> {
+    if (this.#backupLocation === undefined) return;
+    const store = await openObjectStore(this.#backupLocation);
+    try {
+      if ((await listKeyring(store, this.#call)).length > 0) await this.#keys.publish(store, this.#call);
+    } catch (error) {
+      const what = `could not update the keyring of the scheduled backups: ${toStrataError(error).message}`;
+      throw new StrataError('unavailable', `${what}; run the command again`);
+    }
   }
 
   async #isReplaced(): Promise<boolean> {

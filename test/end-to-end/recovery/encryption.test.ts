@@ -1,0 +1,118 @@
+/** Tests encrypted object stores and the recovery key. The tests depend on their order. */
+import assert from 'node:assert/strict';
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { after, test } from 'node:test';
+import type { PlatformFile } from '../../../src/api/control.ts';
+import { unseal } from '../../../src/object-store/encryption/cipher.ts';
+import { openKeyring } from '../../../src/object-store/encryption/keyring.ts';
+import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
+import { noMinio } from '../../clients/programs.ts';
+import { TestCluster } from '../../harness/cluster.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+
+const COUNT = `SELECT count(*) FROM notes WHERE note LIKE 'confidential%'`;
+const directory = mkdtempSync(join(tmpdir(), 'strata-test-encryption-'));
+const at = (...names: string[]): string => join(directory, ...names);
+let platform: TestPlatform;
+
+after(async () => {
+  await platform?.destroy();
+  rmSync(directory, { recursive: true, force: true });
+});
+
+const printed = async (...args: string[]): Promise<string> => (await platform.cli(args)).stdout.trim();
+
+function objectNames(): string[] {
+  const names = readdirSync(at('store'), { recursive: true, encoding: 'utf8' });
+  return names.filter((name) => !name.startsWith('.') && statSync(at('store', name)).isFile());
+}
+
+test('an existing store is encrypted only through a backup', async () => {
+  platform = await TestPlatform.start();
+  await platform.psql(
+    `CREATE TABLE notes AS SELECT 'confidential' || md5(i::text) AS note FROM generate_series(1, 50000) i`,
+  );
+  assert.doesNotMatch(await printed('doctor'), /recovery key/);
+  await platform.cli(['backup', at('data')]);
+  await platform.stop();
+  await assert.rejects(platform.start(['--encrypt']), /is not encrypted: omit --encrypt, or run "strata backup"/);
+  await platform.destroy();
+
+  const start = (...args: string[]) => TestPlatform.start({ dataDir: at('data'), args: ['--encrypt', ...args] });
+  await assert.rejects(start(), /cannot be encrypted in place/);
+  platform = await start('--object-store', at('store'));
+  rmSync(at('data', 'object-store'), { recursive: true });
+  assert.equal(await platform.psql(COUNT), '50000');
+  await platform.psql(`INSERT INTO notes VALUES ('confidential')`);
+});
+
+test('the operator is reminded of the recovery key until they confirm a copy', async () => {
+  assert.match(platform.output, /strata recovery-key show/);
+  assert.match(await printed('doctor'), /note: a recovery needs the recovery key/);
+  const confirm = (file: string) => printed('recovery-key', 'confirm', '--key-file', file);
+  await assert.rejects(confirm(at('data', 'recovery-key')), /would be lost with the data directory/);
+  writeFileSync(at('old.key'), await printed('recovery-key', 'show'));
+  writeFileSync(at('new.key'), await printed('recovery-key', 'change'));
+  await assert.rejects(confirm(at('old.key')), /wrong recovery key/);
+  assert.match(await confirm(at('new.key')), /confirmed\W+yes\nobject store\W+encrypted/);
+  assert.doesNotMatch(await printed('doctor'), /recovery key/);
+});
+
+test('every object needs the key, and no object or log contains a key', async () => {
+  await platform.cli(['backup', at('backup')]);
+  const { storeAccess } = JSON.parse(readFileSync(at('data', 'platform.json'), 'utf8')) as PlatformFile;
+  const shown = (await printed('status', '-o', 'json')) + (await printed('audit', '-o', 'json'));
+  await platform.stop();
+  const store = await openObjectStore(at('store'));
+  await assert.rejects(openKeyring(store, readFileSync(at('old.key'), 'utf8')), /wrong recovery key/);
+  const recoveryKey = readFileSync(at('new.key'), 'utf8');
+  const dataKey = (await openKeyring(store, recoveryKey)).dataKey!;
+  assert.equal(dataKey, storeAccess?.dataKey);
+  const texts: (string | Buffer)[] = [shown, platform.output, platform.logs()];
+  for (const name of objectNames()) {
+    const bytes = await store.get(name);
+    assert(!bytes.includes('confidential'), name);
+    texts.push(/^(platform$|keyring\/|owners\/)/.test(name) ? bytes : unseal(dataKey, name, bytes));
+  }
+  assert(texts.every((text) => !text.includes(recoveryKey) && !text.includes(dataKey)));
+});
+
+test('the store stays encrypted without the option, and scrub repairs an altered layer', async () => {
+  const layers = objectNames().filter((name) => name.startsWith('layers/'));
+  const [newest] = layers
+    .map((name) => at('store', name))
+    .toSorted((a, b) => statSync(b).mtimeMs - statSync(a).mtimeMs);
+  writeFileSync(newest!, readFileSync(newest!).fill(0, 100, 116));
+  await platform.start([]);
+  await assert.rejects(platform.cli(['scrub']), ({ stdout }: { stdout: string }) => /was altered/.test(stdout));
+  await platform.cli(['scrub', '--repair']);
+  await platform.cli(['scrub']);
+  await platform.destroy();
+});
+
+test('a plain backup of an encrypted store needs no key', async () => {
+  cpSync(at('backup'), at('restored'), { recursive: true });
+  platform = await TestPlatform.start({ dataDir: at('restored') });
+  assert.equal(await platform.psql(COUNT), '50001');
+  await platform.stop();
+});
+
+test('a cluster loads a backup into an encrypted bucket', { skip: noMinio }, async (context) => {
+  const cluster = await TestCluster.start({
+    setUp: async (empty) => {
+      const args = ['cluster', 'load', at('backup'), '--encrypt', '--object-store', empty.objectStoreUrl()];
+      const command = empty.spawn('control', args, { STRATA_STATE: empty.metadataUrl });
+      assert.equal(await command.exited, 0, command.output);
+    },
+  });
+  context.after(() => cluster.destroy());
+  const uri = await cluster.connectionString();
+  assert.equal(await cluster.sql(uri, `INSERT INTO notes VALUES ('confidential'); ${COUNT}`), '50002');
+  writeFileSync(at('cluster.key'), (await cluster.cli(['recovery-key', 'show'])).stdout);
+  const { stdout } = await cluster.cli(['recovery-key', 'confirm', '--key-file', at('cluster.key')]);
+  assert.match(stdout, /object store\W+encrypted/);
+  await cluster.cli(['scrub']);
+  await cluster.cli(['backup', at('cluster-backup')]);
+});
