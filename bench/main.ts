@@ -43,6 +43,7 @@ import { nestedBranches } from './storage/nested-branches.ts';
 import { newBranch } from './branches/new-branch.ts';
 import { load, requirePgbench } from './harness/pgbench.ts';
 import { pool } from './proxy/pool.ts';
+import { recovery } from './storage/recovery.ts';
 import { redo } from './storage/redo.ts';
 import { replicaLag } from './compute/replica-lag.ts';
 import { scale as sizes } from './storage/scale.ts';
@@ -92,6 +93,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'get-page': getPage,
   'slow-reads': slowReads,
   'empty-disk': emptyDisk,
+  recovery,
   'nested-branches': nestedBranches,
   'new-branch': newBranch,
   changes,

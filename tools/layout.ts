@@ -141,5 +141,6 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   platform: ['private', '.', 'host'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', 'catalog', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],
+  safekeeper: ['led-timeline.test-data.ts', 'served.test-data.ts', 'main.ts', 'batches', '.', 'inherited'],
   sharding: ['check.ts', 'route.ts', 'database', 'scatter', 'plan', 'copy', 'schema', '.'],
 };

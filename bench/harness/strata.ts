@@ -1,7 +1,7 @@
 /** Wraps the test suite's platform with the accessors that benchmarks need. */
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
@@ -10,6 +10,7 @@ import { PageClient } from '../../src/api/pages.ts';
 import type { Branch } from '../../src/api/v2/branches.ts';
 import { signToken } from '../../src/base/trust/identity.test-data.ts';
 import { type Lsn, parseLsn } from '../../src/postgres/lsn.ts';
+import { runCommand } from '../../test/harness/cli.ts';
 import { TestPlatform, withoutVerification } from '../../test/harness/platform.ts';
 import { elapsedMs } from './measure.ts';
 
@@ -102,6 +103,20 @@ export class BenchedPlatform {
   /** Restarts the platform on the same data after `stop`. */
   async start(): Promise<void> {
     await this.#platform.start();
+  }
+
+  /** Kills the platform and deletes its files. Returns a function that recovers it from its bucket, and starts it. */
+  async loseMachine(): Promise<(url: string, env: Readonly<Record<string, string>>) => Promise<void>> {
+    const { dataDir } = this.#platform;
+    const keyFile = `${dataDir}.key`;
+    await this.#platform.killEverything();
+    renameSync(join(dataDir, 'recovery-key'), keyFile);
+    await this.#platform.destroy();
+    return async (url, env) => {
+      const args = ['recover', '--object-store', url, '--key-file', keyFile, '--data-dir', dataDir, '--yes'];
+      await runCommand(args, { ...process.env, ...env }).finally(() => rmSync(keyFile));
+      await this.start();
+    };
   }
 
   async firstRow(connectionString: string): Promise<void> {

@@ -268,6 +268,13 @@ export class SafekeeperClient {
     await this.#call('offloadAgain', { tenantId, timelineId });
   }
 
+  /**
+   * Resolves when the object store has all WAL that the safekeeper has now. Needs continuous upload to have an effect.
+   */
+  async storeWal(): Promise<void> {
+    await this.#call('storeWal', {});
+  }
+
   async list(): Promise<TimelineProgress[]> {
     return (await this.#call('list', {})) as TimelineProgress[];
   }

@@ -170,7 +170,7 @@ test('each RPC method of a safekeeper accepts only tokens with a permitted scope
       ...forEach('status oldestWalLsn', READERS),
       resumePoint: WRITERS,
       ...forEach('walStatus offloadAgain list rebuildTimeline mendWal createTimeline configure', CONTROL),
-      ...forEach('giveTimeline deleteTimeline', CONTROL),
+      ...forEach('giveTimeline deleteTimeline storeWal', CONTROL),
     },
     attempt: (method, token) => askSafekeeper(token, request(method)),
   });

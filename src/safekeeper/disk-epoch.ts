@@ -33,6 +33,7 @@ import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { isObjectError, type ObjectStore } from '../object-store/object-store.ts';
 import { decodeControlFile, encodeControlFile, type EpochRecord } from './control-file.ts';
+import { epochToHex } from './inherited/inheritance.ts';
 
 export const WITNESS_DIRECTORY = `/dev/shm/strata-${process.geteuid?.() ?? 0}-epochs`;
 
@@ -240,7 +241,10 @@ export class DiskEpoch {
   }
 
   get #objectName(): string {
-    return `safekeepers/${this.#options.nodeId}/${FILE_NAME}`;
+    // The safekeepers of a recovered platform have the same IDs as those of the store's previous owner.
+    const { nodeId, store } = this.#options;
+    const owner = store.ownerEpoch ?? 0;
+    return `safekeepers/${nodeId}/${FILE_NAME}${owner === 0 ? '' : `-${epochToHex(owner)}`}`;
   }
 
   async #download(timeoutMs: number): Promise<number> {

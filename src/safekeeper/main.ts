@@ -18,6 +18,7 @@ import type { StoreAccess } from '../base/store-access.ts';
 import type { Identity } from '../base/trust/identity.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
+import { BatchUploader } from './batches/batch-uploader.ts';
 import { DiskEpoch } from './disk-epoch.ts';
 import { OffloadedWal } from './offloaded-wal.ts';
 import { Offloader } from './offloader.ts';
@@ -113,7 +114,8 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
       onLost = undefined;
     };
     epoch = store !== undefined && config.checksDisk === true ? await checkDisk(config, store, lost) : undefined;
-    const offloading = store && startOffloading(config, store);
+    const batches = store && createBatchUploader(config, store);
+    const offloading = store && startOffloading(config, store, batches);
     const timelines = await Timelines.load(nodeId, dataDir, log, { offloading, onLost: lost, isInCluster });
     timelines.watch(() => epoch?.changed());
     const sockets = new Set<Socket>();
@@ -129,6 +131,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     if (local !== undefined) await listenUnix(local, config.socketPath!);
     const address = server.address();
     const port = typeof address === 'object' && address !== null ? address.port : config.port;
+    batches?.start();
     const presence = watchPresence(lock.path, lost);
     log.info({ nodeId, port, timelineCount: timelines.list().length }, 'safekeeper is ready');
     return {
@@ -141,7 +144,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
         );
         for (const socket of sockets) socket.destroy();
         await Promise.all(closed);
-        await offloading?.offloader.close();
+        await Promise.all([batches?.close(), offloading?.offloader.close()]);
         await timelines.close();
         await epoch?.close();
         lock.release();
@@ -196,9 +199,16 @@ function checkDisk(config: SafekeeperConfig, store: ObjectStore, onLost: (path: 
   });
 }
 
-function startOffloading(config: SafekeeperConfig, store: ObjectStore): Offloading {
+function createBatchUploader(config: SafekeeperConfig, store: ObjectStore): BatchUploader | undefined {
+  const { nodeId, safekeeperCount = 3, isInCluster = false, storeAccess, log } = config;
+  if (storeAccess?.uploadIntervalMs === undefined) return undefined;
+  const intervalMs = (): number => storeAccess.uploadIntervalMs!;
+  return new BatchUploader({ store, intervalMs, nodeId, safekeeperCount, isInCluster, log });
+}
+
+function startOffloading(config: SafekeeperConfig, store: ObjectStore, batches: BatchUploader | undefined): Offloading {
   const { nodeId, safekeeperCount, log, offload } = config;
   const wal = new OffloadedWal(store);
-  const options = { wal, nodeId, safekeeperCount: safekeeperCount ?? 3, log };
-  return { wal, offloader: new Offloader({ ...options, ...(offload === undefined ? {} : { limits: offload }) }) };
+  const options = { wal, nodeId, safekeeperCount: safekeeperCount ?? 3, hasBatches: batches !== undefined, log };
+  return { wal, batches, offloader: new Offloader({ ...options, limits: offload ?? {} }) };
 }

@@ -2,7 +2,8 @@
  * The format of WAL in the object store. An object holds committed WAL of one timeline within one segment. It starts at
  * the segment's first byte, or at the start of the log.
  *
- *   wal/<tenant id>/<timeline id>/<first LSN>-<end LSN>        16 hex digits each
+ *   wal/<tenant id>/<timeline id>/<first LSN>-<end LSN>                  16 hex digits each
+ *   wal/<tenant id>/<timeline id>/<first LSN>-<end LSN>-<owner epoch>    after a recovery; 8 hex digits
  *
  *   offset  size  field
  *        0     8  magic "STRATAWL"
@@ -23,6 +24,7 @@ import { crc32c } from '../base/crc32c.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import type { TermHistory } from '../consensus/messages.ts';
 import { formatLsn, type Lsn, lsnFromHex, lsnToHex, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
+import { epochToHex } from './inherited/inheritance.ts';
 
 export interface OffloadedHead extends TimelineIdentity {
   readonly fromLsn: Lsn;
@@ -39,6 +41,8 @@ export interface OffloadedSegment extends OffloadedHead {
 
 export interface OffloadedName {
   readonly name: string;
+  /** The owner epoch. Absent for epoch 0. */
+  readonly epoch?: number;
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn;
 }
@@ -66,22 +70,21 @@ export function segmentPrefix(tenantId: string, timelineId: string, lsn: Lsn): s
   return offloadedPrefix(tenantId, timelineId) + lsnToHex(segmentStart(lsn)).slice(0, SEGMENT_DIGITS);
 }
 
-export function offloadedName({
-  tenantId,
-  timelineId,
-  fromLsn,
-  endLsn,
-}: Pick<OffloadedHead, 'tenantId' | 'timelineId' | 'fromLsn' | 'endLsn'>): string {
-  return `${offloadedPrefix(tenantId, timelineId)}${lsnToHex(fromLsn)}-${lsnToHex(endLsn)}`;
+export function offloadedName(
+  { tenantId, timelineId, fromLsn, endLsn }: Pick<OffloadedHead, 'tenantId' | 'timelineId' | 'fromLsn' | 'endLsn'>,
+  epoch = 0,
+): string {
+  const owner = epoch === 0 ? '' : `-${epochToHex(epoch)}`;
+  return `${offloadedPrefix(tenantId, timelineId)}${lsnToHex(fromLsn)}-${lsnToHex(endLsn)}${owner}`;
 }
 
 /** Returns undefined if `name` is not a valid name of offloaded WAL. */
 export function parseOffloadedName(name: string): OffloadedName | undefined {
-  const match = /\/([0-9A-F]{16})-([0-9A-F]{16})$/i.exec(name);
+  const match = /\/([0-9A-F]{16})-([0-9A-F]{16})(?:-([0-9A-F]{8}))?$/i.exec(name);
   if (match === null) return undefined;
   const [fromLsn, endLsn] = [lsnFromHex(match[1]!), lsnFromHex(match[2]!)];
   if (fromLsn >= endLsn || endLsn > segmentStart(fromLsn) + WAL_SEGMENT_SIZE) return undefined;
-  return { name, fromLsn, endLsn };
+  return { name, fromLsn, endLsn, ...(match[3] === undefined ? {} : { epoch: parseInt(match[3], 16) }) };
 }
 
 export async function encodeOffloaded({ bytes, ...head }: OffloadedSegment): Promise<Buffer> {

@@ -1,10 +1,15 @@
 /**
  * Access to all timelines' WAL in the object store, for WAL that is no longer on disk. Caches a few segments in memory.
+ *
+ * Objects of the store's earlier owners appear cut off where the inherited WAL ends, and those of later owners are
+ * hidden.
  */
 import { StrataError } from '../base/errors.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
+import { historyUpTo } from '../consensus/term-history.ts';
 import { isObjectError, listAll, type ObjectStore } from '../object-store/object-store.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
+import { type Inheritance, readInheritance } from './inherited/inheritance.ts';
 import {
   OFFLOADED_PREFIX,
   decodeOffloaded,
@@ -29,12 +34,15 @@ const AFTER_NAMES = '~';
 const FIND_ATTEMPTS = 3;
 
 export class OffloadedWal {
-  readonly #store: ObjectStore;
+  readonly store: ObjectStore;
+  readonly epoch: number;
   /** LRU cache of segments by object name. The most recently used entry is last. */
-  readonly #cache = new Map<string, Promise<OffloadedSegment>>();
+  readonly #cache = new Map<string, { readonly object: OffloadedName; readonly segment: Promise<OffloadedSegment> }>();
+  #inheritance: Inheritance | undefined;
 
-  constructor(store: ObjectStore) {
-    this.#store = store;
+  constructor(store: ObjectStore, epoch = store.ownerEpoch ?? 0) {
+    this.epoch = epoch;
+    this.store = store;
   }
 
   /**
@@ -55,16 +63,15 @@ export class OffloadedWal {
 
   /** Returns an object that contains the byte at `lsn`: a cached object, or else the longest in the store. */
   async find({ tenantId, timelineId }: Ids, lsn: Lsn): Promise<OffloadedSegment | undefined> {
-    const cached = [...this.#cache.keys()].find((name) => {
-      const known = parseOffloadedName(name)!;
-      return name.startsWith(offloadedPrefix(tenantId, timelineId)) && known.fromLsn <= lsn && lsn < known.endLsn;
-    });
-    if (cached !== undefined) return this.#get(cached);
+    const cached = [...this.#cache.values()].find(
+      ({ object }) => object.name.startsWith(offloadedPrefix(tenantId, timelineId)) && holds(lsn)(object),
+    );
+    if (cached !== undefined) return this.#get(cached.object);
     for (let attempt = 1; ; attempt++) {
       const best = longest((await this.#list(segmentPrefix(tenantId, timelineId, lsn))).filter(holds(lsn)));
       if (best === undefined) return undefined;
       try {
-        return await this.#get(best.name);
+        return await this.#get(best);
       } catch (error) {
         if (!isObjectError(error, 'not-found') || attempt === FIND_ATTEMPTS) throw error;
       }
@@ -73,17 +80,18 @@ export class OffloadedWal {
 
   /** Returns true if the object store has any WAL of the timeline. */
   async hasAny({ tenantId, timelineId }: Ids): Promise<boolean> {
-    return (await this.#store.list(offloadedPrefix(tenantId, timelineId), { limit: 1 })).objects.length > 0;
+    if (this.epoch > 0) return (await this.list({ tenantId, timelineId })).length > 0;
+    return (await this.store.list(offloadedPrefix(tenantId, timelineId), { limit: 1 })).objects.length > 0;
   }
 
   /**
-   * Returns the IDs of all timelines that have WAL in the object store. To avoid listing every object, each list
+   * Returns the IDs of all timelines that have WAL objects of any owner. To avoid listing every object, each list
    * request starts after the last timeline found. A large timeline thus costs at most one page of results.
    */
   async timelineIds(): Promise<Set<string>> {
     const found = new Set<string>();
     for (let after = ''; ;) {
-      const { objects, next } = await this.#store.list(OFFLOADED_PREFIX, after === '' ? {} : { after });
+      const { objects, next } = await this.store.list(OFFLOADED_PREFIX, after === '' ? {} : { after });
       for (const { name } of objects) {
         const [, tenantId = '', timelineId = ''] = name.split('/');
         found.add(timelineId);
@@ -106,8 +114,13 @@ export class OffloadedWal {
 
   /** Durably uploads a segment, and then deletes the objects that it supersedes. */
   async put(segment: OffloadedSegment): Promise<void> {
-    await this.#store.put(offloadedName(segment), await encodeOffloaded(segment));
+    await this.add(segment);
     await this.removeSuperseded(segment);
+  }
+
+  /** Durably uploads a segment. */
+  async add(segment: OffloadedSegment): Promise<void> {
+    await this.store.put(offloadedName(segment, this.epoch), await encodeOffloaded(segment));
   }
 
   async removeSuperseded(segment: Ids & Pick<OffloadedSegment, 'fromLsn' | 'endLsn'>): Promise<void> {
@@ -117,31 +130,48 @@ export class OffloadedWal {
   }
 
   /** Deletes the objects that end at or below `lsn`, and returns their number. */
-  async removeBefore(timeline: Ids, lsn: Lsn): Promise<number> {
-    const old = (await this.list(timeline)).filter(({ endLsn }) => endLsn <= lsn);
+  async removeBefore({ tenantId, timelineId }: Ids, lsn: Lsn): Promise<number> {
+    const objects = await this.#listUncut(offloadedPrefix(tenantId, timelineId));
+    const old = objects.filter(({ endLsn }) => endLsn <= lsn);
     await this.#delete(old);
     return old.length;
   }
 
   async #delete(objects: readonly OffloadedName[]): Promise<void> {
     for (const { name } of objects) this.#cache.delete(name);
-    if (objects.length > 0) await this.#store.deleteMany(objects.map(({ name }) => name));
+    if (objects.length > 0) await this.store.deleteMany(objects.map(({ name }) => name));
   }
 
   async #list(prefix: string): Promise<OffloadedName[]> {
+    const inheritance = (this.#inheritance ??= await readInheritance(this.store, this.epoch));
+    return (await this.#listUncut(prefix)).flatMap((object) => {
+      const { name, epoch = 0, fromLsn, endLsn } = object;
+      if (epoch === this.epoch) return [object];
+      const inheritedLsn = inheritance[name.split('/')[2]!]?.endLsns[epoch] ?? 0;
+      return fromLsn < inheritedLsn ? [{ ...object, endLsn: Math.min(endLsn, inheritedLsn) }] : [];
+    });
+  }
+
+  async #listUncut(prefix: string): Promise<OffloadedName[]> {
     const found: OffloadedName[] = [];
-    for await (const { name } of listAll(this.#store, prefix)) {
+    for await (const { name } of listAll(this.store, prefix)) {
       const parsed = parseOffloadedName(name);
-      if (parsed !== undefined) found.push(parsed);
+      if (parsed !== undefined && (parsed.epoch ?? 0) <= this.epoch) found.push(parsed);
     }
     return found;
   }
 
-  #get(name: string): Promise<OffloadedSegment> {
-    const segment =
-      this.#cache.get(name) ?? this.#store.get(name).then(async (object) => decodeOffloaded(name, object));
+  async #download({ name, fromLsn, endLsn }: OffloadedName): Promise<OffloadedSegment> {
+    const segment = await decodeOffloaded(name, await this.store.get(name));
+    const history = historyUpTo(segment.history, endLsn - 1);
+    return { ...segment, endLsn, history, bytes: segment.bytes.subarray(0, endLsn - fromLsn) };
+  }
+
+  #get(object: OffloadedName): Promise<OffloadedSegment> {
+    const { name } = object;
+    const segment = this.#cache.get(name)?.segment ?? this.#download(object);
     this.#cache.delete(name);
-    this.#cache.set(name, segment);
+    this.#cache.set(name, { object, segment });
     segment.catch(() => this.#cache.delete(name));
     for (const oldest of this.#cache.keys()) {
       if (this.#cache.size <= CACHED_SEGMENTS) break;

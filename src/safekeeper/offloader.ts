@@ -3,7 +3,8 @@
  * store once no retained history needs it.
  *
  * A segment is uploaded when it is complete. The last, partial segment is uploaded when its timeline has been idle for
- * `quietMs`, or busy for `busyMs`.
+ * `quietMs`, or busy for `busyMs`. If batches hold the recent WAL, small partial segments wait longer the more
+ * timelines have one, so that the number of requests does not grow with the number of slowly writing timelines.
  *
  * Every safekeeper offloads all its timelines, but they take turns, in an order that differs per timeline. Each waits
  * longer than its predecessor, and first checks whether the object exists. Normally one safekeeper does the work, and
@@ -35,6 +36,8 @@ export interface OffloaderOptions {
    * take turns to offload WAL.
    */
   readonly safekeeperCount: number;
+  /** True if recent WAL is also uploaded in batches (batches/batch-uploader.ts). */
+  readonly hasBatches?: boolean;
   readonly log: Logger;
   readonly limits?: Partial<OffloadLimits>;
 }
@@ -50,6 +53,10 @@ export const DEFAULT_OFFLOAD_LIMITS: OffloadLimits = {
 
 const CONCURRENCY = 2;
 const RETRY_MS = 10_000;
+/** With batches, a partial segment with less new WAL than this waits for `SPACING_MS` per other pending timeline. */
+const SMALL_BYTES = 1024 * 1024;
+const SPACING_MS = 30_000;
+const SPACING_MS_MAX = 3_600_000;
 
 /** The offload state of a timeline that has WAL to upload. */
 interface Pending {
@@ -89,6 +96,8 @@ export class Offloader {
   readonly #pending = new Map<Timeline, Pending>();
   /** Timelines to check for deletable WAL, because they have advanced or received pageserver feedback. */
   readonly #toTrim = new Set<Timeline>();
+  /** The timelines of which a partial segment was offloaded. The first one is not put off, as it is often the last. */
+  readonly #partlyOffloaded = new WeakSet<Timeline>();
   readonly #trimmedTo = new Map<string, Lsn>();
   /**
    * Segment-sized buffers, reused while there is WAL to offload. Allocating one per segment would trigger a full
@@ -190,11 +199,13 @@ export class Offloader {
     for (let hasMoved = false; ; hasMoved = true) {
       const due = this.#due(timeline, pending);
       if (due === undefined || this.#closing.signal.aborted) return;
-      if (!due.isOurTurn && !hasMoved) return;
+      // With batches, learn early that a peer has uploaded a whole segment, so that no batch repeats it.
+      const isWhole = segmentOffset(due.endLsn) === 0;
+      if (!due.isOurTurn && !hasMoved && !(isWhole && this.#options.hasBatches === true)) return;
       if (!(await this.#offload(timeline, due, pending))) return;
       pending.isFailing = false;
       pending.partialAtMs = performance.now();
-      const isWhole = segmentOffset(due.endLsn) === 0;
+      if (!isWhole) this.#partlyOffloaded.add(timeline);
       if (!isWhole || due.endLsn === timeline.commitLsn) await retained.save();
       if (retained.offloadedLsn >= timeline.commitLsn) this.#pending.delete(timeline);
       this.#toTrim.add(timeline);
@@ -213,7 +224,8 @@ export class Offloader {
     const segmentEnd = segmentStart(retained.offloadedLsn) + WAL_SEGMENT_SIZE;
     const isWhole = commitLsn >= segmentEnd;
     const isPartialDue = nowMs - pending.movedAtMs >= quietMs || nowMs - pending.partialAtMs >= busyMs;
-    if (!isWhole && !isPartialDue) return undefined;
+    const spacedForMs = isWhole ? Infinity : nowMs - pending.partialAtMs - this.#spacingMs(timeline);
+    if (!isWhole && (!isPartialDue || spacedForMs < 0)) return undefined;
     const endLsn = isWhole ? segmentEnd : commitLsn;
     if (pending.dueLsn !== segmentEnd) {
       pending.dueLsn = segmentEnd;
@@ -221,8 +233,14 @@ export class Offloader {
     }
     const sinceMs = isWhole ? nowMs - pending.dueAtMs : nowMs - pending.movedAtMs - quietMs;
     const busyForMs = nowMs - pending.partialAtMs - busyMs;
-    const waitedMs = Math.max(sinceMs, isWhole ? 0 : busyForMs);
+    const waitedMs = Math.min(spacedForMs, Math.max(sinceMs, isWhole ? 0 : busyForMs));
     return { endLsn, isOurTurn: pending.isStandIn || waitedMs >= this.#turn(timeline) * turnMs };
+  }
+
+  #spacingMs(timeline: Timeline): number {
+    const isSmall = timeline.commitLsn - timeline.kept.offloadedLsn < SMALL_BYTES;
+    if (this.#options.hasBatches !== true || !isSmall || !this.#partlyOffloaded.has(timeline)) return -Infinity;
+    return Math.min(SPACING_MS_MAX, (this.#pending.size - 1) * SPACING_MS);
   }
 
   #turn(timeline: Timeline): number {

@@ -26,6 +26,7 @@ export const METHOD_SCOPES = {
   resumePoint: WRITERS,
   walStatus: CONTROL,
   offloadAgain: CONTROL,
+  storeWal: CONTROL,
   list: CONTROL,
   rebuildTimeline: CONTROL,
   mendWal: CONTROL,

@@ -31,9 +31,14 @@ export class SegmentCheck {
    */
   #over: { readonly segmentEnd: Lsn; readonly endLsn: Lsn } | undefined;
 
+  /** `boundaryLsn` is the end of a record, and lets the first check begin there, inside a segment. */
+  constructor(boundaryLsn?: Lsn) {
+    if (boundaryLsn !== undefined) this.#over = { segmentEnd: boundaryLsn, endLsn: boundaryLsn };
+  }
+
   /**
-   * Verifies `bytes`, the local WAL from `fromLsn`. They must lie within one segment and below the commit LSN. Throws
-   * WalError if a record is corrupt.
+   * Verifies `bytes`, the local WAL from `fromLsn`. They must lie below the commit LSN. Throws WalError if a record is
+   * corrupt.
    */
   async check(timeline: Timeline, fromLsn: Lsn, bytes: Buffer): Promise<void> {
     const { commitLsn, directory, identity } = timeline;

@@ -427,13 +427,15 @@ class Connection implements ProposerLink {
       case 'status': {
         const timeline = timelines.get(tenantId, timelineId);
         await timeline.open();
-        return timeline.status;
+        return { ...timeline.status, ...timelines.uploadOf(timeline) };
       }
       case 'walStatus':
         return timelines.walStatus();
       case 'offloadAgain':
         await timelines.offloadAgain(tenantId, timelineId);
         return null;
+      case 'storeWal':
+        return timelines.storeWal(this.#gone.signal);
       case 'list':
         return timelines.list();
       case 'resumePoint':

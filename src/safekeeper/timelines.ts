@@ -23,6 +23,7 @@ import type {
   PageserverFeedback,
   TimelineProgress,
   TimelineWalStatus,
+  WalUpload,
 } from '../api/safekeeper-protocol.ts';
 import { type AcceptorState, blankState } from '../consensus/acceptor.ts';
 import { type Configuration, NO_CONFIGURATION } from '../consensus/configuration.ts';
@@ -55,6 +56,20 @@ const REPLACEMENT_SUFFIX = '.replacement';
 export interface Offloading {
   readonly wal: OffloadedWal;
   readonly offloader: Offloader;
+  readonly batches?: ContinuousUpload | undefined;
+}
+
+/** Uploads recent WAL before the offloader does (batches/batch-uploader.ts). */
+export interface ContinuousUpload {
+  /** Call when a timeline is added or advances. */
+  notice(timeline: Timeline): void;
+  /** Call when a timeline has been shut down, to be replaced or because it is deleted. */
+  forget(timelineId: string, isDeleted: boolean): void;
+  status(timeline: Timeline): WalUpload;
+  /** Uploads without the usual wait, and resolves when all WAL that is now on the disk is stored. */
+  store(signal: AbortSignal): Promise<void>;
+  /** Returns true if a known batch has WAL of the timeline. */
+  hasAny(timelineId: string): boolean;
 }
 
 export interface TimelinesOptions {
@@ -235,12 +250,13 @@ export class Timelines {
       await writeControlFile(directory, { kind: 'deleted', tenantId, timelineId });
       // Remove files left by a failed deletion, or by a corrupt timeline that was never loaded.
       await removeDeleted(directory);
+      this.#offloading?.batches?.forget(timelineId, true);
       await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
       return;
     }
     this.#unsaved.delete(timeline);
     this.#offloading?.offloader.forget(timeline);
-    await timeline.delete();
+    await timeline.delete().finally(() => this.#offloading?.batches?.forget(timelineId, true));
     // Delete the timeline's WAL from the object store. A safekeeper that has not deleted the timeline yet could still
     // upload more. It will remove those uploads when it deletes the timeline in turn.
     await this.#offloading?.wal.removeBefore({ tenantId, timelineId }, Infinity);
@@ -274,6 +290,7 @@ export class Timelines {
         localStartLsn: retained.localStartLsn,
         offloadedLsn: retained.offloadedLsn,
         isOffloadFailing: this.#offloading?.offloader.isFailing(timeline) ?? false,
+        ...this.uploadOf(timeline),
         ...(retained.feedback === undefined ? {} : { feedback: retained.feedback }),
         ...(timeline.status.votesFrom === undefined ? {} : { isBarred: true }),
         ...(damage !== undefined ? { damage } : failure === undefined ? {} : { failure: failure.message }),
@@ -285,6 +302,17 @@ export class Timelines {
       return { tenantId, timelineId, ...unknown, damage };
     });
     return [...known, ...lost];
+  }
+
+  async storeWal(signal: AbortSignal): Promise<void> {
+    await this.#offloading?.batches?.store(signal);
+  }
+
+  uploadOf(timeline: Timeline): { readonly upload?: WalUpload } {
+    const upload = this.#offloading?.batches?.status(timeline);
+    if (upload === undefined) return {};
+    const isFailing = upload.isFailing || (upload.delayMs > 0 && this.#offloading!.offloader.isFailing(timeline));
+    return { upload: { ...upload, isFailing } };
   }
 
   /** Uploads any WAL on this disk that the object store has lost. */
@@ -369,6 +397,7 @@ export class Timelines {
       await rm(directory, { recursive: true });
     } else if (control.kind !== 'timeline') {
       this.#tombstones.add(key);
+      this.#offloading?.batches?.forget(timelineId, true);
       await removeDeleted(directory);
     } else {
       const { identity, acceptor } = control;
@@ -387,7 +416,9 @@ export class Timelines {
       if (this.neverHad(identity.timelineId)) return;
       throw new StrataError('unavailable', `this safekeeper may have had timeline ${identity.timelineId} before`);
     }
-    if (state.votesFrom !== undefined || !((await this.#offloading?.wal.hasAny(identity)) ?? false)) return;
+    if (state.votesFrom !== undefined || this.#offloading === undefined) return;
+    const { wal, batches } = this.#offloading;
+    if (batches?.hasAny(identity.timelineId) !== true && !(await wal.hasAny(identity))) return;
     throw new StrataError(
       'unavailable',
       `timeline ${identity.timelineId} is missing on this safekeeper, but the object store has WAL for it: ` +
@@ -466,7 +497,7 @@ export class Timelines {
     if (timeline !== undefined) {
       this.#unsaved.delete(timeline);
       this.#offloading?.offloader.forget(timeline);
-      await timeline.retire();
+      await timeline.retire().finally(() => this.#offloading?.batches?.forget(timelineId, false));
     }
     const directory = join(this.#dataDir, tenantId, timelineId);
     await rename(directory, `${directory}.aside-${Date.now()}`);
@@ -548,12 +579,14 @@ export class Timelines {
     });
     this.#timelines.set(keyOf(identity.tenantId, identity.timelineId), timeline);
     this.#byId.set(identity.timelineId, timeline);
+    this.#offloading?.batches?.notice(timeline);
     return timeline;
   }
 
   #progressed(timeline: Timeline): void {
     for (const callback of this.#watchers) callback(timeline);
     this.#unsaved.add(timeline);
+    this.#offloading?.batches?.notice(timeline);
     this.#offloading?.offloader.notice(timeline);
     this.#saveTimer ??= setTimeout(() => void this.#saveAll(), SAVE_DELAY_MS);
   }

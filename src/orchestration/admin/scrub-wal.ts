@@ -20,8 +20,8 @@ import {
   OFFLOADED_PREFIX,
   type OffloadedName,
   offloadedPrefix,
-  parseOffloadedName,
 } from '../../safekeeper/offloaded-segment.ts';
+import { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
 
 export interface WalScrubOptions {
   readonly store: ObjectStore;
@@ -59,6 +59,7 @@ const ATTEMPTS = 3;
 
 export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
   const { store, isWanted, onProgress, signal } = options;
+  const wal = new OffloadedWal(store);
   const result: WalScrub = { findings: [], objects: 0, bytes: 0 };
   const known = await statusesOf(options);
   const tenants = new Map<string, string>();
@@ -69,15 +70,14 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
   }
   for (const [timelineId, tenantId] of tenants) {
     if (!isWanted(timelineId)) continue;
-    for (const object of await objectsOf(store, tenantId, timelineId)) {
+    for (const object of await wal.list({ tenantId, timelineId })) {
       signal.throwIfAborted();
       const found = await checkObject(store, tenantId, timelineId, object, result);
       if (found !== undefined) result.findings.push(found);
       onProgress(result.objects, result.bytes);
     }
     if (
-      holesIn(options, timelineId, known.get(timelineId) ?? [], await objectsOf(store, tenantId, timelineId)).length ===
-      0
+      holesIn(options, timelineId, known.get(timelineId) ?? [], await wal.list({ tenantId, timelineId })).length === 0
     )
       continue;
     result.findings.push(...(await holesOf(options, tenantId, timelineId)));
@@ -91,6 +91,7 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
  */
 export async function restoreWal(options: WalScrubOptions, findings: readonly WalFinding[]): Promise<WalFinding[]> {
   const { store, safekeepers, signal } = options;
+  const wal = new OffloadedWal(store);
   const wanted: WalFinding[] = [];
   const known = findings.length === 0 ? new Map<string, Statuses>() : await statusesOf(options);
   for (const finding of findings) {
@@ -112,7 +113,7 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
   for (const finding of wanted) {
     const { tenantId, timelineId, fromLsn, endLsn } = finding;
     for (;;) {
-      const left = uncovered(await objectsOf(store, tenantId, timelineId), fromLsn, endLsn);
+      const left = uncovered(await wal.list({ tenantId, timelineId }), fromLsn, endLsn);
       if (left.length === 0) restored.push(finding);
       if (left.length === 0 || performance.now() > deadline) break;
       await sleep(POLL_MS, undefined, { signal });
@@ -130,15 +131,6 @@ async function statusesOf({ safekeepers }: WalScrubOptions): Promise<Map<string,
     client.close();
     for (const status of statuses.filter(({ damage }) => damage === undefined))
       found.set(status.timelineId, [...(found.get(status.timelineId) ?? []), status]);
-  }
-  return found;
-}
-
-async function objectsOf(store: ObjectStore, tenantId: string, timelineId: string): Promise<OffloadedName[]> {
-  const found: OffloadedName[] = [];
-  for await (const { name } of listAll(store, offloadedPrefix(tenantId, timelineId))) {
-    const parsed = parseOffloadedName(name);
-    if (parsed !== undefined) found.push(parsed);
   }
   return found;
 }
@@ -171,10 +163,11 @@ async function checkObject(
  * Finds gaps in a timeline's offloaded WAL. Apparent gaps are rechecked, because unneeded WAL is deleted concurrently.
  */
 async function holesOf(options: WalScrubOptions, tenantId: string, timelineId: string): Promise<WalFinding[]> {
+  const wal = new OffloadedWal(options.store);
   let holes: { fromLsn: Lsn; endLsn: Lsn }[] = [];
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
     const statuses = (await statusesOf(options)).get(timelineId) ?? [];
-    holes = holesIn(options, timelineId, statuses, await objectsOf(options.store, tenantId, timelineId));
+    holes = holesIn(options, timelineId, statuses, await wal.list({ tenantId, timelineId }));
     if (holes.length === 0) return [];
   }
   return holes.map((hole) => {

@@ -10,6 +10,7 @@
  * - Offloaded WAL is committed, so the rebuilt WAL ends where that does, with the matching term history. If a survivor
  *   has more, all of it may have been acknowledged together with a lost safekeeper, so the survivor's WAL is copied
  *   instead. Either way, the lost majority gets the longest WAL that exists, so every later leader has it.
+ * - WAL that only batches have is first copied into segments, and so counts as offloaded.
  * - WAL that the pageserver has ingested is committed too. If the pageserver is ahead of all other sources, its pages
  *   are made durable, and the WAL restarts where they end. The WAL between the offloaded end and that point is gone,
  *   but is not needed to continue.
@@ -41,10 +42,12 @@ import { hasChanged, timeLimitSignal } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import type { TermHistory } from '../../consensus/messages.ts';
 import { contradiction, highestCommonPoint } from '../../consensus/term-history.ts';
-import { formatLsn, type Lsn, segmentStart } from '../../postgres/lsn.ts';
+import { formatLsn, type Lsn, segmentOffset, segmentStart } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { WalBoundaryTracker } from '../../postgres/wal/boundary-tracker.ts';
 import { WalReader } from '../../postgres/wal/reader.ts';
+import { foldBatches } from '../../safekeeper/batches/batch-fold.ts';
+import { StoredBatches } from '../../safekeeper/batches/stored-batches.ts';
 import type { OffloadedName } from '../../safekeeper/offloaded-segment.ts';
 import type { OffloadedWal } from '../../safekeeper/offloaded-wal.ts';
 import { offloadedOrigin, safekeeperOrigin } from '../../safekeeper/verified-wal.ts';
@@ -111,12 +114,14 @@ interface Member {
 
 export class LogRebuild {
   readonly #options: LogRebuildOptions;
+  readonly #batches: StoredBatches;
   readonly #stopWatching: () => void;
   #members: readonly Member[] = [];
   #running: Promise<void> = Promise.resolve();
 
   constructor(options: LogRebuildOptions) {
     this.#options = options;
+    this.#batches = new StoredBatches(options.wal.store, options.wal.epoch);
     this.#connect();
     this.#stopWatching = options.safekeepers.watch(() => this.#connect());
   }
@@ -143,10 +148,18 @@ export class LogRebuild {
   async written(timelines: readonly ListedTimeline[]): Promise<string[]> {
     const loaded = timelines.filter((timeline) => timeline.kind === 'loaded');
     const isUnwritten = loaded.some(({ lastRecordLsn, startLsn }) => lastRecordLsn === startLsn);
-    const offloaded = isUnwritten ? await this.#options.wal.timelineIds() : undefined;
+    const offloaded = new Set(
+      isUnwritten ? [...(await this.#batched()), ...(await this.#options.wal.timelineIds())] : [],
+    );
     return loaded
-      .filter(({ timelineId, lastRecordLsn, startLsn }) => lastRecordLsn > startLsn || offloaded?.has(timelineId))
+      .filter(({ timelineId, lastRecordLsn, startLsn }) => lastRecordLsn > startLsn || offloaded.has(timelineId))
       .map(({ timelineId }) => timelineId);
+  }
+
+  /** Returns the IDs of the timelines that have WAL in batches. */
+  async #batched(): Promise<Set<string>> {
+    await this.#batches.refresh();
+    return new Set(this.#batches.known.flatMap(({ pieces }) => pieces.map(({ head }) => head.timelineId)));
   }
 
   /** Runs `work` while no other rebuild of lost WAL is running. */
@@ -232,7 +245,7 @@ export class LogRebuild {
       throw new StrataError('unavailable', 'a safekeeper membership change is in progress');
     const members = this.#members;
     const timeline = await pageserver.timelineIdentity(timelineId);
-    if (!timeline.hasWal && !(await wal.hasAny(timeline))) return undefined;
+    if (!timeline.hasWal && !(await this.#batched()).has(timelineId) && !(await wal.hasAny(timeline))) return undefined;
     const views = await Promise.all(
       members.map(async (member) => (lost.has(member.nodeId) ? LOST : viewOf(member, timeline, isAsked))),
     );
@@ -248,6 +261,7 @@ export class LogRebuild {
   ): Promise<Decision> {
     const { wal, token } = this.#options;
     const { lastRecordLsn, lastRecordStartLsn } = status;
+    await foldBatches(wal, this.#batches, new Map([[timeline.timelineId, lastRecordLsn]]));
     const offloaded = await findOffloadedEnd(wal, timeline, lastRecordLsn);
     const nowMs = Date.now();
     const first = planRebuild(views, timeline, lastRecordLsn, offloaded, nowMs, undefined, isAsked);
@@ -361,13 +375,18 @@ export async function findOffloadedEnd(
     if (object.fromLsn <= endLsn && object.endLsn >= endLsn) [endLsn, last] = [object.endLsn, object];
   }
   if (last === undefined) return undefined;
+  let firstLsn = last.fromLsn;
+  for (const object of objects.toReversed()) {
+    if (object.fromLsn < firstLsn && object.endLsn >= firstLsn) firstLsn = object.fromLsn;
+  }
+  const start = firstLsn > timeline.startLsn && segmentOffset(firstLsn) !== 0 ? { logStartLsn: firstLsn } : {};
   // Find the end of the last complete record by searching backwards, one segment at a time. An offloaded segment
   // usually ends inside a record, which may begin several segments earlier.
-  for (let fromLsn = last.fromLsn; fromLsn >= timeline.startLsn;) {
+  for (let fromLsn = last.fromLsn; fromLsn >= firstLsn;) {
     const found = await readBackwards(wal, timeline, fromLsn, endLsn);
-    if (found !== undefined) return found;
-    if (fromLsn === timeline.startLsn) return undefined;
-    fromLsn = Math.max(timeline.startLsn, segmentStart(fromLsn - 1));
+    if (found !== undefined) return { ...found, ...start };
+    if (fromLsn === firstLsn) return undefined;
+    fromLsn = Math.max(firstLsn, segmentStart(fromLsn - 1));
   }
   return undefined;
 }

@@ -25,6 +25,8 @@ export type SafekeeperView =
 
 /** The end of the last complete record in the WAL that was offloaded to the object store. */
 export interface OffloadedEnd {
+  /** Set if an earlier rebuild has begun the WAL inside a segment, after the start of the timeline. */
+  readonly logStartLsn?: Lsn;
   readonly endLsn: Lsn;
   readonly history: TermHistory;
   /** Time of the last commit in the last offloaded object, or undefined if it has none. */
@@ -190,7 +192,7 @@ export function planRebuild(
   }
   return planned({
     targets: isEnded ? [...present, ...absent] : absent,
-    logStartLsn: startLsn,
+    logStartLsn: offloaded?.logStartLsn ?? startLsn,
     state: {
       term,
       generation,
