@@ -152,6 +152,11 @@ export interface Storage {
   /** Returns an LSN that covers every commit acknowledged before the call, and that the pageserver has ingested. */
   headLsn(timelineId: string): Promise<Lsn>;
   /**
+   * Returns a function that tells how many bytes of WAL before `lsn` the object store lacks. The default is the
+   * timeline's present end.
+   */
+  trackUpload?(timeline: { tenantId: string; timelineId: string }, lsn?: Lsn): Promise<() => Promise<number>>;
+  /**
    * Fences a timeline whose computes were stopped. When this resolves, the pageserver has all their commits, and a
    * primary on an unreachable host can no longer commit.
    */

@@ -71,6 +71,7 @@ export interface ControlOptions {
   readonly storage: Storage;
   readonly agent: Agent;
   readonly disk?: DiskMonitor;
+  readonly ownership?: ControlContext['ownership'];
   readonly config: ControlConfig;
   readonly log: Logger;
   /** Returns the time in milliseconds since 1970. Defaults to the system clock. */
@@ -164,12 +165,12 @@ export class Control implements WakeService {
 
   /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
   static open(options: ControlOptions): Control {
-    const { metadata, dataDirectory, storage, agent, disk, config, log } = options;
+    const { metadata, dataDirectory, storage, agent, disk, ownership, config, log } = options;
     const now = options.now ?? Date.now;
     const operations = new Operations(metadata, now, log);
     const audit = new AuditLog({ metadata, disk, now, log });
     const secrets = SecretBox.fromFile(join(dataDirectory, PASSWORD_KEY_FILE_NAME));
-    const context = { ...agent, metadata, audit, storage, operations, secrets, disk, config, now, log };
+    const context = { ...agent, metadata, audit, storage, operations, secrets, disk, ownership, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey(config.hasStandbys);
     control.catalog.invalidateOldRevision();
@@ -180,8 +181,10 @@ export class Control implements WakeService {
 
   /** Recovers the jobs that a crash interrupted, and resumes deletions in the background. */
   async recover(): Promise<void> {
-    const { metadata, operations, log } = this.context;
+    const { metadata, operations, ownership, log } = this.context;
     this.endpoints.lifecycle.reconcile();
+    ownership?.whileReplaced(() => this.#stopWork());
+    if (ownership?.replaced !== undefined) return;
     await recoverJobs(this);
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
@@ -221,11 +224,27 @@ export class Control implements WakeService {
 
   /** Starts the background jobs, such as suspending idle endpoints and removing expired branches. */
   startMonitors(intervalMs?: number): void {
+    if (this.context.ownership?.replaced !== undefined) return;
     this.#idleMonitor.start(intervalMs);
     this.dueWork.start();
     this.follows.reconciler.reconcile();
     this.shards.monitor.start();
     this.#reclaimer.start();
+  }
+
+  /** Stops all that writes branches, deletes data or reads a source, because a recovery has replaced the platform. */
+  #stopWork(): void {
+    if (this.#isClosed) return;
+    this.dueWork.close();
+    this.masks.close();
+    this.shards.monitor.close();
+    this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
+    this.operations.inBackground('end of following', this.follows.reconciler.close());
+    const awake = db
+      .selectFrom('endpoints')
+      .selectAll()
+      .where((eb) => eb('state', '=', 'active').or('pending_state', '=', 'active'));
+    this.endpoints.lifecycle.suspendAll(this.context.metadata.all(awake));
   }
 
   /** Runs one check for idle endpoints. For tests. */

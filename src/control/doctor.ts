@@ -36,7 +36,11 @@ const GRACE_PERIOD_MS = 5 * 60_000;
 
 /** With `access`, the findings omit the stored errors that this caller may not see. */
 export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
-  const { metadata, storage } = parts.context;
+  const { metadata, storage, ownership } = parts.context;
+  if (ownership?.replaced !== undefined) {
+    const next = 'export the branches that you need, and then stop this platform';
+    return [{ about: 'platform', problem: ownership.replaced.message, next_step: next, is_mended: false }];
+  }
   const live = db
     .selectFrom('branches')
     .select('timeline_id')

@@ -23,6 +23,7 @@ import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { BranchRecycler, type RecyclerParts } from './branches/branch-recycler.ts';
 import { Control } from './control.ts';
 import type { ControlConfig } from './core/context.ts';
+import type { StoreOwnership } from './core/store-ownership.ts';
 import { followMetrics } from './follow/follow-status.ts';
 import { Gateways, type GatewaysOptions } from './gateways/gateways.ts';
 import { sizeMetric } from './endpoints/compute-size.ts';
@@ -41,6 +42,7 @@ export interface ControlRoleConfig {
   readonly agent: Agent;
   readonly sizes: ComputeSizes;
   readonly disk: DiskMonitor;
+  readonly ownership: StoreOwnership | undefined;
   readonly config: ControlConfig;
   readonly accounts: AccountsConfig;
   readonly log: Logger;

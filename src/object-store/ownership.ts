@@ -6,7 +6,7 @@
  *   owners/<epoch>-<random>     one for each recovery that has tried to get the epoch
  *   owners/<epoch>.heartbeat    rewritten while the owner runs
  *
- * Each object contains `strata-owner 1\n`, except that the heartbeat is empty after a shutdown. A listing thus shows all
+ * Each object contains `strata-owner 1\n`, except that the heartbeat is empty after a shutdown. A listing shows all
  * that they say. They are never encrypted or deleted.
  */
 import { randomBytes } from 'node:crypto';

@@ -42,6 +42,7 @@ import { LOCAL_DOMAIN, rootCertificateFile } from '../orchestration/host/certifi
 import { portRefused } from './host/client-ports.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
+import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
 import { importTemplate, provideTemplate } from '../orchestration/storage/template.ts';
 import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
@@ -73,6 +74,7 @@ interface OpenedMetadata {
   readonly settings: Settings;
   readonly objectStoreUrl: string;
   readonly storeAccess: StoreAccess;
+  readonly ownership: ControlRoleConfig['ownership'];
   readonly keys: PlatformKeys;
   /** Resolves to the reason when the metadata database can no longer be used. */
   readonly lost: Promise<string>;
@@ -190,7 +192,7 @@ async function bringUp(
 
 async function openPlatformMetadata(
   options: StartOptions,
-  { directory, disk, secrets, progress }: Host,
+  { directory, disk, secrets, progress, log }: Host,
   cleanup: Cleanup,
 ): Promise<OpenedMetadata> {
   const lost = Promise.withResolvers<string>();
@@ -216,7 +218,9 @@ async function openPlatformMetadata(
   );
   await keys.adopt(await openObjectStore(objectStoreUrl));
   const storeAccess = storeAccessOf(objectStoreUrl, settings, options);
-  return { metadata, settings, objectStoreUrl, storeAccess, keys, lost: lost.promise };
+  const watched = { url: objectStoreUrl, access: storeAccess, metadata, progress, log };
+  const ownership = await watchOwnership(watched, cleanup);
+  return { metadata, settings, objectStoreUrl, storeAccess, ownership, keys, lost: lost.promise };
 }
 
 function createUpgrades({ host, services: { pageserver }, shim }: Foundation): LocalUpgrades {
@@ -305,7 +309,7 @@ function agentConfig({ options, host, services, shim }: Foundation, storage: Sto
 }
 
 function controlConfig(
-  { options, host, metadata }: Foundation,
+  { options, host, metadata, ownership }: Foundation,
   storage: StorageAdmin,
   { sizes, ...agent }: LocalAgent,
 ): ControlRoleConfig {
@@ -315,6 +319,7 @@ function controlConfig(
     storage,
     agent,
     sizes,
+    ownership,
     disk: host.disk,
     log: host.log,
     accounts: { ...options.signIn, rootCertificateFile: rootCertificateFile(host.directory.path, options.tls) },

@@ -47,6 +47,7 @@ export class LogicalFollower implements Follower {
       progress: (progress: FollowProgress) => observer.progress(progress),
       copied: (lsn?: Lsn) => observer.copied(lsn),
       failedOver: () => observer.failedOver(),
+      uploaded: observer.uploaded,
     };
     const log = async (text: string): Promise<void> => this.#log.info({ branchId: spec.branchId }, text);
     return this.#workers.use(async (worker) => {

@@ -32,6 +32,7 @@ import {
 } from '../../orchestration/host/certificates.ts';
 import { PlatformKeys } from '../../orchestration/storage/platform-keys.ts';
 import { RecoveryKeys } from '../../orchestration/storage/recovery-keys.ts';
+import { watchOwnership } from '../../orchestration/storage/ownership-watch.ts';
 import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
 import { requireEncryption } from '../../orchestration/storage/store-encryption.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
@@ -156,13 +157,14 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const { link, metadata, provided, pods, apiPort, config, dataDirectory, disk, log } = parts;
   const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
+  const ownership = await watchOwnership({ ...parts.objectStore, metadata, isCluster: true, progress, log }, cleanup);
   const connected = connectStorage(options, parts, context);
   const { storage, table } = connected;
   pods?.serve(table);
   const { sizes, ...agent } = remoteAgent({ link, table, log });
   const accounts = { ...options.signIn, rootCertificateFile: rootCertificateFile(dataDirectory, options.tls) };
   const control = new ControlRole(
-    { accounts, metadata, dataDirectory, storage, agent, sizes, disk, config, log },
+    { accounts, metadata, dataDirectory, storage, agent, sizes, disk, ownership, config, log },
     cleanup,
   );
   // Close the connections to the nodes first, because the control plane's shutdown waits for its calls to the agents.

@@ -10,6 +10,7 @@ import type { Logger } from '../../base/log.ts';
 import type { AuditLog } from './audit-log.ts';
 import type { Operations } from './operations.ts';
 import type { SecretBox } from './secrets.ts';
+import type { StoreOwnership } from './store-ownership.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 
 export interface ControlConfig {
@@ -48,6 +49,8 @@ export interface ControlContext extends Agent {
   readonly audit: AuditLog;
   /** The monitor of free disk space. Undefined if no disk is monitored. */
   readonly disk: DiskMonitor | undefined;
+  /** Undefined if the platform does not upload continuously. */
+  readonly ownership?: StoreOwnership | undefined;
   readonly config: ControlConfig;
   /** Returns the time in milliseconds since 1970. */
   readonly now: () => number;

@@ -538,7 +538,8 @@ export class EndpointLifecycle {
   }
 
   #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
-    const { metadata, operations, disk, config, now } = this.#context;
+    const { metadata, operations, disk, ownership, config, now } = this.#context;
+    if (ownership?.replaced !== undefined) throw ownership.replaced;
     refuseDisabled(row);
     // Reject the start if the control plane's disk is full. Skip this check if there are standby control planes,
     // because in such a cluster a wake writes nothing to that disk.

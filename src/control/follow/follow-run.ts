@@ -28,6 +28,7 @@ import { deviationRecorder } from './deviations.ts';
 import { exclusionsOf, type FollowRecords } from './follow-records.ts';
 import { platformFacts } from './platform-facts.ts';
 import { Retries } from './retries.ts';
+import { assertMayOpen, awaitUpload } from './slot-ownership.ts';
 import type { SlotWatch } from './slot-watch.ts';
 import { loadSourceCode } from './source-code.ts';
 
@@ -210,13 +211,16 @@ export class FollowRun {
   }
 
   async #run(spec: FollowSpec): Promise<FollowHalt> {
-    const recordDeviations = deviationRecorder(this.#parts.context, this.#records, this.#row);
+    const { context } = this.#parts;
+    await assertMayOpen(context, this.#watch, spec.isCopied);
+    const recordDeviations = deviationRecorder(context, this.#records, this.#row);
     const observer: FollowObserver = {
       progress: (progress) => recordDeviations(progress.deviations).then(() => this.#noteProgress(progress)),
       copied: (lsn) => this.#noteCopied(lsn),
       recordSource: async (parts) => this.#records.record(this.#row.id, parts),
       recordedSource: async () => this.#records.recorded(this.#row.id),
       failedOver: () => this.#watch.noteFailover(),
+      uploaded: context.ownership && ((lsn) => awaitUpload(context, spec, lsn, this.#stopping.signal)),
     };
     this.#stopping.signal.throwIfAborted();
     [this.#spec, this.#interrupting] = [spec, new AbortController()];

@@ -139,7 +139,10 @@ export class LeftoverSlots {
     const { slot_name: name, cause } = row;
     const { removeSlot, inspectSlots } = await loadSourceCode();
     const place = { name, source: this.#records.sourceOf({ ...row, id: name }), holder: slotServerOf(row) };
-    if (cause !== 'restore') return removeSlot({ ...place, cause, session, current: await this.#currentServer(row) });
+    if (cause !== 'restore') {
+      await this.#context.ownership?.verify();
+      return removeSlot({ ...place, cause, session, current: await this.#currentServer(row) });
+    }
     const slots = await inspectSlots(place);
     const slot = slots.find((each) => each.name === name);
     if (slot?.isActive) throw new StrataError('conflict', 'the original platform still reads it');

@@ -21,6 +21,8 @@ export class SlotWatch {
   slot: SlotState | undefined;
   /** False if the last attempt to read the slot has failed. */
   isCurrent = false;
+  /** For how long the polls have found the slot without a reader. */
+  unusedMs = 0;
   /** Called while the source would treat a physical follow as a synchronous standby. */
   onSynchronous: (problem: string) => void = () => {};
   readonly #id: string;
@@ -72,6 +74,7 @@ export class SlotWatch {
         if (signal.aborted) return;
         // Do not report this error, because the engine itself reports why the source is unreachable.
         end(this.#session);
+        this.unusedMs = 0;
         [this.#session, this.isCurrent, delayMs] = [undefined, false, Math.min(1.5 * delayMs, RETRY_MS_MAX)];
       }
     }
@@ -97,6 +100,7 @@ export class SlotWatch {
     const row = this.#records.find(this.#id)!;
     if (row.method === 'logical' && server.isStandby) throw new Error('a standby has at most a copy of the slot');
     [this.slot, this.isCurrent] = [slot, true];
+    this.unusedMs = slot?.isActive === false ? this.unusedMs + POLL_MS : 0;
     if ((before === undefined || slot !== undefined) && JSON.stringify(server) !== row.slot_server) {
       // After its first copy, the physical engine reports a failover before it creates the slot on another server.
       const mayHaveMoved = row.method === 'logical' || row.copied_at === null;

@@ -44,6 +44,7 @@ import { registerMonitoring } from '../usage/routes/monitoring-routes.ts';
 import { assertRepresentable, assertShallow } from './request-limits.ts';
 import { registerMcp } from './mcp-route.ts';
 import { registerOpenApi } from './openapi.ts';
+import { admitIfReplaced } from './replaced-platform.ts';
 import { registerExtensions } from '../projects/routes/extension-routes.ts';
 import { registerRestriction } from '../access/routes/restriction-routes.ts';
 import { registerRestores } from '../history/routes/restore-routes.ts';
@@ -161,7 +162,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     const status: Health = !isReady() ? 'starting' : disk === undefined || disk.level === 'ok' ? 'ready' : 'disk-full';
     // Problems of the platform's other processes fail the health check only with `?strict`. Otherwise load balancers
     // would stop sending requests to an API that still works.
-    const problems = options.problems?.() ?? [];
+    const problems = [...(options.problems?.() ?? []), ...(control.context.ownership?.replaced ? ['replaced'] : [])];
     const isHealthy = status === 'ready' && (request.query.strict === undefined || problems.length === 0);
     return reply.code(isHealthy ? 200 : 503).send(problems.length === 0 ? { status } : { status, problems });
   });
@@ -178,6 +179,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
           throw new StrataError('unavailable', 'the platform is starting: try again in a moment');
         }
         admit(request, reply, control);
+        admitIfReplaced(request, control.context.ownership);
         admitOnFullDisk(request, disk);
       });
       scope.addHook('preHandler', async (request) => assertRepresentable(request));

@@ -16,6 +16,8 @@ import type { Shard } from './shard-layouts.ts';
 import { SqliteStatements } from './sqlite-statements.ts';
 import type { Metadata } from './metadata.ts';
 
+type Statements = Pick<SqliteStatements, 'all' | 'run'>;
+
 export interface BranchTimeline {
   readonly timelineId: string;
   /** True if the branch is ready and not deleted. If false, storage may no longer have its timeline. */
@@ -48,7 +50,7 @@ export async function copyMetadata(metadata: Metadata, path: string): Promise<Br
     const statements = new SqliteStatements(copy);
     copy.exec('BEGIN');
     detachFromOriginal(statements);
-    stopFollowing(statements);
+    leaveSources(statements, 'the platform was restored from a backup');
     forgetCluster(statements);
     renewSafekeepers(statements);
     copy.exec('COMMIT');
@@ -117,7 +119,9 @@ function branchesWithMergedLsn() {
 }
 
 function detachFromOriginal(copy: SqliteStatements): void {
-  copy.run(db.deleteFrom('settings').where('name', 'in', ['object-store-url', 'object-store-id']));
+  copy.run(
+    db.deleteFrom('settings').where('name', 'in', ['object-store-url', 'object-store-id', 'owner-epoch', 'keyring']),
+  );
   copy.run(
     db
       .updateTable('settings')
@@ -126,6 +130,10 @@ function detachFromOriginal(copy: SqliteStatements): void {
       }))
       .where('name', '=', 'last-endpoint-number'),
   );
+}
+
+/** Makes each branch disable its subscriptions at its next start. */
+export function disableSubscriptions(copy: Statements): void {
   copy.run(
     db.updateTable('branches').set((eb) => ({
       copies_subscriptions: 1,
@@ -144,7 +152,9 @@ function detachFromOriginal(copy: SqliteStatements): void {
   copy.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('subscriptions', '<>', lit('[]')));
 }
 
-function stopFollowing(copy: SqliteStatements): void {
+/** Leaves the slots of subscriptions and follows to another platform. `message` says why following has stopped. */
+export function leaveSources(copy: Statements, message: string): void {
+  disableSubscriptions(copy);
   const at = Date.now();
   // The original platform may still be running, so the copy only reports its slots, and never drops them.
   copy.run(db.updateTable('leftover_slots').set({ cause: 'restore', reason: null }).where('cause', '=', 'stop'));
@@ -152,7 +162,6 @@ function stopFollowing(copy: SqliteStatements): void {
   for (const follow of copy.all(db.selectFrom('follows').selectAll().where('released_at', 'is', null))) {
     copy.run(db.insertInto('leftover_slots').values(newLeftoverSlot(follow, 'restore', at)));
   }
-  const message = 'the platform was restored from a backup';
   const stopped = { stop_reason: 'restored', stop_message: message, stopped_at: at };
   copy.run(db.updateTable('follows').set(stopped).where('stopped_at', 'is', null));
   copy.run(db.updateTable('follows').set({ released_at: at }).where('released_at', 'is', null));

@@ -29,6 +29,7 @@ export type SettingName =
   | `template-${string}`
   | 'metadata-log'
   | 'rebuilt-logs'
+  | 'replaced-at'
   | 'loaded-backup'
   | 'last-safekeeper-id'
   | 'rights-revision';

@@ -24,6 +24,7 @@ import type { Named, Table } from '../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { STRATEGIES } from '../../pg-tools/schema/plan.ts';
 import { withSource } from '../source/connect.ts';
+import { RecoverablePosition } from '../source/recoverable-position.ts';
 import { checkBatch } from './batch-check.ts';
 import { BranchState } from './branch-state.ts';
 import { COMPARED } from './comparison.ts';
@@ -253,8 +254,9 @@ export class LogicalEngine implements Following {
     await this.parts.target.begin();
     await state.commit();
     await probe.fingerprint(); // Throws if the stream would become a synchronous standby.
+    const recoverable = new RecoverablePosition(this.#options.observer.uploaded);
     // End the run at once if the stream breaks, even during a long index build, or the source would keep its WAL.
-    await backlog.connect(client, scope.name, (error) => this.#end.abort(error));
+    await backlog.connect(client, scope.name, recoverable, (error) => this.#end.abort(error));
     await state.verifyOlderCopy(backlog.cursor());
     return undefined;
   }

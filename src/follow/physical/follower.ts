@@ -24,6 +24,7 @@ import type { Token } from '../../base/trust/credentials.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { electionLimit, electProposer, type Proposer } from '../../proposer/proposer.ts';
+import { RecoverablePosition } from '../source/recoverable-position.ts';
 import { cutOver } from './cutover.ts';
 import { copySource } from './first-copy.ts';
 import { Halt } from './halt.ts';
@@ -192,7 +193,8 @@ class Run {
       await pageserver.waitLsn(timelineId, proposer.endLsn, INGEST_TIMEOUT_MS, signal);
       let { prevRecordLsn: lastRecordLsn } = await pageserver.resolveLsn(timelineId, proposer.endLsn);
       const pgVersion = toPgVersion(timeline.pgVersion);
-      const relay = new WalRelay({ session, slot: spec.name, proposer, pgVersion, lastRecordLsn, signal });
+      const recoverable = new RecoverablePosition(this.#observer.uploaded);
+      const relay = new WalRelay({ session, slot: spec.name, proposer, recoverable, pgVersion, lastRecordLsn, signal });
       if (!this.#isCopied) {
         this.#spool ??= new WalSpool(this.#options.spoolPath(timelineId), timeline.startLsn);
         lastRecordLsn = await relay.appendStored(this.#spool.drain(proposer.endLsn));

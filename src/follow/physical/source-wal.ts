@@ -117,11 +117,17 @@ export async function* readWalRange(
   }
 }
 
-/** Tells the source that the WAL before `durableLsn` is no longer needed. */
-export function sendStatus(session: ReplicationSession, durableLsn: Lsn, wantsReply = false): void {
+/** Tells the source that the WAL before `durableLsn` has arrived, and that it may remove the WAL before `flushLsn`. */
+export function sendStatus(
+  session: ReplicationSession,
+  durableLsn: Lsn,
+  wantsReply = false,
+  flushLsn = durableLsn,
+): void {
   const status = Buffer.alloc(34);
   status[0] = STATUS;
-  for (const at of [1, 9, 17]) status.writeBigUInt64BE(BigInt(durableLsn), at);
+  for (const at of [1, 17]) status.writeBigUInt64BE(BigInt(durableLsn), at);
+  status.writeBigUInt64BE(BigInt(flushLsn), 9);
   status.writeBigInt64BE(BigInt(dateToTimestamp(new Date())), 25);
   status[33] = wantsReply ? 1 : 0;
   session.send('d', status);

@@ -22,6 +22,7 @@ import {
 } from '../../postgres/xact-record.ts';
 import { delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
+import type { RecoverablePosition } from '../source/recoverable-position.ts';
 import { type Halt, haltAt } from './halt.ts';
 import { type ReplicationSession, SILENCE_MS } from './replication-session.ts';
 import { diverged } from './resumption.ts';
@@ -31,6 +32,7 @@ export interface RelayOptions {
   readonly session: ReplicationSession;
   readonly slot: string;
   readonly proposer: Proposer;
+  readonly recoverable: RecoverablePosition;
   readonly pgVersion: PgVersion;
   /** The start of the log's last record. */
   readonly lastRecordLsn: Lsn;
@@ -146,12 +148,12 @@ export class WalRelay {
   }
 
   #startStatusUpdates(): NodeJS.Timeout {
-    const { session, proposer } = this.#options;
+    const { session, proposer, recoverable } = this.#options;
     let sent = { lsn: 0, atMs: 0 };
     return setInterval(() => {
       const now = { lsn: proposer.commitLsn, atMs: performance.now() };
       if (now.lsn === sent.lsn && now.atMs - sent.atMs < PING_MS) return;
-      sendStatus(session, now.lsn, now.lsn === sent.lsn);
+      sendStatus(session, now.lsn, now.lsn === sent.lsn, recoverable.flushLsn(now.lsn));
       sent = now;
     }, STATUS_MS);
   }
@@ -176,9 +178,9 @@ export class WalRelay {
 
   /** Waits briefly until the appended WAL is committed, and reports the committed LSN to the source. */
   async #confirm(): Promise<Lsn> {
-    const { session, proposer } = this.#options;
+    const { session, proposer, recoverable } = this.#options;
     await proposer.waitCommitted(proposer.endLsn, AbortSignal.timeout(CONFIRM_WAIT_MS)).catch(() => {});
-    sendStatus(session, proposer.commitLsn);
+    sendStatus(session, proposer.commitLsn, false, recoverable.flushLsn(proposer.commitLsn, true));
     return proposer.commitLsn;
   }
 

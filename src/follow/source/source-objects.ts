@@ -10,6 +10,8 @@ import { AWAITED_STANDBYS } from './synchronous-standbys.ts';
 export interface SlotState {
   /** The WAL that the source keeps only for Strata. */
   readonly retainedBytes: number;
+  /** True if a session reads the slot. */
+  readonly isActive?: boolean;
   /** How much more WAL the source can write before it invalidates the slot. Absent if there is no limit. */
   readonly safeBytes?: number;
   /** The standbys' slots without which the source sends nothing to a failover slot, and that no standby reads. */
@@ -42,17 +44,24 @@ const IS_OWN = `(NOT pg_is_in_recovery() OR to_jsonb(s) ->> 'synced' IS DISTINCT
 
 /** Returns undefined if the source has no such slot, or has already removed its WAL. */
 export async function readSlot(client: Client, name: string): Promise<SlotState | undefined> {
-  const { rows } = await client.query<{ retained: number | null; safe: number | null; awaited: string[] | null }>(
+  const { rows } = await client.query<{
+    retained: number | null;
+    safe: number | null;
+    awaited: string[] | null;
+    isActive: boolean;
+  }>(
     `SELECT max(CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())
          ELSE pg_current_wal_lsn() END - restart_lsn)::float8 AS retained, min(safe_wal_size)::float8 AS safe,
-       CASE WHEN bool_or(to_jsonb(s) ->> 'failover' = 'true') THEN ${AWAITED_STANDBYS} END AS awaited
+       CASE WHEN bool_or(to_jsonb(s) ->> 'failover' = 'true') THEN ${AWAITED_STANDBYS} END AS awaited,
+       bool_or(active) AS "isActive"
      FROM pg_replication_slots s WHERE starts_with(slot_name, $1)`,
     [name],
   );
-  const { retained, safe, awaited } = rows[0]!;
+  const { retained, safe, awaited, isActive } = rows[0]!;
   if (retained === null) return undefined;
   return {
     retainedBytes: Math.max(retained, 0),
+    isActive,
     ...(safe !== null && { safeBytes: Math.max(safe, 0) }),
     ...(awaited?.length && { awaitedStandbys: awaited }),
   };

@@ -107,7 +107,19 @@ export async function chooseObjectStore(
     throw explained(url, error);
   }
   if (chosen !== DEFAULT && !isS3(url) && access.overlayDirectory === undefined) {
-    const patterns = [IDENTITY_NAME, '.partial', 'indexes', 'layers', 'wal', 'keyring'];
+    const patterns = [
+      IDENTITY_NAME,
+      '.partial',
+      'indexes',
+      'layers',
+      'wal',
+      'keyring',
+      'owners',
+      'metadata',
+      'safekeepers',
+      'wal-batches',
+      'wal-inherited',
+    ];
     ignoreOwnEntries(/^file:/i.test(url) ? fileURLToPath(url) : url, { marker: IDENTITY_NAME, patterns });
   }
   if (recorded !== chosen) settings.set('object-store-url', chosen);

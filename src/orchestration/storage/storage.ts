@@ -207,6 +207,16 @@ export class StorageAdmin implements Storage {
     return lsn;
   }
 
+  async trackUpload({ tenantId, timelineId }: { tenantId: string; timelineId: string }, lsn?: Lsn) {
+    const endLsn = lsn ?? (await this.#options.commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId));
+    return async (): Promise<number> => {
+      const { known } = await this.#positions(tenantId, timelineId);
+      const stored = known.flatMap(({ upload }) => upload?.storedLsn ?? []);
+      // Safekeepers of an earlier release do not upload continuously, so there is nothing to wait for.
+      return known.length > 0 && stored.length === 0 ? 0 : Math.max(0, endLsn - Math.max(0, ...stored));
+    };
+  }
+
   async endWrites(timelineId: string): Promise<void> {
     const { pageserver, commitLsnOf, mayLosePrimaries = false } = this.#options;
     // Find the timeline's final commit LSN. If a primary is running, use its commit LSN, because the election of its

@@ -9,6 +9,7 @@
 import type { Client } from 'pg';
 import { sharedRead } from '../../../base/concurrency/shared-read.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
+import type { RecoverablePosition } from '../../source/recoverable-position.ts';
 import type { Mark } from '../source/history.ts';
 import { precedes } from '../source/visibility.ts';
 import type { Blob } from '../target/scratch.ts';
@@ -77,8 +78,13 @@ export class Backlog {
   }
 
   /** Starts streaming, and resolves once the source is known to continue the history up to `durable`. */
-  async connect(client: Client, slot: string, onFailure: (error: Error) => void): Promise<void> {
-    this.#stream = await ChangeStream.open(client, slot, this.durable, (message) => this.#append(message));
+  async connect(
+    client: Client,
+    slot: string,
+    recoverable: RecoverablePosition,
+    onFailure: (error: Error) => void,
+  ): Promise<void> {
+    this.#stream = await ChangeStream.open(client, slot, this.durable, recoverable, (message) => this.#append(message));
     this.#stream.onFailure = onFailure;
     this.#timer = setInterval(() => this.#flushIfDue(), CHECK_INTERVAL_MS).unref();
     await this.#stream.verified();

@@ -15,6 +15,7 @@ import { connectionOf } from '../../../pg-tools/raw-query.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../postgres/lsn.ts';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
 import { encodeMessage } from '../../../postgres/wire.ts';
+import type { RecoverablePosition } from '../../source/recoverable-position.ts';
 import { type Commit, HistoryDiverged, type Mark } from '../source/history.ts';
 import { ask, disconnect, SourceError } from '../source/sessions.ts';
 import { readLine } from './decoding.ts';
@@ -60,6 +61,7 @@ export class ChangeStream {
   readonly #startLsn: Lsn;
   readonly #timer: NodeJS.Timeout;
   readonly #deliver: (message: Message) => void;
+  readonly #recoverable: RecoverablePosition;
   #confirmedLsn: Lsn;
   #appliedLsn: Lsn = 0;
   /** The transaction that is arriving. It is delivered with its first change, because many have none. */
@@ -84,6 +86,7 @@ export class ChangeStream {
     client: Client,
     name: string,
     start: Mark,
+    recoverable: RecoverablePosition,
     deliver: (message: Message) => void,
   ): Promise<ChangeStream> {
     const slot = `FROM pg_replication_slots WHERE slot_name = ${literal(name)}`;
@@ -92,12 +95,20 @@ export class ChangeStream {
     const [row] = await ask<{ lsn: string }>(client, `SELECT confirmed_flush_lsn AS lsn ${slot}`);
     const slotLsn = row === undefined ? start.lsn : parseLsn(row.lsn);
     if (slotLsn > start.lsn) throw new SourceError(new Error(`the replication slot was advanced to ${row!.lsn}`));
-    return new ChangeStream(client, name, slotLsn, start, deliver);
+    return new ChangeStream(client, name, slotLsn, start, recoverable, deliver);
   }
 
-  private constructor(client: Client, name: string, slotLsn: Lsn, start: Mark, deliver: (message: Message) => void) {
+  private constructor(
+    client: Client,
+    name: string,
+    slotLsn: Lsn,
+    start: Mark,
+    recoverable: RecoverablePosition,
+    deliver: (message: Message) => void,
+  ) {
     const { lsn: position, lastCommit } = start;
     this.#deliver = deliver;
+    this.#recoverable = recoverable;
     this.#client = client;
     this.#socket = connectionOf(client).stream;
     this.receivedLsn = this.#confirmedLsn = this.#startLsn = position;
@@ -129,7 +140,7 @@ export class ChangeStream {
     await this.pingUntil(() => this.#isVerified);
   }
 
-  /** Lets the source discard the WAL before `lsn`. It shows `appliedLsn` as `replay_lsn`. */
+  /** Lets the source discard the WAL before `lsn`, once that is recoverable. It shows `appliedLsn` as `replay_lsn`. */
   confirm(lsn: Lsn, appliedLsn: Lsn): void {
     [this.#confirmedLsn, this.#appliedLsn] = [lsn, appliedLsn];
     this.#sendStatus(false);
@@ -180,7 +191,7 @@ export class ChangeStream {
     if (chunk[0] !== XLOG_DATA) {
       // A keepalive's position advances the slot while only other databases are written.
       if (this.#open === undefined) this.#reach(lsn);
-      if (chunk[17] === 1) this.#sendStatus(false);
+      if (chunk[17] === 1) this.#sendStatus(false, true);
       return;
     }
     const line = readLine(chunk.subarray(XLOG_DATA_HEADER_BYTES));
@@ -229,11 +240,13 @@ export class ChangeStream {
     this.#deliver({ kind: 'position', lsn, lastCommit: this.#receivedCommit });
   }
 
-  #sendStatus(wantsReply: boolean): void {
+  #sendStatus(wantsReply: boolean, isReply = false): void {
     if (!this.#isStarted || this.#failure !== undefined) return;
     const status = Buffer.alloc(34);
     status.write('r');
-    for (const at of [1, 9]) status.writeBigUInt64BE(BigInt(this.#isVerified ? this.#confirmedLsn : 0), at);
+    const durableLsn = this.#isVerified ? this.#confirmedLsn : 0;
+    status.writeBigUInt64BE(BigInt(durableLsn), 1);
+    status.writeBigUInt64BE(BigInt(this.#recoverable.flushLsn(durableLsn, isReply)), 9);
     status.writeBigUInt64BE(BigInt(this.#appliedLsn), 17);
     status.writeBigInt64BE(BigInt(Date.now() - POSTGRES_EPOCH_MS) * 1000n, 25);
     status[33] = wantsReply ? 1 : 0;

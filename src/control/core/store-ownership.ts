@@ -1,0 +1,14 @@
+/** Tells the control plane whether its platform still owns the object store (docs/internals/recovery/ownership.md). */
+import type { StrataError } from '../../base/errors.ts';
+
+export interface StoreOwnership {
+  /** Set once a recovery has replaced this platform. It is the error for everything that is then rejected. */
+  readonly replaced: StrataError | undefined;
+  /** True if the store has been unreachable for some time. */
+  readonly isStoreDown: boolean;
+  readonly uploadIntervalMs: number;
+  /** Asks the store. Throws `replaced`, or `unavailable` if the store does not respond. */
+  verify(): Promise<void>;
+  /** Calls `stopWork` when the platform is found to be replaced, and every few seconds from then on. */
+  whileReplaced(stopWork: () => void): void;
+}
