@@ -1,7 +1,7 @@
 /** Tests the way of WAL from real safekeepers through batches to a new owner of the object store. */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
-import { mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test, type TestContext } from 'node:test';
@@ -51,6 +51,10 @@ function newTimeline(): TimelineIdentity {
 
 class Bucket {
   readonly path = mkdtempSync(join(ROOT, 'store-'));
+
+  constructor() {
+    mkdirSync(join(this.path, '.partial')); // Without it, the directory counts as unmounted.
+  }
 
   open(ownerEpoch: number) {
     return openObjectStore(this.path, { access: { ownerEpoch } });
@@ -203,6 +207,21 @@ test('many batches are merged, a corrupt one is replaced, and covered ones are d
   for (const from of [110, 111, 112]) await commit(successor, timeline, from, from + 1).then(() => store(successor));
   await eventually(async () => (await bucket.read(1, timeline)).equals(bytesOf(0, 113)));
   await eventually(async () => (await opened.list('wal-batches/')).objects.length === 1);
+});
+
+test('slowly writing timelines do not each upload a partial segment at every pause', async (context) => {
+  const bucket = new Bucket();
+  const cluster = await bucket.start(context, { quietMs: 1_500 });
+  const timelines = Array.from({ length: 6 }, newTimeline);
+  const countWith = async (count: number): Promise<number> => {
+    const stored = await Promise.all(timelines.map((timeline) => bucket.read(0, timeline)));
+    return stored.filter((bytes) => bytes.equals(bytesOf(0, count))).length;
+  };
+  await Promise.all(timelines.map((timeline) => commit(cluster, timeline, 0, 1)));
+  await eventually(async () => (await countWith(1)) === timelines.length);
+  await Promise.all(timelines.map((timeline) => commit(cluster, timeline, 1, 2)));
+  await sleep(2_000);
+  assert((await countWith(2)) < timelines.length);
 });
 
 test('WAL that an old owner uploads after a recovery is ignored, also by later recoveries', async (context) => {
