@@ -15,6 +15,7 @@ import { EncryptedStore } from './encryption/encrypted-store.ts';
 import { FileSystemStore } from './file-system-store.ts';
 import { ObjectStoreError } from './object-store.ts';
 import type { ObjectStore } from './object-store.ts';
+import { openOverlay } from './overlay/overlay-store.ts';
 import { OwnershipGuard } from './ownership-guard.ts';
 import { DEFAULT_RETRY, REAL_ENVIRONMENT, RetryingStore } from './retry.ts';
 import type { RetryEnvironment, RetryPolicy } from './retry.ts';
@@ -35,8 +36,11 @@ const S3_SETTINGS = ['endpoint', 'region', 'profile', 'path-style', 'checksums',
 
 /** Throws `rejected` if the URL is invalid. Opening a store sends no request to an S3 server. */
 export async function openObjectStore(url: string, options: OpenOptions = {}): Promise<ObjectStore> {
-  const { ownerEpoch, dataKey } = options.access ?? {};
-  let store = await openBackend(url, options);
+  const { ownerEpoch, dataKey, overlayDirectory } = options.access ?? {};
+  let store =
+    overlayDirectory === undefined
+      ? await openBackend(url, options)
+      : await openOverlay(await openBackend(url, { ...options, mayCreate: false }), overlayDirectory);
   if (ownerEpoch !== undefined) store = new OwnershipGuard(store, ownerEpoch);
   return dataKey === undefined ? store : new EncryptedStore(store, dataKey);
 }
