@@ -1,6 +1,7 @@
 /** The checked options of `strata run` and `strata cluster`. */
 import type { SignInConfig } from './access/sign-in.ts';
 import type { ServiceAddress } from './process-config.ts';
+import type { BackupSchedule } from './start-options.ts';
 
 /** The kinds of nodes that join a multi-host cluster by connecting to its control plane. */
 export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
@@ -109,6 +110,7 @@ export interface ControlRunOptions extends RoleRunOptions {
    * proxies.
    */
   readonly proxyAddress?: ServiceAddress | undefined;
+  readonly backups?: BackupSchedule;
   readonly signIn?: SignInConfig;
   readonly kubernetes?: KubernetesOptions | undefined;
 }

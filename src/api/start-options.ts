@@ -7,6 +7,13 @@ import type { SignInConfig } from './access/sign-in.ts';
  */
 export type PlatformKind = 'standard' | 'test';
 
+export interface BackupSchedule {
+  /** An absolute path, or the URL of a bucket. */
+  readonly location: string;
+  readonly intervalMs: number;
+  readonly keptCount: number;
+}
+
 export interface StartOptions {
   /** Whether this is a `standard` platform, the default, or a `test` platform. It cannot be set on the command line. */
   readonly kind?: PlatformKind;
@@ -68,6 +75,7 @@ export interface StartOptions {
   readonly computeMemoryBytes?: number;
   /** The disk limit for all compute caches together. Undefined selects the default for this host. */
   readonly computeDiskBytes?: number;
+  readonly backups?: BackupSchedule;
   readonly signIn?: SignInConfig;
   /** If true, `strata start` announces that the platform is ready with one line of JSON. */
   readonly printsJson?: true;

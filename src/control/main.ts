@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
 import type { JobRunner } from '../api/jobs/job.ts';
 import type { Agent } from '../api/agent.ts';
-import type { BackupAdmin, HoldShards } from '../api/backups.ts';
+import type { BackupAdmin, BackupMonitor, HoldShards } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { SafekeeperAdmin, Storage } from '../api/control.ts';
 import type { DatabaseImportAdmin } from '../api/database-imports.ts';
@@ -52,6 +52,7 @@ export interface ControlRoleConfig {
 export interface PlatformAdmin {
   readonly safekeepers: SafekeeperAdmin;
   readonly backups: BackupAdmin;
+  readonly scheduledBackups?: BackupMonitor | undefined;
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;
   readonly logs: LogSource;
@@ -97,6 +98,7 @@ export class ControlRole {
     const metrics = async () => [
       ...(await readMetrics()),
       ...followMetrics(control),
+      ...(admin.scheduledBackups?.metrics() ?? []),
       sizeMetric(control.endpoints.records.active()),
       ...(await readResources(control.context, control.endpoints.lifecycle.wakes).then(resourceMetrics, () => [])),
     ];

@@ -37,6 +37,8 @@ import { listenForApi } from '../orchestration/host/api-listener.ts';
 import { openBackup } from '../orchestration/admin/backup-directory.ts';
 import { backupSource, type BackupSourceOptions } from '../orchestration/admin/backup-source.ts';
 import { Backups } from '../orchestration/admin/backups.ts';
+import { backupStoreOptions } from '../orchestration/admin/backup-store.ts';
+import { ScheduledBackups } from '../orchestration/admin/scheduled-backups.ts';
 import { DatabaseImports } from '../orchestration/admin/database-imports.ts';
 import { LOCAL_DOMAIN, rootCertificateFile } from '../orchestration/host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
@@ -133,7 +135,7 @@ async function bringUp(
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
   const store = await openObjectStore(opened.objectStoreUrl, { access: opened.storeAccess });
-  const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup);
+  const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup, options.backups?.location);
   const published = recoveryKeys.publish();
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
 
@@ -149,13 +151,17 @@ async function bringUp(
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
 
-  const backups = createBackups(foundation, control.jobs, { storage, store, holdShards: control.holdShards });
+  const { backups, scheduledBackups } = createBackups(foundation, control.jobs, {
+    storage,
+    store,
+    holdShards: control.holdShards,
+  });
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: host.directory.path, log: host.log });
   const { children, safekeepers } = services;
   const api = control.createApi({
     safekeepers: walRepair.safekeeperAdmin,
-    backups,
+    ...{ backups, scheduledBackups },
     ...{ recoveryKeys },
     databaseImports,
     readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
@@ -170,6 +176,7 @@ async function bringUp(
   await published;
   recoveryKeys.advice().forEach((text) => progress(text));
   await publishPlatformFile(foundation, cleanup);
+  scheduledBackups?.start(cleanup);
   safekeepers.resume();
   cleanup.add(() => safekeepers.close());
   cleanup.add(() => databaseImports.close()); // At shutdown, cancel the imports first, because they use the API.
@@ -342,19 +349,22 @@ function createBackups(
   foundation: Foundation,
   jobs: JobRunner,
   parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
-): Backups {
+): { readonly backups: Backups; readonly scheduledBackups: ScheduledBackups | undefined } {
   const { metadata, settings, objectStoreUrl, version } = foundation;
   const { directory, log } = foundation.host;
   const { pageserver } = foundation.services;
   const dataDirectory = directory.path;
-  return new Backups({
+  const options = {
     jobs,
     source: backupSource({ ...parts, metadata, dataDirectory, pageserver }),
     platform: settings.get('object-store-id')!,
     local: { dataDirectory, objectStoreUrl },
+    encrypted: backupStoreOptions(dataDirectory, metadata, parts.store),
     strataVersion: version,
     log,
-  });
+  };
+  const schedule = foundation.options.backups;
+  return { backups: new Backups(options), scheduledBackups: schedule && new ScheduledBackups(schedule, options) };
 }
 
 async function serveApi(

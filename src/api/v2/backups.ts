@@ -66,7 +66,7 @@ export const backupRoutes = {
   'POST /backups': {
     action: 'platform.manage',
     summary: 'Start a backup. The backup runs in the background.',
-    body: exactObject({ backup: exactObject({ directory }, ['directory']) }, ['backup']),
+    body: exactObject({ backup: exactObject({ directory, encrypt: flag }, ['directory']) }, ['backup']),
     status: 202,
     response,
   },

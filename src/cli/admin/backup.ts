@@ -32,9 +32,15 @@ export function backupCommand(context: CliContext, pull: PullBackup | undefined)
     HELP,
   )
     .argument('<directory>', 'a new or empty directory, or one that holds an earlier backup of this platform')
-    .action(async (directory: string, options: CommonOptions) => {
+    .option('--encrypt', 'encrypt the backup under the recovery key; "strata recover --backup" restores it')
+    .action(async (directory: string, options: CommonOptions & { readonly encrypt?: true }) => {
       if (directory === '') throw new CliError('the backup directory must not be an empty string', 2);
-      const backup = await follow(context, await begin(openPlatform(context, options), resolve(directory), pull));
+      if (directory.startsWith('s3://'))
+        throw new CliError('only scheduled backups can go to a bucket: start the platform with --backup-to', 2);
+      const wanted = { directory: resolve(directory), ...(options.encrypt && { encrypt: true }) };
+      const backup = await follow(context, await begin(openPlatform(context, options), wanted, pull));
+      if (options.encrypt)
+        context.printError('note: only the recovery key opens this backup; see "strata recovery-key show"');
       show(context, options, backup, () =>
         formatFields([
           ['backup', backup.directory],
@@ -48,12 +54,15 @@ export function backupCommand(context: CliContext, pull: PullBackup | undefined)
 
 async function begin(
   { api, dataDirectory }: SelectedPlatform,
-  directory: string,
+  wanted: { readonly directory: string; readonly encrypt?: boolean },
   pull?: PullBackup,
 ): Promise<BackupJob> {
   const isCluster = dataDirectory === undefined && (await api.request('GET /nodes')).nodes.length > 0;
-  if (isCluster && pull !== undefined) return pull(api, directory);
-  const { backup } = await api.request('POST /backups', { body: { backup: { directory } } });
+  if (isCluster && wanted.encrypt) {
+    throw new CliError('a cluster encrypts only its scheduled backups: set STRATA_BACKUP_TO on the control planes', 2);
+  }
+  if (isCluster && pull !== undefined) return pull(api, wanted.directory);
+  const { backup } = await api.request('POST /backups', { body: { backup: wanted } });
   return {
     status: () => api.request('GET /backups/:id', { id: backup.id }),
     cancel: () => api.request('DELETE /backups/:id', { id: backup.id }),

@@ -18,6 +18,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { anyAddress, LOOPBACK } from '../../base/net/addresses.ts';
 import { helpText } from '../client/help.ts';
 import { wholeNumber } from '../client/numbers.ts';
+import { backupOptions, backupSchedule } from './backup-options.ts';
 import { signInConfig, withSignInOptions } from './sign-in-options.ts';
 import {
   DEFAULT_HTTP_PORT,
@@ -151,9 +152,17 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
       const tls = certFile && keyFile ? { certFile, keyFile } : undefined;
       if (tls === undefined && (certFile || keyFile))
         throw new CliError('--tls-cert and --tls-key must be used together', 2);
+      const schedule = backupSchedule(self);
+      if (schedule.backups?.location.startsWith('/')) {
+        throw new CliError(
+          'the control planes of a cluster share no directory: set --backup-to to s3://bucket/prefix',
+          2,
+        );
+      }
       const signIn = signInConfig(self, environment);
       return run({
         role: 'control',
+        ...schedule,
         ...(signIn === undefined ? {} : { signIn }),
         ...(given.uploadInterval === undefined ? {} : { uploadIntervalMs: given.uploadInterval }),
         ...commonOptions(given),
@@ -161,6 +170,7 @@ export function runCommand(environment: NodeJS.ProcessEnv, run: ClusterTools['ru
         kubernetes: kubernetesOptions(given, environment),
       });
     });
+  for (const option of backupOptions('a second bucket, s3://bucket/prefix')) control.addOption(option);
   const command = new Command('run')
     .description('run one role of a cluster in the foreground')
     .addHelpText('after', helpText('run control --data-dir /var/lib/strata-control --host 10.0.0.1'))

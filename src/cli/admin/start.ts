@@ -11,6 +11,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { wholeNumber } from '../client/numbers.ts';
 import { chooseDataDirectory } from '../client/platform.ts';
 import { readConnectionString } from '../../pg-tools/source/connection-string.ts';
+import { backupOptions, backupSchedule } from './backup-options.ts';
 import { signInConfig, withSignInOptions } from './sign-in-options.ts';
 
 export const DEFAULT_PG_PORT = 55432;
@@ -142,6 +143,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         'commits are throttled above a quarter of the limit and blocked at the limit (default: 16GB)',
       walLimit,
     );
+  for (const option of backupOptions('a directory, or s3://bucket/prefix')) command.addOption(option);
   return withSignInOptions(command)
     .addOption(outputOption())
     .addHelpText('after', '\nExample:\n  $ strata start --data-dir ~/strata --pg-port 5433')
@@ -177,6 +179,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         ...(given.computeDisk === undefined ? {} : { computeDiskBytes: given.computeDisk }),
         ...(given.computeMemory === undefined ? {} : { computeMemoryBytes: given.computeMemory }),
         ...(given.walLimit === undefined ? {} : { walLimitBytes: given.walLimit }),
+        ...backupSchedule(command),
         ...(signIn === undefined ? {} : { signIn }),
         ...(given.output === 'json' ? { printsJson: true } : {}),
       });

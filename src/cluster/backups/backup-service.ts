@@ -7,14 +7,19 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
+import type { JobRunner } from '../../api/jobs/job.ts';
+import type { BackupSchedule } from '../../api/start-options.ts';
 import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { Logger } from '../../base/log.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { formatTimestampMs } from '../../control/core/timestamps.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { type BackupSource, backupSource, type BackupSourceOptions } from '../../orchestration/admin/backup-source.ts';
+import { backupStoreOptions } from '../../orchestration/admin/backup-store.ts';
+import { ScheduledBackups } from '../../orchestration/admin/scheduled-backups.ts';
 import { verifyObjectStore } from '../../orchestration/storage/object-store.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
@@ -30,6 +35,15 @@ export function serveBackups(options: BackupServiceOptions): ServedBackups {
     throw new StrataError('not-implemented', `a cluster does not write backups on its own hosts: ${next}`);
   };
   return { begin: refuse, get: refuse, cancel: refuse, source: clusterSource(options) };
+}
+
+export function scheduleBackups(
+  schedule: BackupSchedule,
+  options: BackupServiceOptions & { readonly store: ObjectStore; readonly jobs: JobRunner; readonly log: Logger },
+): ScheduledBackups {
+  const { dataDirectory, metadata, store, objectStore, version: strataVersion, jobs, log } = options;
+  const [source, encrypted] = [backupSource(options), backupStoreOptions(dataDirectory, metadata, store)];
+  return new ScheduledBackups(schedule, { jobs, source, encrypted, platform: objectStore.id, strataVersion, log });
 }
 
 /**

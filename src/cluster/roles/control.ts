@@ -36,6 +36,7 @@ import { watchOwnership } from '../../orchestration/storage/ownership-watch.ts';
 import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
 import { requireEncryption } from '../../orchestration/storage/store-encryption.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
+import { scheduleBackups } from '../backups/backup-service.ts';
 import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
 import { IdentityForPods } from '../kubernetes/pod-tokens.ts';
 import { untilReplaced } from '../kubernetes/role-pods.ts';
@@ -173,12 +174,21 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const backups = connected.serveBackups(control.holdShards);
   const store = await openObjectStore(parts.objectStore.url, { access: parts.objectStore.access });
-  const recoveryKeys = new RecoveryKeys(new PlatformKeys(dataDirectory, parts.settings), store, cleanup);
+  const recoveryKeys = new RecoveryKeys(
+    new PlatformKeys(dataDirectory, parts.settings),
+    store,
+    cleanup,
+    options.backups?.location,
+  );
   recoveryKeys.advice().forEach((text) => progress(text));
   void recoveryKeys.publish(); // The control plane must start during an outage of the bucket.
+  const backupParts = { store, storage, pageserver: connected.pageservers.client, holdShards: control.holdShards };
+  const scheduledBackups =
+    options.backups && scheduleBackups(options.backups, { ...parts, ...backupParts, jobs: control.jobs, version });
   const api = control.createApi({
     ...clusterAdmin({ ...parts, ...connected, backups, version }),
     ...tools,
+    scheduledBackups,
     ...{ recoveryKeys },
   });
   await apiPort.attach(api);
@@ -215,6 +225,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   control.start();
   apiPort.serve();
   connected.startRepairing();
+  scheduledBackups?.start(cleanup);
   log.info({ version }, 'ready');
 }
 

@@ -5,7 +5,9 @@ import type { ApiScope } from '../routes/serve.ts';
 export function registerBackups(api: ApiScope, backups: ServedBackups): void {
   const { serve } = api;
   if (backups.source !== undefined) registerSource(api, backups.source);
-  serve('POST /backups', async ({ body }) => ({ backup: await backups.begin(body.backup.directory) }));
+  serve('POST /backups', async ({ body }) => ({
+    backup: await backups.begin(body.backup.directory, body.backup.encrypt),
+  }));
   serve('GET /backups/:id', ({ params }) => ({ backup: backups.get(params.id) }));
   serve('DELETE /backups/:id', async ({ params }) => ({ backup: await backups.cancel(params.id) }));
 }

@@ -6,7 +6,7 @@
  */
 import { AjvCompiler } from '@fastify/ajv-compiler';
 import fastify, { type FastifyError, type FastifyInstance, type FastifyReply, type FastifyRequest } from 'fastify';
-import type { BackupAdmin } from '../../api/backups.ts';
+import type { BackupAdmin, BackupMonitor } from '../../api/backups.ts';
 import type { DatabaseImportAdmin } from '../../api/database-imports.ts';
 import type { SafekeeperAdmin } from '../../api/control.ts';
 import { RETRY_AFTER_SECONDS, StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
@@ -86,6 +86,7 @@ export interface ApiServerOptions {
   readonly safekeepers?: SafekeeperAdmin;
   /** Runs backups. If absent, the backup routes are not registered. */
   readonly backups?: BackupAdmin;
+  readonly scheduledBackups?: BackupMonitor | undefined;
   readonly recoveryKeys?: RecoveryKeyAdmin;
   /** Runs database imports. If absent, databases can be imported only with the CLI. */
   readonly databaseImports?: DatabaseImportAdmin;
@@ -240,6 +241,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         const findings = [
           ...(options.nodes?.examine() ?? []),
           ...(await examine(control, repair, access)),
+          ...(options.scheduledBackups?.examine() ?? []),
           ...examineFollows(control, access),
         ];
         return notes.length === 0 ? { findings } : { findings, notes };

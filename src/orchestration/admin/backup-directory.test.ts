@@ -14,7 +14,8 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { BackupDirectory, type BackupFile, endBackup, openBackup } from './backup-directory.ts';
+import { BackupDirectory, endBackup, openBackup } from './backup-directory.ts';
+import type { BackupFile } from './backup-target.ts';
 
 const FILE: BackupFile = { version: 1, platform: 'ours', strataVersion: '1', startedAtMs: 1 };
 

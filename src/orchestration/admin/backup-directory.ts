@@ -32,16 +32,8 @@ import { fsyncDirectory, writeFileDurably } from '../../base/disk/durable-file.t
 import { addIgnoreRules, EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
-
-export interface BackupFile {
-  readonly version: 1;
-  /** ID of the source platform's object store. A platform that is started from a backup gets a new ID. */
-  readonly platform: string;
-  readonly strataVersion: string;
-  readonly startedAtMs: number;
-  /** When the backup finished. Absent if the directory has no complete backup yet. */
-  readonly finishedAtMs?: number;
-}
+import { openDirectoryLayers } from './backup-directory-layers.ts';
+import type { BackupFile, BackupTarget, StoredLayers } from './backup-target.ts';
 
 const BACKUP_FILE_NAME = 'backup.json';
 export const OBJECT_STORE = 'object-store';
@@ -63,7 +55,7 @@ const STARTED = 'pageserver';
  */
 const IGNORED = ['lost+found', 'lock', GIT_IGNORE_FILE_NAME];
 
-export class BackupDirectory {
+export class BackupDirectory implements BackupTarget {
   readonly path: string;
   readonly #lock: DirectoryLock;
 
@@ -115,6 +107,10 @@ export class BackupDirectory {
    */
   get partial(): string {
     return join(this.path, PARTIAL);
+  }
+
+  openLayers(): Promise<StoredLayers> {
+    return openDirectoryLayers(this.path, this.objectStore);
   }
 
   /** Atomically makes the staged backup the current one. */

@@ -38,9 +38,9 @@ import {
   newestIndex,
 } from '../../pageserver/remote/timeline-objects.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import type { BackupDirectory } from './backup-directory.ts';
-import { BackupLayers, type BackupProgress, sizeOf } from './backup-layers.ts';
+import { BackupLayers, type BackupProgress, layersOf, sizeOf } from './backup-layers.ts';
 import type { BackupSource } from './backup-source.ts';
+import type { BackupLayer, BackupTarget, StoredLayers } from './backup-target.ts';
 
 export interface BackupContent {
   readonly sizeBytes: number;
@@ -69,18 +69,23 @@ interface CapturedTimeline {
 
 export class BackupRun {
   readonly #source: BackupSource;
-  readonly #target: BackupDirectory;
+  readonly #target: BackupTarget;
   readonly #signal: AbortSignal;
   readonly #taken = new Map<string, CapturedTimeline>();
   readonly #absentCounts = new Map<string, number>();
   /** Shard layout by timeline ID, from the latest copy of the metadata. */
   #layouts = new Map<string, BranchTimeline['layout']>();
+  #stored: StoredLayers | undefined;
   #layers: BackupLayers | undefined;
 
-  constructor(source: BackupSource, target: BackupDirectory, signal: AbortSignal) {
+  constructor(source: BackupSource, target: BackupTarget, signal: AbortSignal) {
     this.#source = source;
     this.#target = target;
     this.#signal = signal;
+  }
+
+  get layers(): BackupLayer[] {
+    return layersOf(this.#indexes());
   }
 
   get progress(): BackupProgress {
@@ -92,7 +97,8 @@ export class BackupRun {
    * the backup directory. The caller then calls the directory's `commit`, followed by `tidy`.
    */
   async run(): Promise<BackupContent> {
-    this.#layers = await BackupLayers.open(this.#source.store, this.#target, this.#signal);
+    this.#stored = await this.#target.openLayers();
+    this.#layers = new BackupLayers(this.#source.store, this.#target.incoming, this.#stored, this.#signal);
     const mergedLsns = new Map<string, number>();
     for (;;) {
       const branches = await this.#source.copyState(join(this.#target.partial, STATE_FILE_NAME));
@@ -119,7 +125,7 @@ export class BackupRun {
 
   /** Deletes from the backup directory the layers that the new backup does not reference. */
   async tidy(): Promise<void> {
-    await this.#layers?.removeOthers(this.#indexes());
+    await this.#stored?.removeOthers(this.layers);
   }
 
   /**

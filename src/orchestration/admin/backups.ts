@@ -11,9 +11,11 @@ import type { BackupAdmin } from '../../api/backups.ts';
 import type { Backup } from '../../api/v2/backups.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
-import { BackupDirectory, type BackupFile } from './backup-directory.ts';
+import { BackupDirectory } from './backup-directory.ts';
 import { BackupRun } from './backup-run.ts';
 import type { BackupSource } from './backup-source.ts';
+import { BackupStore, type BackupStoreOptions, isBucket } from './backup-store.ts';
+import type { BackupFile, BackupTarget } from './backup-target.ts';
 
 export interface BackupsOptions {
   readonly jobs: JobRunner<'backup'>;
@@ -24,37 +26,46 @@ export interface BackupsOptions {
    * The paths of the platform's own data, which a backup must not overlap. Absent if the platform runs on other hosts.
    */
   readonly local?: { readonly dataDirectory: string; readonly objectStoreUrl: string };
+  /** Absent if this process lacks the platform's keys. */
+  readonly encrypted?: BackupStoreOptions;
   readonly strataVersion: string;
   readonly log?: Logger;
 }
 
 export class Backups implements BackupAdmin {
+  /** Set if the latest backup is complete, but what it replaces could not be deleted. */
+  cleanupFailure: string | undefined;
   readonly #options: BackupsOptions;
   #latest:
     | { status: Omit<Backup, 'done_bytes' | 'total_bytes'>; readonly job: Job; readonly run: BackupRun }
     | undefined;
+  readonly #closing = new AbortController();
   #running: Promise<unknown> | undefined;
 
   constructor(options: BackupsOptions) {
     this.#options = options;
   }
 
-  async begin(directory: string): Promise<Backup> {
-    const { platform, strataVersion, source, jobs } = this.#options;
-    const path = resolve(directory);
+  async begin(directory: string, isEncrypted = false): Promise<Backup> {
+    const { platform, strataVersion, source, jobs, local, encrypted } = this.#options;
+    const path = isBucket(directory) ? directory : resolve(directory);
     if (this.#running !== undefined) {
       throw new StrataError(
         'conflict',
         `a backup to ${this.#latest?.status.directory ?? path} is in progress: wait for it to finish`,
       );
     }
-    this.#assertApart(path);
+    assertApart(path, local);
     const begun = Promise.withResolvers<Backup>();
     const work = async (job: Job): Promise<void> => {
       const startedAtMs = Date.now();
       const file: BackupFile = { version: 1, platform, strataVersion, startedAtMs };
-      const target = await BackupDirectory.open(path, file);
-      const run = new BackupRun(source, target, job.signal);
+      // Unlike the job's signal, this one also ends the opening of the target, and the deletion of older backups.
+      const signal = AbortSignal.any([job.signal, this.#closing.signal]);
+      const target = await (isEncrypted
+        ? BackupStore.open(path, file, encrypted!, signal)
+        : BackupDirectory.open(path, file));
+      const run = new BackupRun(source, target, signal);
       const startedAt = new Date(startedAtMs).toISOString();
       this.#latest = { job, run, status: { id: job.id, directory: path, state: 'running', started_at: startedAt } };
       begun.resolve(this.get(job.id));
@@ -80,7 +91,7 @@ export class Backups implements BackupAdmin {
 
   async cancel(id: string): Promise<Backup> {
     this.get(id);
-    await this.close(new JobCancelled('the backup was cancelled'));
+    await this.#stop(new JobCancelled('the backup was cancelled'));
     return this.get(id);
   }
 
@@ -90,12 +101,18 @@ export class Backups implements BackupAdmin {
   }
 
   /** Cancels the running backup, if any, and waits for it to stop. */
-  async close(reason = new StrataError('unavailable', 'the platform was stopped')): Promise<void> {
+  async close(): Promise<void> {
+    const reason = new StrataError('unavailable', 'the platform was stopped');
+    this.#closing.abort(reason);
+    await this.#stop(reason);
+  }
+
+  async #stop(reason: StrataError): Promise<void> {
     if (this.#latest?.status.state === 'running') this.#latest.job.cancel(reason);
     await this.#running;
   }
 
-  async #make(target: BackupDirectory, file: BackupFile): Promise<void> {
+  async #make(target: BackupTarget, file: BackupFile): Promise<void> {
     const { log } = this.#options;
     const { job, run, status } = this.#latest!;
     let end: Partial<Backup> = {};
@@ -106,12 +123,16 @@ export class Backups implements BackupAdmin {
       const content = await run.run();
       await job.step('switch');
       const finishedAtMs = Date.now();
-      target.commit({ ...file, finishedAtMs });
+      await target.commit({ ...file, finishedAtMs }, run.layers);
       job.commit();
       const size = { size_bytes: content.sizeBytes, branch_count: content.branchCount };
       end = { state: 'finished', finished_at: new Date(finishedAtMs).toISOString(), ...size };
-      // Only log a failure to delete the older backup's layers, because the new backup is already complete.
-      await run.tidy().catch((error: unknown) => log?.warn({ err: error }, 'could not clean up an older backup'));
+      // The new backup is complete, even if the older backup's layers cannot be deleted.
+      this.cleanupFailure = undefined;
+      await run.tidy().catch((error: unknown) => {
+        log?.warn({ err: error }, 'could not clean up an older backup');
+        this.cleanupFailure = `could not delete older backups: ${toStrataError(error).message}`;
+      });
       log?.info({ directory: target.path, ...content, ...run.progress }, 'backup completed');
     } catch (error) {
       const failure = explainDiskFull(error, target.path);
@@ -123,25 +144,22 @@ export class Backups implements BackupAdmin {
       this.#latest!.status = { ...status, ...end };
     }
   }
+}
 
-  /**
-   * Rejects a path that overlaps the data directory or the object store. Such a backup would contain itself, and be
-   * lost with the original.
-   */
-  #assertApart(path: string): void {
-    if (this.#options.local === undefined) return;
-    const { dataDirectory, objectStoreUrl } = this.#options.local;
-    const store = /^file:/i.test(objectStoreUrl) ? fileURLToPath(objectStoreUrl) : objectStoreUrl;
-    const own = [dataDirectory, ...(store.startsWith('/') ? [store] : [])];
-    const target = realPathOf(path);
-    for (const each of own.map(realPathOf)) {
-      if (!contains(each, target) && !contains(target, each)) continue;
-      const what = each === target ? 'is' : contains(each, target) ? 'is inside' : 'contains';
-      throw new StrataError(
-        'bad-request',
-        `${path} ${what} the running platform’s ${each}: choose a separate directory`,
-      );
-    }
+/**
+ * Rejects a path that overlaps the data directory or the object store. Such a backup would contain itself, and be
+ * lost with the original.
+ */
+export function assertApart(path: string, local: BackupsOptions['local']): void {
+  if (local === undefined || isBucket(path)) return;
+  const { dataDirectory, objectStoreUrl } = local;
+  const store = /^file:/i.test(objectStoreUrl) ? fileURLToPath(objectStoreUrl) : objectStoreUrl;
+  const own = [dataDirectory, ...(store.startsWith('/') ? [store] : [])];
+  const target = realPathOf(path);
+  for (const each of own.map(realPathOf)) {
+    if (!contains(each, target) && !contains(target, each)) continue;
+    const what = each === target ? 'is' : contains(each, target) ? 'is inside' : 'contains';
+    throw new StrataError('bad-request', `${path} ${what} the running platform’s ${each}: choose a separate directory`);
   }
 }
 
