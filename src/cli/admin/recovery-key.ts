@@ -1,10 +1,11 @@
 /** `strata recovery-key [status] | show | confirm | change`: manages the key that a recovery needs. */
-import { readFileSync, realpathSync, statSync } from 'node:fs';
+import { realpathSync, statSync } from 'node:fs';
 import { sep } from 'node:path';
 import { Command } from 'commander';
 import type { RecoveryKeyStatus } from '../../api/v2/accounts.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
+import { findRecoveryKey } from '../../base/trust/recovery-key-file.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 
@@ -56,12 +57,7 @@ export function recoveryKeyCommand(context: CliContext): Command {
 }
 
 function readCopy(path: string, dataDirectory: string | undefined): string {
-  let key: string;
-  try {
-    key = readFileSync(path, 'utf8').trim();
-  } catch (error) {
-    throw new CliError(`could not read the recovery key: ${(error as Error).message}`, 2);
-  }
+  const key = findRecoveryKey(path);
   if (dataDirectory === undefined || !statSync(path).isFile()) return key;
   if (!realpathSync(path).startsWith(realpathSync(dataDirectory) + sep)) return key;
   throw new CliError(`${path} would be lost with the data directory: ${SAVE}`, 2);

@@ -13,7 +13,7 @@ import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import { CommitCount } from '../../control/metadata/commit-count.ts';
 import { SECRETS_FILE_NAME } from '../../orchestration/host/platform-directory.ts';
 import { COMMIT_COUNT_FILE_NAME, METADATA_LOCATION_FILE_NAME } from '../../orchestration/host/metadata-location.ts';
-import { RECOVERY_KEY_FILE_NAME } from '../../orchestration/storage/platform-keys.ts';
+import { type PlatformKeys, RECOVERY_KEY_FILE_NAME } from '../../orchestration/storage/platform-keys.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { DataObject } from './objects.ts';
 import { CLUSTER_CA_NAME } from './pod-identity.ts';
@@ -121,7 +121,13 @@ export async function loadCommitCount(
  * Returns a reconciler that stores the leader's keys, which are authoritative, and its commit count. It restores an
  * object that was emptied or deleted, and stores the API key that replaces a revoked one.
  */
-export function keepKeysStored(objects: StoredObjects, monitor: PodMonitor, dataDir: string, log: Logger): Reconciler {
+export function keepKeysStored(
+  objects: StoredObjects,
+  monitor: PodMonitor,
+  dataDir: string,
+  keys: PlatformKeys,
+  log: Logger,
+): Reconciler {
   const watches = [KEYS, KEYS_COPY, TRUST].map((object) => ({
     object,
     watched: monitor.watch<DataObject>(objects.selectorOf(object)),
@@ -137,6 +143,9 @@ export function keepKeysStored(objects: StoredObjects, monitor: PodMonitor, data
     if (watched.byName === undefined) return;
     const name = objects.nameOf(object);
     const found = watched.byName.get(name);
+    // An earlier leader may have created or changed the recovery key since this pod started.
+    const recoveryKey = found?.data?.[RECOVERY_KEY_FILE_NAME];
+    if (recoveryKey && recoveryKey !== readKeys(dataDir)[RECOVERY_KEY_FILE_NAME]) keys.acceptFile(atob(recoveryKey));
     const data: Record<string, string | null> = object === TRUST ? readTrust(dataDir) : readSecretData(dataDir);
     if (stored.count >= 0) data[COMMIT_COUNT_FILE_NAME] = null;
     if (Object.keys(data).every((key) => (found?.data?.[key] ?? null) === data[key])) return;

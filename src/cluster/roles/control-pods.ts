@@ -4,6 +4,8 @@ import type { Finding } from '../../api/v2/monitoring.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import { PlatformKeys } from '../../orchestration/storage/platform-keys.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { ComputePods } from '../kubernetes/compute-pods.ts';
 import { keepKeysStored } from '../kubernetes/keys-secret.ts';
@@ -38,7 +40,8 @@ export class ControlPods {
     this.#monitor.add(labelLeader(api, podName));
     this.#monitor.add(labelProxies(api, link));
     this.#monitor.add(deleteUnknownPods(api, link));
-    this.#monitor.add(keepKeysStored(new StoredObjects(api, name), this.#monitor, dataDirectory, log));
+    const keys = new PlatformKeys(dataDirectory, new Settings(options.metadata));
+    this.#monitor.add(keepKeysStored(new StoredObjects(api, name), this.#monitor, dataDirectory, keys, log));
     link.on('down', () => this.#monitor.refresh());
     link.on('up', ({ row }) => row.role === 'proxy' && this.#monitor.refresh());
   }

@@ -9,8 +9,8 @@
  * A recovery key is written as `strata-recovery-1-`, the key's 64 hex digits, and the first 4 digits of its ID.
  */
 import { randomBytes } from 'node:crypto';
-import { readFileSync } from 'node:fs';
 import { StrataError } from '../../base/errors.ts';
+import { findRecoveryKey } from '../../base/trust/recovery-key-file.ts';
 import { type CallOptions, type ObjectStore } from '../object-store.ts';
 import { deriveKey, KEY_BYTES, keyIdOf, seal, unseal } from './cipher.ts';
 
@@ -93,12 +93,7 @@ export function recoveryKeyId(recoveryKey: string): string {
 
 /** Throws `bad-request` unless the file can be read and contains a recovery key. */
 export function readRecoveryKey(path: string): string {
-  let text: string;
-  try {
-    text = readFileSync(path, 'utf8').trim();
-  } catch (error) {
-    throw new StrataError('bad-request', `could not read the recovery key: ${(error as Error).message}`);
-  }
+  const text = findRecoveryKey(path);
   parseRecoveryKey(text, `the content of ${path}`);
   return text;
 }

@@ -27,6 +27,7 @@ import {
   type WrappedMaster,
 } from '../../object-store/encryption/keyring.ts';
 import type { CallOptions, ObjectStore } from '../../object-store/object-store.ts';
+import { IDENTITY_NAME } from './object-store.ts';
 
 export const RECOVERY_KEY_FILE_NAME = 'recovery-key';
 
@@ -70,12 +71,22 @@ export class PlatformKeys {
 
   /** Takes the keys from the store's keyring if the metadata is a copy from before they existed. */
   async adopt(store: ObjectStore): Promise<void> {
-    if (this.#read() !== undefined || (await listKeyring(store)).length === 0) return;
-    if (!existsSync(this.file)) {
-      const next = `put the recovery key in ${this.file}, or run "strata recover"`;
-      throw new StrataError('conflict', `the metadata is older than the keyring of ${store.description}: ${next}`);
-    }
+    if (this.#read() !== undefined) return;
+    const names = await listKeyring(store);
+    if (names.length === 0) return;
+    const hasKey = names.some((name) => idsOf(name).recovery === this.#idInFile());
+    if (!hasKey && (await this.#isOwnPlainStore(store))) return;
     this.#create(await readMaster(store, readRecoveryKey(this.file)));
+  }
+
+  /**
+   * Deletes the keyring of a master key that the metadata has lost, and that `adopt` did not bring back. In the
+   * platform's own unencrypted store, that key protected only the uploaded metadata, which is now uploaded again.
+   */
+  async removeLostMaster(store: ObjectStore, options?: CallOptions): Promise<void> {
+    const id = keyIdOf(this.#ensure().master.key);
+    const lost = (await listKeyring(store, options)).filter((name) => idsOf(name).master !== id);
+    if (lost.length > 0 && (await this.#isOwnPlainStore(store, options))) await store.deleteMany(lost, options);
   }
 
   /** Makes the valid recovery keys open `store`, and the revoked ones fail. Writes only what differs. */
@@ -128,12 +139,18 @@ export class PlatformKeys {
     if (this.#read()?.revoked.includes(this.#idInFile() ?? '')) rmSync(this.file);
   }
 
+  /** Takes over the key file of another control plane, if it holds the current key. */
+  acceptFile(content: string): void {
+    if (idOf(() => content) === (this.status?.id ?? '')) writeRecoveryKey(this.#dataDirectory, content.trim());
+  }
+
+  async #isOwnPlainStore(store: ObjectStore, options?: CallOptions): Promise<boolean> {
+    const identity = String(await store.get(IDENTITY_NAME, options));
+    return identity.endsWith(` ${this.#settings.get('object-store-id')}\n`);
+  }
+
   #idInFile(): string | undefined {
-    try {
-      return recoveryKeyId(readRecoveryKey(this.file));
-    } catch {
-      return undefined;
-    }
+    return idOf(() => readRecoveryKey(this.file));
   }
 
   #ensure(encryptsData = false): StoredKeys {
@@ -171,6 +188,15 @@ export class PlatformKeys {
 
 export function writeRecoveryKey(dataDirectory: string, recoveryKey: string): void {
   writeFileDurably(join(dataDirectory, RECOVERY_KEY_FILE_NAME), `${recoveryKey}\n`, 0o600);
+}
+
+/** Returns undefined if the recovery key cannot be read or is invalid. */
+function idOf(read: () => string): string | undefined {
+  try {
+    return recoveryKeyId(read());
+  } catch {
+    return undefined;
+  }
 }
 
 function currentId({ valid }: StoredKeys): string {

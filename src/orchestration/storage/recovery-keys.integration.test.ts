@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { existsSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { existsSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
@@ -48,6 +48,38 @@ test('the previous recovery key works until the new one is confirmed', async (co
   assert.throws(() => admin.reveal(), /does not hold the current recovery key/);
   keys.removeRevokedFile();
   assert(!existsSync(keys.file));
+  for (const content of [second, first, 'other']) keys.acceptFile(content);
+  assert.equal(admin.reveal(), second);
+});
+
+test('a key file can have another encoding, labels and comments', async (context) => {
+  const { keys, first } = await start(context);
+  const read = (content: string | Buffer): string => {
+    writeFileSync(keys.file, content);
+    return keys.reveal();
+  };
+  const text = `\uFEFF# not strata-recovery-1-00\r\nkey: "${first.toUpperCase()}" \r\n`;
+  for (const content of [text, Buffer.from(text, 'utf16le'), Buffer.from(text, 'utf16le').swap16()]) {
+    assert.equal(read(content), first);
+  }
+  for (const content of ['', first.slice(0, -1), `${first} ${first}0`]) assert.throws(() => read(content));
+});
+
+test('a lost master key is replaced only in an unencrypted store of the same platform', async (context) => {
+  const { settings, keys, store, admin, first } = await start(context);
+  const identify = (text: string) => store.put('platform', Buffer.from(`strata-object-store 1 ${text}\n`));
+  settings.set('object-store-id', 'own').delete('keyring');
+  rmSync(keys.file);
+  await identify('own');
+  await keys.adopt(store);
+  for (const identity of ['other', 'own encrypted']) {
+    await identify(identity);
+    await admin.publish();
+    await openKeyring(store, first);
+  }
+  await identify('own');
+  await admin.publish();
+  assert.deepEqual(await openKeyring(store, admin.reveal()), keys.ensure());
 });
 
 test('a corrupt keyring is written again, without the key file', async (context) => {

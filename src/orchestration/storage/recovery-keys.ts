@@ -44,7 +44,9 @@ export class RecoveryKeys implements RecoveryKeyAdmin {
     try {
       await this.#mutex.run('keyring', async () => {
         // A replaced platform must not bring back a key that its successor has revoked.
-        if (!(await this.#isReplaced())) await this.#keys.publish(this.#store, this.#call);
+        if (await this.#isReplaced()) return;
+        await this.#keys.removeLostMaster(this.#store, this.#call);
+        await this.#keys.publish(this.#store, this.#call);
       });
       this.#failure = undefined;
     } catch (error) {
