@@ -42,6 +42,7 @@ import { ScheduledBackups } from '../orchestration/admin/scheduled-backups.ts';
 import { DatabaseImports } from '../orchestration/admin/database-imports.ts';
 import { LOCAL_DOMAIN, rootCertificateFile } from '../orchestration/host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
+import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
@@ -144,6 +145,7 @@ async function bringUp(
   // If the disk is nearly full, release more of the emergency disk reserve. The storage services may have used up the
   // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
+  const startUploads = prepareMetadataUpload({ ...foundation, store, storage, agent }, cleanup);
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort the computes that are still starting before stopping the control plane. The control plane would
   // otherwise wait for those starts to finish.
@@ -170,7 +172,7 @@ async function bringUp(
   });
   await serveApi(api, options, host);
   wakeService.resolve(await control.recover(progress));
-  await proxy;
+  await Promise.all([proxy, startUploads()]);
   control.start();
 
   await published;

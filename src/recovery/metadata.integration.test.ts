@@ -35,7 +35,7 @@ let schemas: string[];
 before(async () => {
   await server.initdb();
   await server.start();
-  schemas = await makeSchemas(url(), 3);
+  schemas = await makeSchemas(url(), 4);
 });
 after(() => server[Symbol.asyncDispose]());
 
@@ -74,7 +74,7 @@ async function setUp(context: TestContext, backend = 'SQLite', shared?: FaultySt
 
 function rowsOf(path: string): string[] {
   using database = new DatabaseSync(path);
-  const sources = [...tablesOf(database), "sqlite_sequence WHERE name = 'api_keys'", 'pragma_user_version'];
+  const sources = [...tablesOf(database), 'pragma_user_version'];
   const read = (source: string) => database.prepare(`SELECT * FROM ${source}`).all();
   return sources.flatMap((source) => read(source).map((row) => source + JSON.stringify(row))).sort();
 }
@@ -134,6 +134,15 @@ for (const backend of ['SQLite', 'Postgres']) {
     await uploader.flush();
     await assertRecovered();
     assert.ok((await objects()).at(-1)!.sizeBytes < 1_000);
+  });
+
+  test(`${backend}: the ID of a deleted row is not used again`, async (context) => {
+    const { target, metadata, makeUploader, insert, download } = await setUp(context, backend);
+    insert('api_keys', {});
+    metadata.run(db.deleteFrom('api_keys'));
+    await makeUploader().flush().then(download);
+    using copy = new DatabaseSync(join(target, 'state.db'));
+    assert.equal(copy.prepare("SELECT seq FROM sqlite_sequence WHERE name = 'api_keys'").get()?.['seq'], 1);
   });
 
   test(`${backend}: the writes of an idle platform wait for the stop`, async (context) => {

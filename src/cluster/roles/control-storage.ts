@@ -22,9 +22,10 @@ import type { Metadata } from '../../control/metadata/metadata.ts';
 import { WalRepairer } from '../../orchestration/quorum/wal-repairer.ts';
 import { StorageAdmin } from '../../orchestration/storage/storage.ts';
 import type { AgentStorage } from '../agents/agent-storage.ts';
-import { ComputeTable } from '../agents/compute-table.ts';
+import { ComputeTable, reportOf } from '../agents/compute-table.ts';
 import { serveBackups } from '../backups/backup-service.ts';
 import { beginLoadedWal, rebuiltLogsOf } from '../backups/loaded-wal.ts';
+import { clusterUploader } from '../backups/metadata-upload.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
@@ -62,6 +63,8 @@ export interface ConnectedStorage {
   readonly serveBackups: (holdShards: HoldShards) => ServedBackups;
   /** Initializes the WAL of timelines loaded from a backup. Must finish before any compute starts. */
   readonly beginLoadedWal: () => Promise<void>;
+  /** Starts to upload the metadata to the object store. */
+  readonly startUploads: () => void;
   /** Starts WAL repair, which copies missed WAL to lagging safekeepers now and whenever a safekeeper reconnects. */
   readonly startRepairing: () => void;
 }
@@ -74,7 +77,7 @@ const ANNOUNCE_TIMEOUT_MS = 2_000;
 
 /** Connects to storage. All member safekeepers must have enrolled, but none has to be up. */
 export function connectStorage(
-  { replaceAfterSeconds }: ControlRunOptions,
+  { replaceAfterSeconds, tls }: ControlRunOptions,
   parts: ControlParts,
   { cleanup, progress, signal, version }: RoleContext,
 ): ConnectedStorage {
@@ -120,12 +123,17 @@ export function connectStorage(
       provideClusterTemplate({ pageservers, settings, adminPassword: secrets.adminPassword, progress }, pgVersion),
   });
   cleanup.add(() => storage.close());
+  const packages = () => link.nodes('agent').flatMap((node) => reportOf(node)?.packages ?? []);
+  const uploader = clusterUploader({ ...parts, groups, token, packages, tls, strataVersion: version });
+  storage.uploads = uploader;
+  cleanup.add(() => uploader?.close());
   const isInUse = (timelineId: string): boolean => metadata.has(liveBranchOf(timelineId));
   return {
     ...{ storage, table, pageservers, safekeepers, groups, isInUse },
     serveBackups: (holdShards) => serveBackups({ ...parts, pageserver, storage, version, holdShards }),
     beginLoadedWal: () =>
       beginLoadedWal({ ...parts, safekeepers: safekeepers.group(1), pageserver, token, progress, signal }),
+    startUploads: () => uploader?.start(),
     startRepairing: () => {
       for (const repairer of healers.values()) void repairer.repairSoon();
       const watch = (node: ClusterNode): void => void watchCatchUp(node, { safekeepers, token, isInUse });

@@ -225,6 +225,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   control.start();
   apiPort.serve();
   connected.startRepairing();
+  connected.startUploads();
   scheduledBackups?.start(cleanup);
   log.info({ version }, 'ready');
 }

@@ -42,9 +42,9 @@ interface OpenLog extends UploadTarget, EntryId {
 }
 
 const REQUEST_TIMEOUT_MS = 15_000;
-/** A branch whose WAL is stuck, as on a full disk, must not block the metadata, for which deletions wait. */
-const WAL_WAIT_MS = 5_000;
-const FLUSH_TIMEOUT_MS = 3 * WAL_WAIT_MS;
+/** One branch whose WAL is late must not delay all metadata beyond the default interval. */
+const WAL_WAIT_MS = 2_000;
+const FLUSH_TIMEOUT_MS = 15_000;
 /** A cluster's standby takes over only after the last upload. */
 const CLOSE_TIMEOUT_MS = 4_000;
 /** A small entry counts as this large, because a recovery needs a request for it. */
@@ -203,7 +203,8 @@ export class MetadataUploader implements MetadataUploads {
     if (entry === undefined) return;
     const name = entryName(log);
     const bytes = await encodeEntry(log.metadataKey, name, entry);
-    await this.#options.storeWal(this.#isClosing ? CLOSE_TIMEOUT_MS / 2 : WAL_WAIT_MS);
+    // No recovery ends within the first scan.
+    if (entry.firstSequence !== undefined) await this.#options.storeWal(WAL_WAIT_MS);
     await log.store.put(name, bytes, this.#call);
     log.sequence++;
     this.#unstored = undefined;

@@ -27,7 +27,8 @@ void describe('a cluster keeps working with a slow metadata database', { skip: n
 
   before(async () => {
     relay.latencyMs = 5;
-    cluster = await TestCluster.start({ agents: 2, setUp: relay.setUp });
+    // An upload of the metadata would add round trips to those that the test counts.
+    cluster = await TestCluster.start({ agents: 2, setUp: relay.setUp, env: { STRATA_UPLOAD_INTERVAL: '5m' } });
     main = await cluster.connectionString();
     await prepare(() => cluster.connect(main));
     await cluster.cli(['branches', 'create', 'other']);
