@@ -151,6 +151,22 @@ test('another safekeeper uploads while the first is down, and marks the end of t
   assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(9));
 });
 
+test('the time of an idle timeline advances while another is too far behind for batches', async (context) => {
+  const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];
+  const cluster = await bucket.start(context, { uploadIntervalMs: 500 });
+  await commit(cluster, busy, 0, 1, makeWal(START_LSN, [2 * WAL_SEGMENT_SIZE]));
+  const committedAtMs = Date.now();
+  await eventually(async () => (await bucket.batches()).some(({ completeAtMs }) => completeAtMs > committedAtMs));
+  const timelines = [busy, idle, newTimeline()].map((timeline, index) => ({
+    ...timeline,
+    layersLsn: START_LSN,
+    safekeepers: index < 2 ? [1] : [4, 5, 6],
+  }));
+  const [behind, complete, ofOtherGroup] = (await recoverWal(await bucket.open(1), timelines)).values();
+  assert(behind!.completeAtMs! < committedAtMs && complete!.completeAtMs! > committedAtMs);
+  assert.equal(ofOtherGroup!.completeAtMs, undefined);
+});
+
 test('commits continue during an outage of the store, which shows as a delay', async (context) => {
   const [bucket, timeline] = [new Bucket(), newTimeline()];
   const cluster = await bucket.start(context);
@@ -191,7 +207,7 @@ test('many batches are merged, a corrupt one is replaced, and covered ones are d
   const batches = new StoredBatches(opened);
   const pieces = await batches.read(first!, first!.pieces);
   await cluster.stopOne(0);
-  for (let count = 0; count < 100; count++) await batches.put(pieces, { completeAtMs: 0, behind: {} });
+  for (let count = 0; count < 100; count++) await batches.put(pieces, { members: [1], completeAtMs: 0, behind: {} });
   await cluster.startOne(0);
   await eventually(async () => (await bucket.batches()).length === 1);
   await cluster.stopOne(0);

@@ -11,7 +11,7 @@ import { listAll, type ObjectStore } from '../object-store/object-store.ts';
 import { findOffloadedEnd } from '../orchestration/quorum/log-rebuild.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { foldBatches } from '../safekeeper/batches/batch-fold.ts';
-import { type Batch, BATCH_PREFIX, parseBatchName } from '../safekeeper/batches/batch-format.ts';
+import { type Batch, BATCH_PREFIX, isOfGroup, parseBatchName } from '../safekeeper/batches/batch-format.ts';
 import { StoredBatches } from '../safekeeper/batches/stored-batches.ts';
 import {
   INHERITANCE_PREFIX,
@@ -27,6 +27,8 @@ export interface StoredTimeline {
   readonly timelineId: string;
   /** The LSN up to which the layers of the timeline's index are complete. */
   readonly layersLsn: Lsn;
+  /** The node IDs of the timeline's safekeepers. Required if there were several groups. */
+  readonly safekeepers?: readonly number[] | undefined;
   readonly ancestor?: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
 }
 
@@ -85,7 +87,7 @@ export async function recoverWal(
   for (const timeline of timelines) {
     const { timelineId } = timeline;
     const { endLsns, ...end } = ends.get(timelineId)!;
-    const marks = [earlier[timelineId]?.completeAtMs, ...batches.map((batch) => completeTime(batch, timelineId))];
+    const marks = [earlier[timelineId]?.completeAtMs, ...completeTimes(batches, timeline)];
     const times = [end.lastCommitMs, ...(end.lostLsn === undefined ? marks : [])].filter((ms) => ms !== undefined);
     const completeAtMs = times.length === 0 ? undefined : Math.max(...times);
     inheritance[timelineId] = { endLsns, completeAtMs };
@@ -134,6 +136,8 @@ async function findEnd(
   return { endLsn: end.endLsn, lastCommitMs: end.lastCommitMs, endLsns, ...lost };
 }
 
-function completeTime({ behind, completeAtMs }: Batch, timelineId: string): number {
-  return behind[timelineId] ?? completeAtMs;
+function completeTimes(batches: readonly Batch[], { timelineId, safekeepers }: StoredTimeline): number[] {
+  return batches
+    .filter((batch) => safekeepers === undefined || isOfGroup(batch, safekeepers))
+    .map(({ behind, completeAtMs }) => behind[timelineId] ?? completeAtMs);
 }

@@ -39,6 +39,7 @@ export const WITNESS_DIRECTORY = `/dev/shm/strata-${process.geteuid?.() ?? 0}-ep
 
 const FILE_NAME = 'epoch';
 const INTERVAL_MS = 1_000;
+const PACED_UPLOAD_MS = 5_000;
 const READ_TIMEOUT_MS = 5_000;
 /**
  * The timeout for reading the disk's epoch from the object store when /dev/shm has no record of it. The safekeeper
@@ -58,6 +59,8 @@ export interface DiskEpochOptions {
   readonly nodeId: number;
   readonly dataDir: string;
   readonly store: ObjectStore;
+  /** If true, uploads are at least `PACED_UPLOAD_MS` apart, because a bucket charges for each. */
+  readonly isPaced?: boolean;
   /**
    * True on one machine, where restoring the whole platform rolls back the disk and the object store together. Such a
    * disk is accepted.
@@ -226,6 +229,7 @@ export class DiskEpoch {
     await this.#options.store.put(this.#objectName, encodeControlFile({ kind: 'epoch', epoch }), options);
     this.#uploadedEpoch = epoch;
     await this.#remember();
+    if (this.#options.isPaced === true) await this.#pause(PACED_UPLOAD_MS);
   }
 
   /**
@@ -274,9 +278,9 @@ export class DiskEpoch {
     }
   }
 
-  /** Waits for `INTERVAL_MS`. Resolves to false if the safekeeper is stopping. */
-  #pause(): Promise<boolean> {
-    return sleep(INTERVAL_MS, true, { signal: this.#closing.signal }).catch(() => false);
+  /** Resolves to false if the safekeeper is stopping. */
+  #pause(durationMs = INTERVAL_MS): Promise<boolean> {
+    return sleep(durationMs, true, { signal: this.#closing.signal }).catch(() => false);
   }
 }
 

@@ -192,6 +192,7 @@ function checkDisk(config: SafekeeperConfig, store: ObjectStore, onLost: (path: 
     nodeId,
     dataDir,
     store,
+    isPaced: config.storeAccess?.uploadIntervalMs !== undefined,
     mayRollBackWithStore: isInCluster !== true,
     discard,
     onOutdated: () => onLost(dataDir),

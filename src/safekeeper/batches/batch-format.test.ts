@@ -17,7 +17,7 @@ function decode(name: string, object: Buffer): Piece[] {
 
 test('a batch round-trips with its smallest piece first, and any flipped byte is rejected', async () => {
   const pieces = [piece('b', 'a longer piece'), piece('c', 'short')];
-  const { batch, object } = await encodeBatch(26, pieces, { completeAtMs: 5, behind: {} });
+  const { batch, object } = await encodeBatch(26, pieces, { members: [1], completeAtMs: 5, behind: {} });
   assert.match(batch.name, /^wal-batches\/0000001a\//);
   assert.equal(object.toString('latin1', 0, 12), 'STRATAWB\x01\0\0\0');
   assert.deepEqual(decode(batch.name, object), pieces.toReversed());

@@ -39,6 +39,8 @@ export interface PieceEntry {
 }
 
 export interface Completeness {
+  /** The node IDs of the writer's group of safekeepers. The times apply only to the timelines of that group. */
+  readonly members: readonly number[];
   /** With this batch, the object store has all commits before this time, as far as the safekeeper can tell. */
   readonly completeAtMs: number;
   /** By timeline ID, the earlier times of the timelines for which that does not hold. */
@@ -114,6 +116,11 @@ export function decodePiece(name: string, entry: PieceEntry, body: Buffer): Piec
   const bytes = crc32c(body, 0, body.length) === entry.crc32c ? zstdDecompressSync(body) : undefined;
   if (bytes?.length !== head.endLsn - head.fromLsn) throw corruptBatchError(name);
   return { head, bytes };
+}
+
+/** Groups change one member at a time, and share none. */
+export function isOfGroup({ members }: Completeness, group: readonly number[]): boolean {
+  return members.some((nodeId) => group.includes(nodeId));
 }
 
 export function corruptBatchError(name: string): ObjectStoreError {

@@ -15,12 +15,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { WalUpload } from '../../api/safekeeper-protocol.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { NO_CONFIGURATION } from '../../consensus/configuration.ts';
 import type { CallOptions, ObjectStore } from '../../object-store/object-store.ts';
 import { type Lsn, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
 import type { OffloadedHead } from '../offloaded-segment.ts';
 import type { Timeline } from '../timeline.ts';
 import type { ContinuousUpload } from '../timelines.ts';
-import { type Batch, type Completeness, isAbandoned, type Piece } from './batch-format.ts';
+import { type Batch, type Completeness, isAbandoned, isOfGroup, type Piece } from './batch-format.ts';
 import { StoredBatches } from './stored-batches.ts';
 import { UnstoredWal } from './unstored-wal.ts';
 
@@ -63,10 +64,13 @@ export class BatchUploader implements ContinuousUpload {
   readonly #closing = new AbortController();
   readonly #cancelling = new AbortController();
   readonly #call: CallOptions = { signal: this.#cancelling.signal, timeoutMs: REQUEST_TIMEOUT_MS };
-  /** This safekeeper's turn, from 0 for the first to 1 for the last. */
-  #turn = 0;
-  /** The `performance.now` time of the newest commit, until a batch says that the store is complete beyond it. */
-  #unmarkedAtMs: number | undefined;
+  /** The newest configuration of this safekeeper's group that a timeline has shown. */
+  #configuration = NO_CONFIGURATION;
+  /**
+   * Set from a commit until a batch says that the store is complete beyond it. `sinceMs` is the `performance.now` time
+   * of the first such commit or of the last batch, and `lastMs` that of the newest commit.
+   */
+  #unmarked: { sinceMs: number; lastMs: number } | undefined;
   #isStarted = false;
   #hasListed = false;
   #isFailing = false;
@@ -89,13 +93,14 @@ export class BatchUploader implements ContinuousUpload {
     if (timeline.isFailed) return;
     const { timelineId } = timeline.identity;
     let wal = this.#timelines.get(timelineId);
+    if (wal === undefined || this.#waiting.size === 0) this.#noteGroup(timeline);
     if (wal === undefined) this.#timelines.set(timelineId, (wal = new UnstoredWal(timeline)));
     const nowMs = performance.now();
     if (!wal.advance(nowMs)) return;
-    if (this.#waiting.size === 0) this.#turn = this.#turnFor(timeline);
     this.#waiting.add(wal);
     if (!this.#isStarted) return;
-    this.#unmarkedAtMs = nowMs;
+    this.#unmarked ??= { sinceMs: nowMs, lastMs: nowMs };
+    this.#unmarked.lastMs = nowMs;
     this.#uploading ??= this.#keepUploading();
   }
 
@@ -142,9 +147,14 @@ export class BatchUploader implements ContinuousUpload {
     clearTimeout(timer);
   }
 
-  #turnFor(timeline: Timeline): number {
+  #noteGroup({ status: { configuration } }: Timeline): void {
+    if (configuration.version >= this.#configuration.version) this.#configuration = configuration;
+  }
+
+  /** This safekeeper's turn, from 0 for the first to 1 for the last. */
+  get #turn(): number {
     const { nodeId, safekeeperCount } = this.#options;
-    const { members } = timeline.status.configuration;
+    const { members } = this.#configuration;
     if (members.length === 0) return ((nodeId - 1) % safekeeperCount) / Math.max(1, safekeeperCount - 1);
     return members.includes(nodeId) ? members.indexOf(nodeId) / Math.max(1, members.length - 1) : 1;
   }
@@ -164,7 +174,7 @@ export class BatchUploader implements ContinuousUpload {
     for (let pauseMs = 0; await this.#pause(pauseMs);) {
       pauseMs = (await this.#uploadDue()) ? LOOK_MS : RETRY_MS;
       for (const wal of this.#waiting) if (wal.sinceMs === undefined) this.#waiting.delete(wal);
-      if (this.#waiting.size === 0 && this.#unmarkedAtMs === undefined) break;
+      if (this.#waiting.size === 0 && this.#unmarked === undefined) break;
     }
     this.#uploading = undefined;
   }
@@ -176,7 +186,7 @@ export class BatchUploader implements ContinuousUpload {
       if (isFirst || (this.#turn > 0 && this.#due() !== undefined)) await this.#refresh();
       const due = this.#due();
       if (due !== undefined) {
-        if (due.length > 0) this.#turn = this.#turnFor(due[0]!.timeline);
+        for (const { timeline } of this.#waiting) this.#noteGroup(timeline);
         await this.#upload(due, (wal) => wal.storedLsn, this.#isMarkDue);
       }
       this.#isFailing = false;
@@ -189,13 +199,10 @@ export class BatchUploader implements ContinuousUpload {
     }
   }
 
-  /**
-   * True if writes have ended, and no batch says so yet. A recovery could not tell that it has found the last commit.
-   */
+  /** True if a batch is due only for the sake of its time: writes have ended, or segments carry them all. */
   get #isMarkDue(): boolean {
-    if (this.#unmarkedAtMs === undefined) return false;
-    if ([...this.#waiting].some((wal) => wal.sinceMs !== undefined)) return false;
-    return performance.now() - this.#unmarkedAtMs >= this.#waitMs + this.#transitMs;
+    if (this.#unmarked === undefined) return false;
+    return this.#closing.signal.aborted || performance.now() - this.#unmarked.sinceMs >= this.#waitMs + TRANSIT_MS;
   }
 
   /** Returns the timelines for the next batch, or undefined if no batch is due. */
@@ -204,7 +211,7 @@ export class BatchUploader implements ContinuousUpload {
     const ageMs = (wal: UnstoredWal): number => nowMs - (wal.sinceMs ?? nowMs);
     const waiting = [...this.#waiting].filter(({ sizeBytes }) => sizeBytes > 0 && sizeBytes <= BATCH_BYTES);
     const isDue = (wal: UnstoredWal): boolean => ageMs(wal) >= waitMs || wal.storedLsn < wal.wantedLsn;
-    if (!waiting.some(isDue)) return this.#isMarkDue ? [] : undefined;
+    if (!waiting.some(isDue) && !this.#isMarkDue) return undefined;
     const fillsSegment = (wal: UnstoredWal): boolean =>
       wal.sizeBytes >= FAST_BYTES_MIN && wal.sizeBytes * waitMs >= WAL_SEGMENT_SIZE * ageMs(wal);
     return waiting.filter((wal) => isDue(wal) || !fillsSegment(wal));
@@ -257,7 +264,8 @@ export class BatchUploader implements ContinuousUpload {
       const { timelineId } = timeline.identity;
       if (sinceMs < atMs && !included.has(timelineId)) behind[timelineId] = clockTimeMs(sinceMs - TRANSIT_MS);
     }
-    return { completeAtMs: clockTimeMs(atMs - this.#transitMs), behind };
+    const members = [...new Set([...this.#configuration.members, this.#options.nodeId])];
+    return { members, completeAtMs: clockTimeMs(atMs - this.#transitMs), behind };
   }
 
   async #refresh(): Promise<void> {
@@ -266,13 +274,27 @@ export class BatchUploader implements ContinuousUpload {
     for (const batch of this.#batches.known) this.#learn(batch);
   }
 
-  #learn({ pieces, completeAtMs, behind }: Batch): void {
+  #learn(batch: Batch): void {
+    const { pieces, completeAtMs, behind } = batch;
     for (const { head } of pieces) {
       const wal = this.#timelines.get(head.timelineId);
       if (wal !== undefined && !isAbandoned(head, wal.timeline.history)) wal.batched(head.endLsn);
     }
-    if (this.#unmarkedAtMs === undefined || Object.keys(behind).length > 0) return;
-    if (completeAtMs >= clockTimeMs(this.#unmarkedAtMs)) this.#unmarkedAtMs = undefined;
+    const unmarked = this.#unmarked;
+    if (unmarked === undefined || !this.#isOwn(batch)) return;
+    unmarked.sinceMs += Math.max(0, completeAtMs + TRANSIT_MS - clockTimeMs(unmarked.sinceMs));
+    if (Object.keys(behind).length === 0 && completeAtMs >= clockTimeMs(unmarked.lastMs)) this.#unmarked = undefined;
+  }
+
+  /** Returns false for a batch of another group of safekeepers. */
+  #isOwn(batch: Batch): boolean {
+    if (!this.#options.isInCluster || isOfGroup(batch, [this.#options.nodeId, ...this.#configuration.members]))
+      return true;
+    return batch.pieces.some(({ head }) => this.#timelines.has(head.timelineId));
+  }
+
+  get #ownBatches(): Batch[] {
+    return this.#batches.known.filter((batch) => this.#isOwn(batch));
   }
 
   async #keepSweeping(): Promise<void> {
@@ -293,9 +315,9 @@ export class BatchUploader implements ContinuousUpload {
   async #sweep(): Promise<void> {
     const batches = this.#batches;
     // Make no request unless there seems to be work. Another safekeeper may have done it already.
-    if (this.#hasListed && !this.#isMergeDue() && this.#removable(batches.known).length === 0) return;
+    if (this.#hasListed && !this.#isMergeDue() && this.#removable(this.#ownBatches).length === 0) return;
     await this.#refresh();
-    const { known, damaged } = batches;
+    const [known, damaged] = [this.#ownBatches, batches.damaged];
     if (!this.#isMergeDue()) return batches.delete(this.#removable(known), this.#call);
     if (damaged.length > 0) this.#options.log.error({ names: damaged }, 'replacing corrupt batches of WAL');
     const merged = await this.#upload([...this.#timelines.values()], (wal) => wal.timeline.kept.offloadedLsn, true);
@@ -314,7 +336,7 @@ export class BatchUploader implements ContinuousUpload {
   }
 
   #isMergeDue(): boolean {
-    const { known, damaged } = this.#batches;
+    const [known, damaged] = [this.#ownBatches, this.#batches.damaged];
     const removable = new Set(this.#removable(known));
     const readableLsn = ({ kept, commitLsn, isFailed }: Timeline): Lsn => (isFailed ? kept.offloadedLsn : commitLsn);
     const mergeable = known.filter((batch) => !removable.has(batch.name) && this.#isCovered(batch, readableLsn));
