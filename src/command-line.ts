@@ -19,6 +19,9 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     context,
     start: (options) => runPlatform(options, version),
     pullBackup: async (api, directory) => (await import('./cluster/backups/backup-pull.ts')).pullBackup(api, directory),
+    recovery: {
+      recover: async (request) => (await import('./recovery/recover.ts')).recoverDirectory(request),
+    },
     cluster: {
       run: async (options) => (await import('./cluster/main.ts')).runRole(options, version),
       init: async (options) => (await import('./cluster/setup.ts')).initCluster(options),

@@ -20,6 +20,7 @@ import type { PullBackup } from '../api/cluster/backups.ts';
 import type { ClusterTools } from '../api/cluster-options.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { WalLagTool } from './admin/status.ts';
+import type { RecoveryTools } from './recovery/recover.ts';
 import type { WalTools } from './admin/wal.ts';
 
 export interface CliOptions {
@@ -30,6 +31,8 @@ export interface CliOptions {
   readonly cluster?: ClusterTools;
   /** Downloads a backup from a cluster. Without it, `strata backup` does not support clusters. */
   readonly pullBackup?: PullBackup;
+  /** The implementation of `strata recover`. Without it, that command is not available. */
+  readonly recovery?: RecoveryTools;
   /** The implementation of `strata wal`. Without it, that command is not available. */
   readonly wal?: WalTools;
   /** Measures the WAL lag that `strata status` shows. Without it, the lag is not shown. */
@@ -122,6 +125,8 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
     backup: async ({ context, options }) =>
       (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
     'recovery-key': async ({ context }) => (await import('./admin/recovery-key.ts')).recoveryKeyCommand(context),
+    recover: async ({ context, options: { recovery } }) =>
+      recovery && (await import('./recovery/recover.ts')).recoverCommand(context, recovery),
   },
   'Monitoring and troubleshooting': {
     logs: async ({ context }) => (await import('./admin/logs.ts')).logsCommand(context),

@@ -44,6 +44,7 @@ import { deleteExpired } from './history/expired-branches.ts';
 import { PinnedMergeBases } from './history/pinned-merge-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
+import { RecoveredShards } from './history/recovered-shards.ts';
 import { Restores } from './history/restores.ts';
 import { Snapshots } from './history/snapshots.ts';
 import { MaskedBranches } from './masks/masked-branches.ts';
@@ -112,6 +113,7 @@ export class Control implements WakeService {
   readonly pastBranches: PastBranches;
   readonly mergeRequests = new MergeRequests(this);
   readonly masks = new MaskedBranches(this);
+  readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
   readonly #reclaimer: SpaceReclaimer;
   readonly #pastEndpoints: PastEndpoints;
@@ -157,6 +159,7 @@ export class Control implements WakeService {
       'upkeep of merge requests': () => this.mergeRequests.look(),
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
+      'alignment of recovered shards': () => this.#recoveredShards.retry(),
       'removal of unused shards': () => this.shards.sweep(),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
@@ -186,6 +189,7 @@ export class Control implements WakeService {
     ownership?.whileReplaced(() => this.#stopWork());
     if (ownership?.replaced !== undefined) return;
     await recoverJobs(this);
+    await this.#recoveredShards.align();
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);

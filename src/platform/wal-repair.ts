@@ -10,6 +10,7 @@ import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
 import { endBackup } from '../orchestration/admin/backup-directory.ts';
+import { hasRecoveryMarker, removeRecoveryMarker } from '../orchestration/host/recovery-marker.ts';
 import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import { rebuildWithout } from './lost-safekeepers.ts';
 import { WalRepairer } from '../orchestration/quorum/wal-repairer.ts';
@@ -46,7 +47,8 @@ export async function startWalRepair(
   const wal = new OffloadedWal(store);
   const rebuild = new LogRebuild({ safekeepers, pageserver, token, wal, log });
   cleanup.add(() => rebuild.close());
-  let logsOfBackup: RebuiltLog[] | undefined = isBackup ? [] : undefined;
+  // A recovery has no safekeeper WAL either, and has already reported where each branch ends.
+  let logsOfBackup: RebuiltLog[] | undefined = isBackup || hasRecoveryMarker(directory.path) ? [] : undefined;
   const listeners: ((timelineId: string) => void)[] = [];
   const onRebuilt = (rebuilt: RebuiltLog): void => {
     for (const listener of listeners) listener(rebuilt.timelineId);
@@ -61,6 +63,7 @@ export async function startWalRepair(
     noteRebuiltLog(directory.path, ...logsOfBackup);
     logsOfBackup = undefined;
     endBackup(directory.path);
+    removeRecoveryMarker(directory.path);
   }
   const safekeeperAdmin: SafekeeperAdmin = {
     list: () => safekeepers.list(),

@@ -51,11 +51,12 @@ const TIMELINES_AT_A_TIME = 16;
 
 /**
  * `store` must have a newly claimed owner epoch. Timelines that are not in `timelines` inherit no WAL. Returns the
- * results by timeline ID.
+ * results by timeline ID. `check` can throw before they become permanent.
  */
 export async function recoverWal(
   store: ObjectStore,
   timelines: readonly StoredTimeline[],
+  check?: (results: ReadonlyMap<string, RecoveredWal>) => void,
 ): Promise<Map<string, RecoveredWal>> {
   const epoch = store.ownerEpoch ?? 0;
   const previous = await lastUsedEpoch(store);
@@ -93,6 +94,7 @@ export async function recoverWal(
     inheritance[timelineId] = { endLsns, completeAtMs };
     recovered.set(timelineId, { ...end, completeAtMs, isDetached: isDetached(timeline) });
   }
+  check?.(recovered);
   await writeInheritance(store, epoch, inheritance);
   return recovered;
 }

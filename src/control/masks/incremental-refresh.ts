@@ -9,6 +9,7 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { CopyNeeded, MaskOutcome } from '../../api/masker/masker.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
+import { recordAhead } from '../core/record-ahead.ts';
 import { type ComparedBranches, withComparedBranches } from '../diff/branch-rows.ts';
 import { unfinishedRefresh } from '../metadata/managed-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -63,12 +64,14 @@ async function apply(
 ): Promise<MaskOutcome | CopyNeeded> {
   const { timeline_id: timelineId } = branch;
   const [fromLsn, { oldestLsn }] = await Promise.all([storage.headLsn(timelineId), storage.status(timelineId)]);
-  const willCommit = () =>
+  const willCommit = () => {
     metadata.transaction(() => {
       const obsolete = db.deleteFrom('masked_refreshes').where('timeline_id', '=', timelineId);
       metadata.run(obsolete.where((eb) => eb('to_lsn', '<', oldestLsn).or('from_lsn', '=', fromLsn)));
       metadata.insert('masked_refreshes', { timeline_id: timelineId, from_lsn: fromLsn, to_lsn: null });
     });
+    return recordAhead(storage);
+  };
   await running.step('copy');
   const outcome = await masker.refresh(endpointId, { ...job, ...sides, willCommit }, watcher);
   if ('needsCopy' in outcome) return outcome;

@@ -24,6 +24,7 @@ import {
 } from '../branches/merge-records.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
+import { recordAhead } from '../core/record-ahead.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
@@ -289,6 +290,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
           noteStarted(metadata, xid, { ...record(all), commitsLsn });
         });
         startedXid = xid;
+        await recordAhead(parts.context.storage);
         await job?.step('commit');
       },
     };

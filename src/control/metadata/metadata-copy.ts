@@ -122,6 +122,10 @@ function detachFromOriginal(copy: SqliteStatements): void {
   copy.run(
     db.deleteFrom('settings').where('name', 'in', ['object-store-url', 'object-store-id', 'owner-epoch', 'keyring']),
   );
+  skipEndpointAddresses(copy);
+}
+
+export function skipEndpointAddresses(copy: Statements): void {
   copy.run(
     db
       .updateTable('settings')
@@ -171,7 +175,7 @@ export function leaveSources(copy: Statements, message: string): void {
  * Removes the nodes and settings of a multi-host cluster from a backup's copy of the metadata. Also removes the records
  * of project templates, because the backup contains only those templates that its projects descend from.
  */
-function forgetCluster(copy: SqliteStatements): void {
+export function forgetCluster(copy: Statements): void {
   for (const table of ['attachments', 'placements', 'nodes'] as const) copy.run(db.deleteFrom(table));
   const names = ['rebuilt-logs', 'loaded-backup', 'cluster-version', 'control-addresses'];
   for (const pattern of ['safekeepers-%', 'template-%', ...names]) {
@@ -183,7 +187,7 @@ function forgetCluster(copy: SqliteStatements): void {
  * Resets the safekeeper configuration in a backup's metadata. The backup has none of the safekeepers' disks, so their
  * IDs and any pending membership change are meaningless.
  */
-function renewSafekeepers(copy: SqliteStatements): void {
+export function renewSafekeepers(copy: Statements): void {
   const [row] = copy.all(db.selectFrom('settings').select('value').where('name', '=', 'safekeepers'));
   if (row === undefined) return;
   const { members, newMembers } = JSON.parse(row.value) as { members: number[]; newMembers?: number[] };

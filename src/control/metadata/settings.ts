@@ -31,6 +31,8 @@ export type SettingName =
   | 'rebuilt-logs'
   | 'replaced-at'
   | 'loaded-backup'
+  | 'recovered-generation'
+  | 'unaligned-branches'
   | 'last-safekeeper-id'
   | 'rights-revision';
 

@@ -3,6 +3,7 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
+import { recordAhead } from '../core/record-ahead.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
@@ -91,19 +92,20 @@ async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: str
  * Stops the branch's computes and stores the shard layout, because a compute learns whether it is a shard only when it
  * starts.
  */
-function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
+async function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
   const { metadata, storage } = parts.context;
   const store = (): void => {
     rejectReplaced(parts, home);
     insertLayout(metadata, layout());
   };
-  return parts.branches.shardLocks.holdingLayout(home.id, () =>
+  await parts.branches.shardLocks.holdingLayout(home.id, () =>
     parts.endpoints.lifecycle.changeStopped(
       [home.id],
       () => storage.endWrites(home.timeline_id),
       () => metadata.transaction(store),
     ),
   );
+  await recordAhead(storage);
 }
 
 function rejectRedeclaration(home: BranchRow, layout: Layout, database: string): void {

@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
+import { recordAhead } from '../core/record-ahead.ts';
 import { servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
@@ -64,6 +65,7 @@ export async function untilSwitched(
  */
 export async function announce(parts: ShardParts, home: BranchRow, ownerId: string): Promise<number> {
   const { context, endpoints } = parts;
+  await recordAhead(context.storage);
   await tryAssign(parts, ownerId);
   const homeId = endpoints.records.writerOf(home.id)?.id;
   if (homeId !== undefined && homeId !== ownerId) await tryAssign(parts, homeId);

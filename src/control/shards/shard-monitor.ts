@@ -6,6 +6,7 @@
  */
 import { expressionBuilder } from 'kysely';
 import { allDone } from '../../base/concurrency/all-done.ts';
+import { StrataError } from '../../base/errors.ts';
 import { IS_LIVE_ENDPOINT, IS_SHARD } from '../metadata/conditions.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
 import { currentLayout, homeOf, isPastCopy, isShard, type Layout } from '../metadata/shard-layouts.ts';
@@ -24,6 +25,7 @@ const ABANDONED_AFTER_MS = 3000;
  * cleanup between them would be wasted.
  */
 const CLEANUP_DELAY_MS = 60_000;
+const LAYOUT_UPLOAD_MS = 15_000;
 
 const awakeBranches = prepared(() => {
   const eb = expressionBuilder<Tables, 'branches'>();
@@ -108,6 +110,11 @@ export class ShardMonitor {
    */
   async clean(home: BranchRow, shard: BranchRow, writerId: string, signal?: AbortSignal): Promise<boolean> {
     const { context, endpoints } = this.#parts;
+    // A recovery with the previous layout would need these rows.
+    if ((await context.storage.storeMetadata?.(LAYOUT_UPLOAD_MS)) === false) {
+      const problem = 'cannot delete the rows of other shards, because the object store lacks the metadata';
+      throw new StrataError('unavailable', `${problem}: run "strata doctor"`);
+    }
     let assignedVersion: number | undefined;
     const batch = async ({ version }: Layout): Promise<boolean> => {
       // Send the current layout to the shard's computes first. Its read replicas must know that they no longer own the

@@ -35,7 +35,7 @@ const INDEXES_PREFIX = 'indexes/';
  */
 const DEFAULT = 'default';
 /** Object store calls are retried only briefly, because the operator is waiting for startup. */
-const START_RETRY: RetryPolicy = {
+export const START_RETRY: RetryPolicy = {
   attempts: 4,
   firstDelayMs: 200,
   maxDelayMs: 1_000,
@@ -70,8 +70,9 @@ export async function chooseObjectStore(
     const next = 'choose another bucket, prefix or directory with --object-store';
     const why =
       id === undefined
-        ? 'an object store serves one data directory; if it belongs to this one, state.db was lost or emptied: ' +
-          'restore state.db from a copy'
+        ? 'an object store serves one data directory; if that directory or its state.db was lost or emptied, run ' +
+          '"strata recover --object-store URL --key-file FILE" with an empty data directory, or restore state.db ' +
+          'from an offline copy'
         : `this data directory uses ${shown(recorded, dataDirectory)}`;
     throw new StrataError('conflict', `the object store ${url} belongs to another platform (${why}): ${next}`);
   }
@@ -218,7 +219,7 @@ function isS3(url: string): boolean {
   return url.startsWith('s3:');
 }
 
-function explained(url: string, error: unknown): StrataError {
+export function explained(url: string, error: unknown): StrataError {
   if (error instanceof StrataError && !(error instanceof ObjectStoreError)) return error;
   if (!(error instanceof ObjectStoreError)) {
     const reason = error instanceof Error ? error.message : String(error);

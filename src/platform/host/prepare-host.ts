@@ -33,6 +33,7 @@ import {
   type PlatformDirectory,
   type Secrets,
 } from '../../orchestration/host/platform-directory.ts';
+import { assertRecoveryIsFinished } from '../../orchestration/host/recovery-marker.ts';
 
 export interface Host {
   /** The user that runs Postgres, or undefined for the current user. */
@@ -87,6 +88,7 @@ export async function claimDirectory(
   const directory = openPlatformDirectory(options.dataDir, user, progress);
   const lock = await lockPlatform(directory);
   cleanup.add(() => lock.release());
+  assertRecoveryIsFinished(directory.path);
   await assertPortFree(options.pgPort, '--pg-port');
   await assertPortFree(options.httpPort, '--http-port');
   return { user, directory, progress, defaultInstallation };

@@ -1,0 +1,61 @@
+/** Matches the recovered metadata to the recovered timelines, which may end earlier or later. */
+import type { RecoveredBranch } from '../../api/recovery/report.ts';
+import { hasLayoutAfter, setUnalignedBranches, unalignedBranches } from '../../control/history/recovered-shards.ts';
+import { IS_VISIBLE } from '../../control/metadata/conditions.ts';
+import type { BranchRow } from '../../control/metadata/metadata.ts';
+import { db } from '../../control/metadata/query.ts';
+import { lastLayout, retainedShards, servingShards } from '../../control/metadata/shard-layouts.ts';
+import { formatLsn } from '../../postgres/lsn.ts';
+import { disableEndpoints, type ReconcileContext } from './context.ts';
+import { undoLostSwitches } from './lost-switches.ts';
+import { forgetLostWal } from './lost-wal.ts';
+import { replaceMissingTimelines } from './missing-timelines.ts';
+import { keepImports, keepJobResults, keepUnknownTimelines } from './unknown-timelines.ts';
+
+/** Returns the branches that users see. */
+export function reconcile(context: ReconcileContext): RecoveredBranch[] {
+  const { metadata } = context;
+  return metadata.transaction(() => {
+    keepJobResults(context);
+    keepImports(context);
+    keepUnknownTimelines(context);
+    undoLostSwitches(context);
+    replaceMissingTimelines(context);
+    forgetLostWal(context);
+    const visible = db.selectFrom('branches').selectAll().where(IS_VISIBLE).where('kind', '=', 'branch');
+    const branches = metadata.all(visible.orderBy('project_id').orderBy('created_at'));
+    const alignedAtMs = closeShardedBranches(context, branches);
+    return branches.map((row) => {
+      const timeline = context.timelines.get(row.timeline_id);
+      const atMs = alignedAtMs.get(row.id) ?? completeAtMs(context, row);
+      return {
+        project_id: row.project_id,
+        project_name: metadata.byId('projects', row.project_id)!.name,
+        id: row.id,
+        name: row.name,
+        lsn: timeline === undefined || alignedAtMs.has(row.id) ? null : formatLsn(timeline.endLsn),
+        recovered_to: atMs === undefined ? null : new Date(atMs).toISOString(),
+      };
+    });
+  });
+}
+
+/** Leaves the sharded branches to control/history/recovered-shards.ts. Returns the time of each, by branch ID. */
+function closeShardedBranches(context: ReconcileContext, branches: readonly BranchRow[]): Map<string, number> {
+  const { metadata, metadataAtMs } = context;
+  const pending = new Map(unalignedBranches(metadata).map((each) => [each.branchId, each]));
+  for (const home of branches) {
+    if (lastLayout(metadata, home.timeline_id) === undefined || pending.has(home.id)) continue;
+    const timesMs = [home, ...retainedShards(metadata, home)].map((row) => completeAtMs(context, row) ?? metadataAtMs);
+    const atMs = Math.max(Math.min(...timesMs), metadata.byId('projects', home.project_id)!.created_at);
+    if (servingShards(metadata, home).length === 0 && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
+    pending.set(home.id, { branchId: home.id, completeAtMs: atMs, endpointIds: disableEndpoints(metadata, home) });
+  }
+  setUnalignedBranches(metadata, [...pending.values()]);
+  return new Map(Array.from(pending, ([id, each]) => [id, each.completeAtMs]));
+}
+
+function completeAtMs({ timelines }: ReconcileContext, row: BranchRow): number | undefined {
+  const timeline = timelines.get(row.timeline_id);
+  return (timeline ?? (row.state === 'init' ? timelines.get(row.ancestor_timeline_id) : undefined))?.completeAtMs;
+}

@@ -1,0 +1,124 @@
+/**
+ * Keeps the data of which the recovered metadata does not know yet, as branches named `recovered-…`. They are
+ * restricted and get new passwords, because it is unknown who may read their rows.
+ */
+import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
+import { RETENTION_MS } from '../../api/settings/retention.ts';
+import { newBranchRow } from '../../control/branches/branch-row.ts';
+import { newBranchId, newProjectId } from '../../control/core/ids.ts';
+import { ORDINARY, type Purpose } from '../../control/metadata/kinds/branch-kinds.ts';
+import type { BranchRow, ProjectRow } from '../../control/metadata/metadata.ts';
+import { db } from '../../control/metadata/query.ts';
+import { isInLayout, isShard } from '../../control/metadata/shard-layouts.ts';
+import { allBranches, describe, type ReconcileContext, type RecoveredTimeline } from './context.ts';
+
+/** The temporary branches whose timeline a job gives to a user's branch. */
+const SWITCHED_TO: readonly (string | null)[] = ['upgrade', 'fast_forward', 'schema_reset'] satisfies Purpose[];
+
+export function keepUnknownTimelines(context: ReconcileContext): void {
+  const { metadata, timelines, warn } = context;
+  const owners = new Map(allBranches(metadata).map((row) => [row.timeline_id, row]));
+  const keep = (timeline: RecoveredTimeline | undefined): BranchRow | undefined => {
+    if (timeline === undefined || timeline.tenantId === TEMPLATE_TENANT_ID) return undefined;
+    if (owners.has(timeline.timelineId)) return owners.get(timeline.timelineId);
+    const ancestor = keep(timeline.ancestor && timelines.get(timeline.ancestor.timelineId));
+    const row = insertBranch(context, timeline);
+    owners.set(timeline.timelineId, row);
+    const what = ancestor === undefined ? 'a timeline' : `a child of ${describe(metadata, ancestor)}`;
+    if (row.deleted_at === null) warn(`${what} is newer than the metadata, and is kept as ${describe(metadata, row)}`);
+    return row;
+  };
+  for (const timeline of timelines.values()) keep(timeline);
+}
+
+/** A start undoes an unfinished job. The job may have finished, though, and clients may have written to its result. */
+export function keepJobResults({ metadata, timelines, warn }: ReconcileContext): void {
+  for (const row of allBranches(metadata)) {
+    const isResult = isShard(row)
+      ? !isInLayout(metadata, row) && row.deleted_at === null
+      : row.kind === 'temporary' && SWITCHED_TO.includes(row.holder);
+    const timeline = timelines.get(row.timeline_id);
+    if (!isResult || timeline === undefined || timeline.endLsn === timeline.startLsn) continue;
+    const kept = keptColumns(timeline);
+    warn(`${describe(metadata, row)} belongs to an unfinished job, and is kept as branch ${kept.name}`);
+    metadata.update('branches', row.id, kept);
+    for (const table of ['endpoints', 'roles', 'databases'] as const) {
+      metadata.run(db.deleteFrom(table).where('branch_id', '=', row.id));
+    }
+  }
+}
+
+export function keepImports({ metadata, timelines, nowMs, warn }: ReconcileContext): void {
+  // The timeline of an imported data directory is stored only when it is complete.
+  for (const row of metadata.all(db.selectFrom('imports').selectAll().where('state', '=', 'importing'))) {
+    const timeline = timelines.get(row.timeline_id);
+    if (timeline === undefined) continue;
+    metadata.update('branches', row.branch_id, { state: 'ready', ancestor_lsn: timeline.startLsn });
+    metadata.run(db.updateTable('imports').set({ state: 'starting' }).where('id', '=', row.id));
+    const job = db.updateTable('operations').where('branch_id', '=', row.branch_id).where('action', '=', 'import_data');
+    metadata.run(job.set({ status: 'finished', updated_at: nowMs }));
+  }
+  metadata.run(db.updateTable('imports').set({ keep: 1 }).where('state', '=', 'starting'));
+  const imported = db.selectFrom('projects').selectAll().where('is_incomplete', '=', 1).where('deleted_at', 'is', null);
+  for (const { id, name } of metadata.all(imported)) {
+    metadata.update('projects', id, { is_incomplete: 0, name: `unfinished-${id}` });
+    warn(`the import of project ${name} may be incomplete, and is kept as project unfinished-${id}`);
+  }
+}
+
+function keptColumns({ timelineId, ancestor, startLsn, pgVersion }: RecoveredTimeline) {
+  return {
+    ...ORDINARY,
+    name: `recovered-${timelineId.slice(0, 8)}`,
+    state: 'ready',
+    ancestor_timeline_id: ancestor?.timelineId ?? timelineId,
+    ancestor_lsn: ancestor?.lsn ?? startLsn,
+    pg_version: pgVersion,
+    upgraded_lsn: ancestor !== undefined && startLsn > ancestor.lsn ? startLsn : null,
+    // Without a parent, the branch neither expires with another branch nor prevents its deletion.
+    ...{ parent_id: null, parent_lsn: null, expires_at: null, ttl_seconds: null, deleted_at: null },
+    ...{ restricted: 1, protected: 0, copy_of: null, owner_user_id: null, owner_key_id: null, owner_name: null },
+    inherited_secrets: 'passwords',
+    catalog_is_seen: 0,
+  } satisfies Partial<BranchRow>;
+}
+
+function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): BranchRow {
+  const { metadata, nowMs } = context;
+  const known = metadata.get(db.selectFrom('projects').selectAll().where('tenant_id', '=', timeline.tenantId));
+  const project = known ?? insertProject(context, timeline);
+  const row = newBranchRow({
+    ...keptColumns(timeline),
+    id: newBranchId(),
+    project_id: project.id,
+    timeline_id: timeline.timelineId,
+    is_default: Number(known === undefined),
+    created_at: nowMs,
+    deleted_at: project.recoverable_until === null ? project.deleted_at : null,
+  });
+  metadata.insert('branches', row);
+  return row;
+}
+
+function insertProject(context: ReconcileContext, { tenantId, pgVersion }: RecoveredTimeline): ProjectRow {
+  const project: ProjectRow = {
+    id: newProjectId(),
+    tenant_id: tenantId,
+    name: `recovered-${tenantId.slice(0, 8)}`,
+    pg_version: pgVersion,
+    settings: '{}',
+    default_endpoint_settings: '{}',
+    store_passwords: 1,
+    history_retention_seconds: RETENTION_MS.default / 1000,
+    created_at: context.metadataAtMs,
+    updated_at: context.nowMs,
+    deleted_at: null,
+    recoverable_until: null,
+    is_incomplete: 0,
+    ids_taken: 0,
+    restricted_branching: 'maintainers',
+    strict_restriction: 0,
+  };
+  context.metadata.insert('projects', project);
+  return project;
+}

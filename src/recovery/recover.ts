@@ -1,0 +1,111 @@
+/**
+ * Rebuilds a platform's data directory from its object store (docs/internals/recovery/steps.md). It starts no service
+ * and downloads no page. After an interruption, a new attempt starts from the beginning, with a new epoch.
+ */
+import { mkdtempDisposableSync } from 'node:fs';
+import { join, resolve } from 'node:path';
+import type { RecoveryReport, RecoveryRequest } from '../api/recovery/report.ts';
+import { StrataError } from '../base/errors.ts';
+import { pauseForTest } from '../base/process/test-pause.ts';
+import type { StoreAccess } from '../base/store-access.ts';
+import { Metadata, STATE_FILE_NAME } from '../control/metadata/metadata.ts';
+import { Settings } from '../control/metadata/settings.ts';
+import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
+import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
+import { openObjectStore } from '../object-store/open-object-store.ts';
+import { claimOwnership, IN_USE_MS, lastHeartbeat } from '../object-store/ownership.ts';
+import { markRecovery } from '../orchestration/host/recovery-marker.ts';
+import { explained, START_RETRY } from '../orchestration/storage/object-store.ts';
+import { writeRecoveryKey } from '../orchestration/storage/platform-keys.ts';
+import { downloadState } from './metadata.ts';
+import { moveToNewHost, softwareWarnings } from './new-host.ts';
+import { reconcile } from './reconcile/reconcile.ts';
+import { openTarget } from './target-directory.ts';
+import { recoverTimelines } from './timelines.ts';
+
+export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
+  const { objectStore } = request;
+  const url = /^[a-z][a-z0-9+.-]*:/i.test(objectStore) ? objectStore : resolve(objectStore);
+  try {
+    return await recover({ ...request, objectStore: url });
+  } catch (error) {
+    throw error instanceof ObjectStoreError ? explained(url, error) : error;
+  }
+}
+
+async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
+  const { objectStore: url, overlayDirectory, progress } = request;
+  const open = (access: StoreAccess) => openObjectStore(url, { access: { ...access, overlayDirectory } });
+  const unowned = await openObjectStore(url, { access: { overlayDirectory }, retry: START_RETRY });
+  const keys = await openKeyring(unowned, request.recoveryKey);
+  const { dataKey } = keys;
+  if (!request.isConfirmed) await rejectInUse(unowned);
+  using target = await openTarget(request.dataDirectory);
+  if (overlayDirectory === undefined) {
+    progress('checking the metadata');
+    await checkMetadata(await open({ dataKey }), keys, target.path);
+    progress('taking over the object store');
+  }
+  markRecovery(target.path, 'running');
+  const ownerEpoch = await claimOwnership(unowned);
+  await pauseForTest('recovery-claimed');
+  const report = await fillDirectory(await open({ dataKey, ownerEpoch }), keys, {
+    ...request,
+    dataDirectory: target.path,
+  });
+  writeRecoveryKey(target.path, request.recoveryKey.trim());
+  await pauseForTest('recovery-reconciled');
+  markRecovery(target.path, 'finished');
+  return report;
+}
+
+async function rejectInUse(store: ObjectStore): Promise<void> {
+  const heartbeat = await lastHeartbeat(store);
+  if (heartbeat === undefined || heartbeat.isStopped || Date.now() - heartbeat.atMs >= IN_USE_MS) return;
+  throw new StrataError(
+    'conflict',
+    `the object store ${store.description} is in use (last heartbeat at ${new Date(heartbeat.atMs).toISOString()}): ` +
+      'stop its platform first, or confirm with --yes that this recovery replaces that platform permanently',
+  );
+}
+
+/** The claim stops the previous platform for ever, so a recovery that cannot succeed must fail before it. */
+async function checkMetadata(store: ObjectStore, keys: Keys, dataDirectory: string): Promise<void> {
+  using scratch = mkdtempDisposableSync(join(dataDirectory, 'recovery-check-'));
+  await downloadState(store, keys, scratch.path);
+  Metadata.open(join(scratch.path, STATE_FILE_NAME)).close();
+}
+
+/** Reads the metadata before the timelines, so that storage is ahead if the previous platform is still uploading. */
+async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRequest): Promise<RecoveryReport> {
+  const { dataDirectory, progress } = request;
+  const state = await downloadState(store, keys, dataDirectory);
+  const warnings = softwareWarnings(state.software, dataDirectory);
+  const warn = (text: string) => void warnings.push(text);
+  const metadata = Metadata.open(join(dataDirectory, STATE_FILE_NAME));
+  try {
+    progress('finding the end of each branch');
+    const acceptsDamage = request.acceptsDamage ?? request.overlayDirectory !== undefined;
+    const { damage, ...stored } = await recoverTimelines(store, metadata, acceptsDamage);
+    const context = { ...stored, metadata, metadataAtMs: state.atMs, nowMs: Date.now(), warn };
+    const branches = reconcile(context);
+    moveToNewHost(context);
+    const settings = new Settings(metadata);
+    settings.set('object-store-url', request.objectStore);
+    settings.set('owner-epoch', String(store.ownerEpoch));
+    return {
+      data_directory: dataDirectory,
+      owner_epoch: store.ownerEpoch!,
+      metadata_changed_at: new Date(state.atMs).toISOString(),
+      branches,
+      pg_versions: state.software.pgVersions,
+      extensions: state.software.extensions.map(({ name, pgVersion }) => ({ name, pg_version: pgVersion })),
+      pg_bin_dir: state.software.pgBinDir,
+      allowed_extensions: state.software.allowedExtensions ?? [],
+      warnings: [...damage, ...warnings],
+      damage,
+    };
+  } finally {
+    metadata.close();
+  }
+}

@@ -1,0 +1,16 @@
+/** Runs the seeded test of recovery with a machine that never returns. */
+import { test } from 'node:test';
+import { unlessAll } from '../../extent.ts';
+import { QUORUM } from '../../harness/platform.ts';
+import { LostMachines } from './lost-machines.ts';
+import { loseAtRandom } from './random-loss.ts';
+
+test('each branch of a destroyed machine comes back as a prefix of its history', async (t) => {
+  await using machines = new LostMachines();
+  await loseAtRandom(t, machines, 'destroyed');
+});
+
+test('the same holds with three safekeepers', { skip: unlessAll }, async (t) => {
+  await using machines = new LostMachines();
+  await loseAtRandom(t, machines, 'destroyed', ...QUORUM);
+});

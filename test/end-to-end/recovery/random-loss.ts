@@ -1,0 +1,118 @@
+/**
+ * The seeded test of recovery. Clients write, branch, merge, restore, split, delete and collect garbage, until the
+ * machine is destroyed or paused at a random moment. The first attempt to recover it is killed too.
+ */
+import { rmSync } from 'node:fs';
+import type { TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { rounds } from '../../extent.ts';
+import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { randomFrom } from '../pool/random-pipelines.ts';
+import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
+import { assertScrubIsClean, type LostMachines, pause, RECOVERY_STEPS } from './lost-machines.ts';
+import { RandomHistory } from './random-history.ts';
+
+const IN_LEDGER = ['--project', 'ledger'];
+const FIRST_STEPS = 5;
+const SPLIT_ROUNDS = 3;
+
+/** Returns the last recovered platform. */
+export async function loseAtRandom(
+  t: TestContext,
+  machines: LostMachines,
+  fate: 'destroyed' | 'paused',
+  ...args: string[]
+): Promise<TestPlatform> {
+  const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 2 ** 30);
+  t.diagnostic(`seed ${seed}`);
+  const random = randomFrom(seed);
+  let platform = await machines.startFirst(...args);
+  await fill(platform);
+  let history = await RandomHistory.begin(platform, randomFrom(seed + 1));
+  for (let index = 0; index < FIRST_STEPS; index++) await history.step(index);
+  for (let round = 0; round < rounds(1, 6); round++) {
+    const old = platform;
+    const load = await startLoad(old, history, round < SPLIT_ROUNDS ? random(4000) : undefined);
+    await Promise.race([sleep(2000 + random(3000)), load.running]);
+    load.end();
+    const resume = pause(old);
+    const lostAtMs = Date.now();
+    if (fate === 'destroyed') await old.killEverything().then(() => machines.remove(old));
+    await machines.killRecoveryAt(RECOVERY_STEPS[random(RECOVERY_STEPS.length)]!);
+    if (random(2) === 0) rmSync(machines.dataDir, { recursive: true });
+    const report = await machines.recover('--yes');
+    platform = await machines.start();
+    history = await history.continueOn(platform, report);
+    const ledger = report.branches.find((each) => each.project_name === 'ledger' && each.name === 'main')!;
+    const recoveredToMs = Date.parse(ledger.recovered_to!);
+    t.diagnostic([`lost ${lostAtMs - recoveredToMs} ms`, ...report.warnings].join('; '));
+    await assertWhole(await platform.connect(await ledgerUrl(platform)), load.acknowledgedBefore(recoveredToMs));
+    await assertWritable(await platform.connect(await ledgerUrl(platform)));
+    if (fate === 'paused') {
+      await history.step();
+      resume();
+      const isRejected = () =>
+        old.psql('UPDATE log SET id = -id').then(
+          () => false,
+          () => true,
+        );
+      await waitUntil(isRejected, 'the old platform rejects writes', 60_000);
+      await machines.remove(old);
+      // Only a platform without local files shows whether the old one has damaged the store.
+      await machines.remove(platform);
+      const second = await machines.recover();
+      platform = await machines.start();
+      history = await history.continueOn(platform, second, true);
+      await assertWritable(await platform.connect(await ledgerUrl(platform)));
+    }
+    await assertScrubIsClean(platform);
+  }
+  return platform;
+}
+
+async function fill(platform: TestPlatform): Promise<void> {
+  await platform.psql('CREATE TABLE log (id int PRIMARY KEY, filler text)');
+  await platform.cli(['projects', 'create', '--name', 'ledger']);
+  await platform.psql(LEDGER, await ledgerUrl(platform));
+  await platform.cli([...LEDGER_INIT, ...IN_LEDGER]);
+  await platform.cli(['shards', 'split', ...IN_LEDGER]);
+}
+
+async function ledgerUrl(platform: TestPlatform): Promise<string> {
+  return (await platform.cli(['connection-string', 'main', ...IN_LEDGER])).stdout.trim();
+}
+
+/** `running` rejects if a change fails. After `end`, failures are expected. */
+async function startLoad(platform: TestPlatform, history: RandomHistory, splitAfterMs: number | undefined) {
+  const url = await ledgerUrl(platform);
+  const [payments = 0, rates = 0] = (
+    await platform.psql('SELECT balance, version FROM accounts, rates WHERE tenant_id = 1', url)
+  )
+    .split('|')
+    .map(Number);
+  const writers = new LedgerWriters(() => platform.connect(url));
+  await writers.progress();
+  const samples: (Counts & { atMs: number })[] = [{ payments: 0, rates: 0, atMs: 0 }];
+  const sampler = setInterval(() => {
+    const { acknowledged } = writers;
+    samples.push({ payments: payments + acknowledged.payments, rates: rates + acknowledged.rates, atMs: Date.now() });
+  }, 50).unref();
+  const ended = new AbortController();
+  const change = async (): Promise<void> => {
+    while (!ended.signal.aborted) await history.step();
+  };
+  const split = async (): Promise<void> => {
+    if (splitAfterMs === undefined) return;
+    await sleep(splitAfterMs, undefined, { signal: ended.signal });
+    await platform.cli(['shards', 'split', 's1', ...IN_LEDGER]);
+  };
+  return {
+    running: Promise.all([change(), split()]),
+    acknowledgedBefore: (timeMs: number): Counts => samples.findLast(({ atMs }) => atMs < timeMs)!,
+    end: (): void => {
+      ended.abort();
+      clearInterval(sampler);
+      writers.stop().catch(() => {});
+    },
+  };
+}
