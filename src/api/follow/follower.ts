@@ -89,10 +89,10 @@ export interface FollowObserver {
   /** Records that another server has become the source, so that the previous one may still have the slot. */
   failedOver(): Promise<void>;
   /**
-   * Resolves once the object store has the branch up to this committed position, or is found to be down. Only then
-   * may the slot be confirmed. Absent if the platform does not upload continuously.
+   * Resolves to true once the object store has the branch up to this committed position, or is found to be down. Only
+   * then may the slot be confirmed. Absent if the platform does not upload continuously.
    */
-  readonly uploaded?: ((sourceLsn: Lsn) => Promise<void>) | undefined;
+  readonly uploaded?: ((sourceLsn: Lsn) => Promise<boolean>) | undefined;
   /** Physical method only: durably replaces these parts of the record, for the branches that start from now on. */
   recordSource?(parts: RecordedSource): Promise<void>;
   recordedSource?(): Promise<RecordedSource>;

@@ -16,6 +16,7 @@ import { keepFresh } from '../../base/trust/renewal.ts';
 import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
+import type { StoreOwnership } from '../../control/core/store-ownership.ts';
 import type { Gateways } from '../../control/gateways/gateways.ts';
 import { ControlRole } from '../../control/main.ts';
 import { sendHeartbeat } from '../../control/metadata/leadership.ts';
@@ -97,6 +98,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const apiPort = new ApiPort(new ApiForwarding(identity, secrets.platformSecret));
   let successors: readonly ServiceAddress[] = [];
   cleanup.add(() => apiPort.close(successors, kubernetes && (() => untilReplaced(kubernetes.api, kubernetes))));
+  await openObjectStore(keys.objectStore.url); // Loading the S3 client must not delay a failover.
   const open = () => openClusterMetadata(directory.path, options.state, secrets, context);
   const { metadata, lost } = await standBy({ ...location, isDiskFull: () => disk.level !== 'ok' }, open, context);
   cleanup.add(() => {
@@ -109,6 +111,9 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
   const settings = new Settings(metadata);
   if (kubernetes?.encrypts === true) requireEncryption(new PlatformKeys(directory.path, settings), settings);
   const objectStore = { ...keys.objectStore, access: storeAccessOf(keys.objectStore.url, settings, options) };
+  // Wait for the store before the link opens, because the nodes' missed heartbeats count from then on.
+  const ownership = await watchOwnership({ ...objectStore, metadata, isCluster: true, progress, log }, cleanup);
+  context.signal.throwIfAborted();
   const ordersFor = (role: NodeRole): Orders => ordersOf(role, link, { ...keys, objectStore });
   const link: LinkServer = new LinkServer({ host, port, metadata, issuer, identity, ordersFor, log });
   apiPort.obstacle = () => describeMissingStorage(link);
@@ -136,7 +141,7 @@ export async function startControl(options: ControlRunOptions, context: RoleCont
     const parts = { link, metadata, identity, issuer, secrets, settings, attachments, certificates, domain, disk, log };
     const config = controlConfig(options, link, keys.domain);
     const places = { dataDirectory: directory.path, logsDir: directory.logsDir, objectStore };
-    await serve(options, { ...parts, ...places, config, provided, pods, apiPort }, context);
+    await serve(options, { ...parts, ...places, config, provided, pods, apiPort, ownership }, context);
   })();
   await Promise.race([unlessAborted(serving, context.signal), failed]);
   return { failed };
@@ -152,13 +157,13 @@ interface ServingParts extends ControlParts {
   readonly logsDir: string;
   readonly pods: ControlPods | undefined;
   readonly apiPort: ApiPort;
+  readonly ownership: StoreOwnership | undefined;
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {
-  const { link, metadata, provided, pods, apiPort, config, dataDirectory, disk, log } = parts;
+  const { link, metadata, provided, pods, apiPort, ownership, config, dataDirectory, disk, log } = parts;
   const certificates = provided ?? parts.certificates;
   const { version, cleanup, progress } = context;
-  const ownership = await watchOwnership({ ...parts.objectStore, metadata, isCluster: true, progress, log }, cleanup);
   const connected = connectStorage(options, parts, context);
   const { storage, table } = connected;
   pods?.serve(table);

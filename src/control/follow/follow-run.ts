@@ -220,7 +220,9 @@ export class FollowRun {
       recordSource: async (parts) => this.#records.record(this.#row.id, parts),
       recordedSource: async () => this.#records.recorded(this.#row.id),
       failedOver: () => this.#watch.noteFailover(),
-      uploaded: context.ownership && ((lsn) => awaitUpload(context, spec, lsn, this.#stopping.signal)),
+      // An error of a callback would later replace the run's own error (base/net/invocations.ts).
+      uploaded:
+        context.ownership && ((lsn) => awaitUpload(context, spec, lsn, this.#stopping.signal).catch(() => false)),
     };
     this.#stopping.signal.throwIfAborted();
     [this.#spec, this.#interrupting] = [spec, new AbortController()];

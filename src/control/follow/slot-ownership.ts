@@ -29,7 +29,7 @@ export async function awaitUpload(
   spec: FollowSpec,
   sourceLsn: Lsn,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<boolean> {
   const ownership = context.ownership!;
   // Only a physical copy has the LSNs of its source.
   const remainingBytes = await context.storage.trackUpload!(spec, spec.method === 'physical' ? sourceLsn : undefined);
@@ -42,5 +42,5 @@ export async function awaitUpload(
   }
   // A recovery ignores what was uploaded after its claim.
   if (!ownership.isStoreDown) await ownership.verify().catch(() => {});
-  if (ownership.replaced !== undefined) throw ownership.replaced;
+  return ownership.replaced === undefined;
 }

@@ -31,12 +31,8 @@ export class RecoverablePosition {
 
   async #advance(lsn: Lsn): Promise<void> {
     this.#isWaiting = true;
-    try {
-      await this.#uploaded!(lsn);
-      this.#lsn = lsn;
-    } catch {
-      // The next status message tries again.
-    }
+    // After a failure, the next status message tries again.
+    if (await this.#uploaded!(lsn).catch(() => false)) this.#lsn = lsn;
     await sleep(PAUSE_MS, undefined, { ref: false });
     this.#isWaiting = false;
   }
