@@ -18,6 +18,7 @@ import type { LogSource } from '../base/disk/log-directory.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import type { Logger } from '../base/log.ts';
 import type { Metric } from '../base/metrics.ts';
+import type { RecoveryKeyAdmin } from './admin/recovery-key-routes.ts';
 import { uploadMetrics } from './usage/upload-report.ts';
 import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { BranchRecycler, type RecyclerParts } from './branches/branch-recycler.ts';
@@ -52,6 +53,7 @@ export interface ControlRoleConfig {
 export interface PlatformAdmin {
   readonly safekeepers: SafekeeperAdmin;
   readonly backups: BackupAdmin;
+  readonly recoveryKeys?: RecoveryKeyAdmin;
   readonly scheduledBackups?: BackupMonitor | undefined;
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;

@@ -164,7 +164,7 @@ async function bringUp(
   const api = control.createApi({
     safekeepers: walRepair.safekeeperAdmin,
     ...{ backups, scheduledBackups },
-    ...{ recoveryKeys },
+    recoveryKeys,
     databaseImports,
     readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
     problems: () => (children.started.some(({ isSilent }) => isSilent) ? ['process-down'] : []),

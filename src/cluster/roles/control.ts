@@ -194,7 +194,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
     ...clusterAdmin({ ...parts, ...connected, backups, version }),
     ...tools,
     scheduledBackups,
-    ...{ recoveryKeys },
+    recoveryKeys,
   });
   await apiPort.attach(api);
 

@@ -24,9 +24,9 @@ after(async () => {
 
 const printed = async (...args: string[]): Promise<string> => (await platform.cli(args)).stdout.trim();
 
-function objectNames(): string[] {
-  const names = readdirSync(at('store'), { recursive: true, encoding: 'utf8' });
-  return names.filter((name) => !name.startsWith('.') && statSync(at('store', name)).isFile());
+function objectNames(store = 'store'): string[] {
+  const names = readdirSync(at(store), { recursive: true, encoding: 'utf8' });
+  return names.filter((name) => !name.startsWith('.') && statSync(at(store, name)).isFile());
 }
 
 test('an existing store is encrypted only through a backup', async () => {
@@ -80,19 +80,27 @@ test('every object needs the key, and no object or log contains a key', async ()
 });
 
 test('the store stays encrypted without the option, and scrub repairs an altered layer', async () => {
-  const layers = objectNames().filter((name) => name.startsWith('layers/'));
-  const [newest] = layers
-    .map((name) => at('store', name))
-    .toSorted((a, b) => statSync(b).mtimeMs - statSync(a).mtimeMs);
-  writeFileSync(newest!, readFileSync(newest!).fill(0, 100, 116));
   await platform.start([]);
-  await assert.rejects(platform.cli(['scrub']), ({ stdout }: { stdout: string }) => /was altered/.test(stdout));
+  // Scrub ignores orphans, so alter a new layer that a backup has. Compaction can still replace it before the scrub.
+  const referencedLayers = async (): Promise<string[]> => {
+    await platform.cli(['backup', at('again')]);
+    return objectNames('again/object-store').filter((name) => name.startsWith('layers/'));
+  };
+  for (;;) {
+    const earlier = await referencedLayers();
+    await platform.psql(`INSERT INTO notes VALUES ('more')`);
+    const name = (await referencedLayers()).findLast((each) => !earlier.includes(each))!;
+    writeFileSync(at('store', name), Buffer.alloc(16), { flag: 'a' });
+    const { stdout } = await platform.cli(['scrub']).catch((error: { stdout: string }) => error);
+    if (stdout.includes(`${name} was altered`)) break;
+    assert(!(await referencedLayers()).includes(name), stdout);
+  }
   await platform.cli(['scrub', '--repair']);
   await platform.cli(['scrub']);
-  await platform.destroy();
 });
 
 test('a plain backup of an encrypted store needs no key', async () => {
+  await platform.destroy();
   cpSync(at('backup'), at('restored'), { recursive: true });
   platform = await TestPlatform.start({ dataDir: at('restored') });
   assert.equal(await platform.psql(COUNT), '50001');
