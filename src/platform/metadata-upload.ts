@@ -12,6 +12,7 @@ import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import type { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import type { StorageAdmin } from '../orchestration/storage/storage.ts';
 import { MetadataUploader } from '../orchestration/upload/metadata-uploader.ts';
+import { UnsentWal } from '../orchestration/upload/unsent-wal.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 
@@ -54,6 +55,11 @@ export function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): () 
   });
   parts.storage.uploads = uploader;
   cleanup.add(() => uploader.close());
+  const unsent = (parts.storage.unsentWal = new UnsentWal());
+  const timer = setInterval(() => {
+    for (const compute of computes.all.values()) if ('commitLsn' in compute) unsent.look(compute);
+  }, intervalMs);
+  cleanup.add(() => clearInterval(timer));
   return async () => {
     uploader.start();
     await uploader.flush().catch((error: Error) => host.progress(error.message));

@@ -77,6 +77,8 @@ const STRAGGLER_WAIT_MS = 1_000;
 export class StorageAdmin implements Storage {
   /** Set while continuous upload is on. */
   uploads: MetadataUploads | undefined;
+  /** The delay of commits on their way to the safekeepers. */
+  unsentWal: { readonly delayMs: number } | undefined;
   readonly #options: StorageAdminOptions;
   readonly #retention: RetentionSender;
   /** Safekeeper clients by node ID. */
@@ -262,7 +264,9 @@ export class StorageAdmin implements Storage {
     if (this.uploads === undefined) return undefined;
     const { intervalMs, delayMs: metadataMs, failure } = this.uploads;
     const groups = this.#options.safekeepers.all().map((group) => [...this.#clientsOf(group).values()]);
-    return { intervalMs, metadataMs, failure, walMs: await walDelayMs(groups) };
+    const receivedMs = await walDelayMs(groups);
+    const walMs = receivedMs === undefined ? undefined : Math.max(receivedMs, this.unsentWal?.delayMs ?? 0);
+    return { intervalMs, metadataMs, failure, walMs };
   }
 
   sizes(timelineIds: readonly string[]): Promise<readonly TimelineSizes[]> {
