@@ -9,7 +9,7 @@ import { StrataError } from '../base/errors.ts';
 import { pauseForTest } from '../base/process/test-pause.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import { Metadata, STATE_FILE_NAME } from '../control/metadata/metadata.ts';
-import { Settings } from '../control/metadata/settings.ts';
+import { clusterVersionObstacle, Settings } from '../control/metadata/settings.ts';
 import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
 import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
@@ -22,6 +22,8 @@ import { moveToNewHost, softwareWarnings } from './new-host.ts';
 import { reconcile } from './reconcile/reconcile.ts';
 import { openTarget } from './target-directory.ts';
 import { recoverTimelines } from './timelines.ts';
+
+const OWNERSHIP_CLUSTER_VERSION = 12;
 
 export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
   const { objectStore } = request;
@@ -43,7 +45,7 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   using target = await openTarget(request.dataDirectory);
   if (overlayDirectory === undefined) {
     progress('checking the metadata');
-    await checkMetadata(await open({ dataKey }), keys, target.path);
+    await checkMetadata(await open({ dataKey }), keys, { ...request, dataDirectory: target.path });
     progress('taking over the object store');
   }
   markRecovery(target.path, 'running');
@@ -70,10 +72,19 @@ async function rejectInUse(store: ObjectStore): Promise<void> {
 }
 
 /** The claim stops the previous platform for ever, so a recovery that cannot succeed must fail before it. */
-async function checkMetadata(store: ObjectStore, keys: Keys, dataDirectory: string): Promise<void> {
+async function checkMetadata(
+  store: ObjectStore,
+  keys: Keys,
+  { dataDirectory, isConfirmed }: RecoveryRequest,
+): Promise<void> {
   using scratch = mkdtempDisposableSync(join(dataDirectory, 'recovery-check-'));
   await downloadState(store, keys, scratch.path);
-  Metadata.open(join(scratch.path, STATE_FILE_NAME)).close();
+  const metadata = Metadata.open(join(scratch.path, STATE_FILE_NAME));
+  const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
+  metadata.close();
+  if (obstacle === undefined || isConfirmed) return;
+  const problem = "the cluster's upgrade was not finalized, and nodes of an earlier release do not notice a recovery";
+  throw new StrataError('conflict', `${problem}: stop all nodes, and confirm with --yes`);
 }
 
 /** Reads the metadata before the timelines, so that storage is ahead if the previous platform is still uploading. */

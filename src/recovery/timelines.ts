@@ -2,6 +2,7 @@
 import { StrataError } from '../base/errors.ts';
 import { pauseForTest } from '../base/process/test-pause.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
+import { db } from '../control/metadata/query.ts';
 import { Settings } from '../control/metadata/settings.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
 import type { RemoteIndex } from '../pageserver/remote/remote-index.ts';
@@ -44,7 +45,11 @@ export async function recoverTimelines(
   await pinIndexes(store, indexes, generation);
   await pauseForTest('recovery-pinned');
 
-  const pinned = indexes.map(({ timeline }) => ({ ...timeline, layersLsn: timeline.diskConsistentLsn }));
+  const pinned = indexes.map(({ timeline }) => ({
+    ...timeline,
+    layersLsn: timeline.diskConsistentLsn,
+    safekeepers: safekeepersOf(metadata, timeline.tenantId),
+  }));
   const ends = await recoverWal(store, pinned, (found) => {
     for (const [id, { endLsn, lostLsn }] of found) {
       if (lostLsn === undefined) continue;
@@ -57,8 +62,8 @@ export async function recoverTimelines(
   await pauseForTest('recovery-wal');
   const timelines = new Map<string, RecoveredTimeline>();
   for (const { timeline } of indexes) {
-    const { endLsn, completeAtMs, isDetached } = ends.get(timeline.timelineId)!;
-    if (!isDetached) timelines.set(timeline.timelineId, { ...timeline, endLsn, completeAtMs });
+    const { endLsn, completeAtMs, lastCommitMs, isDetached } = ends.get(timeline.timelineId)!;
+    if (!isDetached) timelines.set(timeline.timelineId, { ...timeline, endLsn, completeAtMs, lastCommitMs });
   }
 
   // These timelines start at an LSN that their ancestor will use again, so they would show wrong pages.
@@ -77,4 +82,10 @@ function takeGeneration(settings: Settings, ownerEpoch: number, generationMax: n
   const generation = settings.nextGeneration(Math.max(reachable, generationMax));
   settings.set('recovered-generation', String(generation));
   return generation;
+}
+
+/** Returns the members of the project's safekeeper group, in a cluster. */
+function safekeepersOf(metadata: Metadata, tenantId: string): readonly number[] | undefined {
+  const attachment = metadata.get(db.selectFrom('attachments').selectAll().where('tenant_id', '=', tenantId));
+  return attachment && new Settings(metadata, attachment.safekeeper_group).safekeepers?.members;
 }

@@ -21,7 +21,9 @@ export interface RecoveredBranch {
   readonly name: string;
   /** The end of the recovered WAL. Null for a sharded branch, and if storage does not have the branch yet. */
   readonly lsn: string | null;
-  /** The branch has every commit that was acknowledged before this time. Null if that time is unknown. */
+  /** Null for a sharded branch, and if the last WAL segment has no commit. */
+  readonly last_commit_at: string | null;
+  /** The branch has every commit that the safekeepers had at this time. Null if that time is unknown. */
   readonly recovered_to: string | null;
 }
 

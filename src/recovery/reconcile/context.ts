@@ -10,7 +10,8 @@ export interface RecoveredTimeline extends Pick<
   'tenantId' | 'timelineId' | 'pgVersion' | 'ancestor' | 'startLsn'
 > {
   readonly endLsn: Lsn;
-  /** The timeline has every commit that was acknowledged before this time. */
+  readonly lastCommitMs?: number | undefined;
+  /** The timeline has every commit that the safekeepers had at this time. */
   readonly completeAtMs: number | undefined;
 }
 

@@ -28,12 +28,14 @@ export function reconcile(context: ReconcileContext): RecoveredBranch[] {
     return branches.map((row) => {
       const timeline = context.timelines.get(row.timeline_id);
       const atMs = alignedAtMs.get(row.id) ?? completeAtMs(context, row);
+      const end = alignedAtMs.has(row.id) ? undefined : timeline;
       return {
         project_id: row.project_id,
         project_name: metadata.byId('projects', row.project_id)!.name,
         id: row.id,
         name: row.name,
-        lsn: timeline === undefined || alignedAtMs.has(row.id) ? null : formatLsn(timeline.endLsn),
+        lsn: end === undefined ? null : formatLsn(end.endLsn),
+        last_commit_at: end?.lastCommitMs === undefined ? null : new Date(end.lastCommitMs).toISOString(),
         recovered_to: atMs === undefined ? null : new Date(atMs).toISOString(),
       };
     });

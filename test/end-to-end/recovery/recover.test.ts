@@ -49,7 +49,7 @@ test('branches, history, passwords, keys and the certificate come back', async (
   await machines.killRecoveryAt('reconciled');
   await assert.rejects(machines.start(), /unfinished recovery/);
   const { stdout } = await recover();
-  assert.match(stdout, /^first +main +\d{4}-\S+Z +0\/\w+\nfirst +child +\d{4}-/m);
+  assert.match(stdout, /^first +main +\d{4}-.+Z +0\/\w+\nfirst +child +\d{4}-/m);
   assert.doesNotMatch(stdout, /warning/);
   platform = await machines.start();
   assert.doesNotMatch(platform.output, /lost the WAL/);
