@@ -9,6 +9,7 @@ import { after, before, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import fc from 'fast-check';
 import { pino } from 'pino';
+import { rounds } from '../../test/extent.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../test/open-metadata.ts';
 import { Metadata } from '../control/metadata/metadata.ts';
@@ -112,7 +113,7 @@ for (const backend of ['SQLite', 'Postgres']) {
       await uploader.flush();
       await assertRecovered();
     });
-    await fc.assert(property, { numRuns: 15, endOnFailure: true });
+    await fc.assert(property, { numRuns: rounds(8, 200), endOnFailure: true });
   });
 
   test(`${backend}: a scan is consistent while rows change, and a later change is small`, async (context) => {

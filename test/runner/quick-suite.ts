@@ -92,6 +92,7 @@ const SLOW: readonly string[] = [
   'src/platform/host/child-service',
   'src/platform/host/native-libraries',
   'src/proposer/',
+  'src/recovery/',
   'src/safekeeper/',
   'src/sharding/',
   'test/runner/release-check',
