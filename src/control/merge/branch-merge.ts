@@ -290,7 +290,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
           noteStarted(metadata, xid, { ...record(all), commitsLsn });
         });
         startedXid = xid;
-        await recordAhead(parts.context.storage);
+        void recordAhead(parts.context.storage); // The merge holds locks, so it must not wait.
         await job?.step('commit');
       },
     };
@@ -305,6 +305,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       return rehearsed;
     };
     const triesAnySchema = end.maxWaitMs !== undefined || isSharded;
+    if (job !== undefined) await recordAhead(parts.context.storage);
     await job?.step('merge');
     const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, triesAnySchema, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {

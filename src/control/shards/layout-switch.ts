@@ -65,7 +65,7 @@ export async function untilSwitched(
  */
 export async function announce(parts: ShardParts, home: BranchRow, ownerId: string): Promise<number> {
   const { context, endpoints } = parts;
-  await recordAhead(context.storage);
+  void recordAhead(context.storage); // Writes are blocked, so this must not wait.
   await tryAssign(parts, ownerId);
   const homeId = endpoints.records.writerOf(home.id)?.id;
   if (homeId !== undefined && homeId !== ownerId) await tryAssign(parts, homeId);

@@ -4,6 +4,7 @@ import type { Declaration } from '../../api/shards/layout.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { counters, histograms } from '../../base/metrics.ts';
+import { recordAhead } from '../core/record-ahead.ts';
 import { branchesWithLayouts, branchOfShard, currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { initShards, removeShards } from './declaration.ts';
@@ -122,12 +123,13 @@ export class Shards {
     change: (sharded: ShardJob) => Promise<Switched>,
   ): Promise<LayoutChange> {
     const startedMs = performance.now();
-    const { pauseMs } = await this.#operation(projectId, branchId, kind, (_, job) =>
-      change({ ...shardedBranch(this.#parts, projectId, branchId), job }).catch((error: unknown) => {
+    const { pauseMs } = await this.#operation(projectId, branchId, kind, async (_, job) => {
+      await recordAhead(this.#parts.context.storage);
+      return change({ ...shardedBranch(this.#parts, projectId, branchId), job }).catch((error: unknown) => {
         changes.of(kind, 'failed').value++;
         throw error;
-      }),
-    );
+      });
+    });
     changes.of(kind, 'finished').value++;
     pauses.of(kind).observe(pauseMs / 1000);
     const result = { pauseMs, durationMs: performance.now() - startedMs };

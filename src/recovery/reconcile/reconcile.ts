@@ -1,16 +1,20 @@
 /** Matches the recovered metadata to the recovered timelines, which may end earlier or later. */
+import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { RecoveredBranch } from '../../api/recovery/report.ts';
 import { hasLayoutAfter, setUnalignedBranches, unalignedBranches } from '../../control/history/recovered-shards.ts';
-import { IS_VISIBLE } from '../../control/metadata/conditions.ts';
+import { IS_UNFINISHED, IS_VISIBLE } from '../../control/metadata/conditions.ts';
 import type { BranchRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
 import { lastLayout, retainedShards, servingShards } from '../../control/metadata/shard-layouts.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import { disableEndpoints, type ReconcileContext } from './context.ts';
+import { describe, disableEndpoints, type ReconcileContext } from './context.ts';
 import { undoLostSwitches } from './lost-switches.ts';
 import { forgetLostWal } from './lost-wal.ts';
 import { replaceMissingTimelines } from './missing-timelines.ts';
 import { keepImports, keepJobResults, keepUnknownTimelines } from './unknown-timelines.ts';
+
+/** A new layout is in use at once, and reaches the store up to this much later than the WAL. */
+const LAYOUT_DELAY_MS = 2_000;
 
 /** Returns the branches that users see. */
 export function reconcile(context: ReconcileContext): RecoveredBranch[] {
@@ -24,6 +28,10 @@ export function reconcile(context: ReconcileContext): RecoveredBranch[] {
     forgetLostWal(context);
     const visible = db.selectFrom('branches').selectAll().where(IS_VISIBLE).where('kind', '=', 'branch');
     const branches = metadata.all(visible.orderBy('project_id').orderBy('created_at'));
+    const mergingIds = branchesWithJobs(context, ['merge', 'merge_script']);
+    for (const row of branches.filter(({ id }) => mergingIds.has(id))) {
+      context.warn(`a merge into ${describe(metadata, row)} may have been applied without a record: check its rows`);
+    }
     const alignedAtMs = closeShardedBranches(context, branches);
     return branches.map((row) => {
       const timeline = context.timelines.get(row.timeline_id);
@@ -46,11 +54,15 @@ export function reconcile(context: ReconcileContext): RecoveredBranch[] {
 function closeShardedBranches(context: ReconcileContext, branches: readonly BranchRow[]): Map<string, number> {
   const { metadata, metadataAtMs } = context;
   const pending = new Map(unalignedBranches(metadata).map((each) => [each.branchId, each]));
+  const switchingIds = branchesWithJobs(context, ['shard_split', 'shard_undo']);
   for (const home of branches) {
     if (lastLayout(metadata, home.timeline_id) === undefined || pending.has(home.id)) continue;
     const timesMs = [home, ...retainedShards(metadata, home)].map((row) => completeAtMs(context, row) ?? metadataAtMs);
+    const isSwitching = switchingIds.has(home.id);
+    if (isSwitching) timesMs.push(Math.max(metadataAtMs, Math.min(...timesMs) - LAYOUT_DELAY_MS));
     const atMs = Math.max(Math.min(...timesMs), metadata.byId('projects', home.project_id)!.created_at);
-    if (servingShards(metadata, home).length === 0 && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
+    const isSingle = servingShards(metadata, home).length === 0 && !isSwitching;
+    if (isSingle && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
     pending.set(home.id, { branchId: home.id, completeAtMs: atMs, endpointIds: disableEndpoints(metadata, home) });
   }
   setUnalignedBranches(metadata, [...pending.values()]);
@@ -60,4 +72,10 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
 function completeAtMs({ timelines }: ReconcileContext, row: BranchRow): number | undefined {
   const timeline = timelines.get(row.timeline_id);
   return (timeline ?? (row.state === 'init' ? timelines.get(row.ancestor_timeline_id) : undefined))?.completeAtMs;
+}
+
+/** Returns the IDs of the branches with such a job, which may have taken effect after the last upload. */
+function branchesWithJobs({ metadata }: ReconcileContext, kinds: readonly JobKind[]): Set<string | null> {
+  const jobs = db.selectFrom('operations').select('branch_id').where(IS_UNFINISHED).where('committed_at', 'is', null);
+  return new Set(metadata.all(jobs.where('kind', 'in', kinds)).map((row) => row.branch_id));
 }
