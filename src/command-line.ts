@@ -21,10 +21,16 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     pullBackup: async (api, directory) => (await import('./cluster/backups/backup-pull.ts')).pullBackup(api, directory),
     recovery: {
       recover: async (request) => (await import('./recovery/recover.ts')).recoverDirectory(request),
+      drill: async (request) => (await import('./recovery/drill/drill.ts')).runDrill(request),
+      listBackups: async (location) => (await import('./recovery/backup-unpack.ts')).findBackups(location),
+      unpackBackup: async (request) => (await import('./recovery/backup-unpack.ts')).unpackBackup(request),
     },
     cluster: {
       run: async (options) => (await import('./cluster/main.ts')).runRole(options, version),
-      init: async (options) => (await import('./cluster/setup.ts')).initCluster(options),
+      init: async (options) =>
+        options.recovery === undefined
+          ? (await import('./cluster/setup.ts')).initCluster(options)
+          : (await import('./recovery/cluster.ts')).recoverCluster(options, options.recovery),
       initHost: async (...args) => (await import('./cluster/host/host-setup.ts')).setUpFirstHost(...args),
       join: async (...args) => (await import('./cluster/host/host-setup.ts')).joinHost(...args),
       token: async (dataDir, role) => (await import('./cluster/setup.ts')).createJoinToken(dataDir, role),

@@ -164,7 +164,8 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
 
   test('each alert fires for its own release, and none for a healthy one', { skip: noPromtool }, () => {
     const monitoring = { serviceMonitor: { enabled: true, existingSecret: 'key' }, prometheusRule: { enabled: true } };
-    const { spec } = find(renderChart({ ...TRIAL, ...monitoring }), 'PrometheusRule', 'alerts');
+    const backup = { ...TRIAL.backup, url: 's3://backups' };
+    const { spec } = find(renderChart({ ...TRIAL, ...monitoring, backup }), 'PrometheusRule', 'alerts');
     const own = '{namespace="db", service="strata-api"}';
     const job = '{namespace="db", cronjob="strata-backup"}';
     // Each case has an alert's name, the time series that the alert watches, and that series' values when healthy and
@@ -187,6 +188,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
       ['StrataFollowInterrupted', `strata_follow_stopped${own}`, '0x30', '1x30'],
       ['StrataOverloaded', `strata_event_loop_delay_seconds_sum${own}`, '0+1x30', '0+30x30'],
       ['StrataWakesRejected', `strata_pod_wakes_rejected_total${own}`, '5x30', '0+1x30'],
+      ['StrataBucketBackupFailing', `strata_backup_failing${own}`, '0x30', '1x30'],
       ['StrataBackupFailing', `kube_cronjob_status_last_successful_time${job}`, '200x30', '50x30'],
     ] as const;
     const scenario = (failing?: (typeof cases)[number]) => ({

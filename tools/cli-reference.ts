@@ -75,7 +75,7 @@ export function inertProgram(): Promise<Command> {
     start: unavailable,
     wal: { verify: unavailable, dump: unavailable, connection: unavailable },
     cluster: { run: unavailable, init: unavailable, initHost: unavailable, join: unavailable, token: unavailable },
-    recovery: { recover: unavailable },
+    recovery: { recover: unavailable, drill: unavailable, listBackups: unavailable, unpackBackup: unavailable },
     export: unavailable,
     packages: unavailable,
     scrub: unavailable,

@@ -40,7 +40,7 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
   ],
   recovery: [
     ...['base', 'postgres', 'consensus', 'api', 'object-store', 'compute', 'safekeeper'],
-    ...['pageserver', 'control', 'orchestration', 'platform', 'cluster'],
+    ...['pageserver', 'control', 'orchestration', 'platform', 'cluster', 'library'],
   ],
 };
 
@@ -141,7 +141,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   ],
   'pg-tools': ['privileges', 'schema', 'restore', 'source', 'pg-dump', '.'],
   platform: ['private', '.', 'host'],
-  recovery: ['.', 'reconcile'],
+  recovery: ['drill', '.', 'reconcile'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', 'catalog', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],
   safekeeper: ['led-timeline.test-data.ts', 'served.test-data.ts', 'main.ts', 'batches', '.', 'inherited'],

@@ -152,7 +152,9 @@ prometheusRule:
   disabledAlerts: []
 
 backup:
-  enabled: false
+  url: '' # s3://BUCKET/PREFIX, to which control writes encrypted backups
+  interval: 1d
+  enabled: false # A CronJob that writes to a volume
   existingClaim: '' # A PersistentVolumeClaim with room for "keep" backups
   schedule: 0 3 * * *
   timeZone: Etc/UTC

@@ -2,6 +2,7 @@
 import type { SignInConfig } from './access/sign-in.ts';
 import type { ServiceAddress } from './process-config.ts';
 import type { BackupSchedule } from './start-options.ts';
+import type { RecoveryReport, RecoveryRequest } from './recovery/report.ts';
 
 /** The kinds of nodes that join a multi-host cluster by connecting to its control plane. */
 export const NODE_ROLES = ['safekeeper', 'pageserver', 'agent', 'proxy'] as const;
@@ -24,6 +25,16 @@ export interface ClusterInitOptions {
   readonly domain: string | undefined;
   /** The directory of a backup from which the cluster is initialized. */
   readonly backup?: string | undefined;
+  /** If set, the cluster takes over the platform or cluster that `objectStore` holds. */
+  readonly recovery?: ClusterRecovery | undefined;
+}
+
+export type ClusterRecovery = Pick<RecoveryRequest, 'recoveryKey' | 'isConfirmed' | 'acceptsDamage'>;
+
+export interface InitializedCluster {
+  readonly apiKeyFile: string;
+  readonly certificateFile: string;
+  readonly recovery?: RecoveryReport;
 }
 
 export interface HostOptions {
@@ -155,7 +166,7 @@ export interface ClusterTools {
    * has stopped.
    */
   readonly run: (options: RunOptions) => Promise<void>;
-  init(options: ClusterInitOptions): Promise<{ readonly apiKeyFile: string; readonly certificateFile: string }>;
+  init(options: ClusterInitOptions): Promise<InitializedCluster>;
   /** Calls `report` when the roles have started. In the foreground, resolves only when they have stopped. */
   initHost(options: FirstHostOptions, report: (report: HostReport) => void): Promise<void>;
   /** Like `initHost`, for a further host. */

@@ -22,8 +22,15 @@ import { SAFEKEEPER_COUNT } from './link/protocol.ts';
 import { openClusterKeys, openClusterMetadata } from './roles/control-directory.ts';
 import { claimRoleDirectory, type RoleDirectory } from './roles/role.ts';
 
+/** The data with which a new cluster starts: a backup, or the result of a recovery. */
+export type ClusterSeed = Pick<BackupLoad, 'id' | 'adminPassword' | 'copyFiles' | 'upload'>;
+export const RECOVERY_SEED_ID = 'recovery';
+
 /** Initializes a cluster. Safe to run again after a failure. The final write of `node.json` marks completion. */
-export async function initCluster(options: ClusterInitOptions): ReturnType<ClusterTools['init']> {
+export async function initCluster(
+  options: ClusterInitOptions,
+  recover?: () => Promise<ClusterSeed>,
+): ReturnType<ClusterTools['init']> {
   const { dataDir, objectStore, domain } = options;
   if (!objectStore.startsWith('s3://')) {
     const next = 'set --object-store to s3://bucket/prefix';
@@ -37,7 +44,11 @@ export async function initCluster(options: ClusterInitOptions): ReturnType<Clust
     const next = 'start it with "strata run control"';
     throw new StrataError('conflict', `${resolve(dataDir)} already holds an initialized cluster: ${next}`);
   }
-  const backup = options.backup === undefined ? undefined : await BackupLoad.open(options.backup, dataDir, progress);
+  const backup =
+    options.backup === undefined ? await recover?.() : await BackupLoad.open(options.backup, dataDir, progress);
+  if (earlier?.backup === RECOVERY_SEED_ID && recover === undefined) {
+    throw new StrataError('conflict', `${resolve(dataDir)} holds an unfinished "strata cluster recover": repeat it`);
+  }
   if (earlier !== undefined && earlier.backup !== backup?.id) {
     const what = earlier.backup === undefined ? '"strata cluster init"' : `load of the backup ${earlier.backup}`;
     const next = 'repeat that command, or start again with an empty data directory, metadata database and bucket';
@@ -82,7 +93,7 @@ export async function createClusterKeys(dataDir: string): Promise<void> {
 async function createKeys(
   { directory, log }: RoleDirectory,
   domain?: string,
-  backup?: BackupLoad,
+  backup?: ClusterSeed,
 ): Promise<{ readonly file: ControlFile; readonly secrets: Secrets }> {
   const { path } = directory;
   const earlier = readNodeFile(path, 'control');

@@ -19,6 +19,11 @@
 - { name: STRATA_SUSPEND_TIMEOUT, value: "{{ int .Values.suspendTimeoutSeconds }}" }
 - { name: STRATA_POD_LINGER, value: "{{ int .Values.compute.lingerSeconds }}" }
 - { name: STRATA_REPLACE_SAFEKEEPER_AFTER, value: "{{ int .Values.safekeeper.replaceAfterSeconds }}" }
+{{- with .Values.backup.url }}
+- { name: STRATA_BACKUP_TO, value: {{ quote . }} }
+- { name: STRATA_BACKUP_INTERVAL, value: {{ $.Values.backup.interval | default "1d" | quote }} }
+- { name: STRATA_BACKUP_KEEP, value: "{{ int $.Values.backup.keep }}" }
+{{- end }}
 {{- with .Values.domain }}
 - { name: STRATA_DOMAIN, value: {{ quote . }} }
 {{- end }}

@@ -87,6 +87,13 @@ StrataWakesRejected:
   for: 0m
   severity: critical
   summary: Wakes have failed for lack of a spare pod or of memory. Run "strata doctor".
+{{- if .Values.backup.url }}
+StrataBucketBackupFailing:
+  expr: strata_backup_failing{{ $own }} == 1
+  for: 15m
+  severity: warning
+  summary: The scheduled backup to the second bucket is failing. Run "strata doctor".
+{{- end }}
 {{- if .Values.backup.enabled }}
 {{- $job := printf "{namespace=%q, cronjob=\"%s-backup\"}" .Release.Namespace $name }}
 StrataBackupFailing:
@@ -103,7 +110,7 @@ StrataBackupFailing:
 {{- if .Values.prometheusRule.enabled }}
 {{- $alerts := include "strata.alerts" . | fromYaml }}
 {{- range .Values.prometheusRule.disabledAlerts }}
-{{- if not (or (hasKey $alerts .) (eq . "StrataBackupFailing")) }}
+{{- if not (or (hasKey $alerts .) (has . (list "StrataBackupFailing" "StrataBucketBackupFailing"))) }}
 {{- fail (printf "prometheusRule.disabledAlerts has the unknown alert %q: use one of %s" . (keys $alerts | sortAlpha | join ", ")) }}
 {{- end }}
 {{- end }}

@@ -1,4 +1,4 @@
-/** `strata cluster init | load | join`. */
+/** `strata cluster init | load | recover | join`. */
 import { join } from 'node:path';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import {
@@ -14,6 +14,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
+import { readKeyFile, reportText } from './recovery-text.ts';
 import { controlAddresses, dataDirOption, proxyAddressOption, readToken } from './run.ts';
 import { domainOption, encryptOption, notEmpty, refusePassword } from './start.ts';
 
@@ -28,6 +29,9 @@ interface InitFlags extends HostFlags {
   readonly state?: string;
   readonly objectStore: string;
   readonly encrypt?: true;
+  readonly keyFile?: string;
+  readonly yes?: true;
+  readonly acceptLoss?: true;
   readonly domain?: string;
   readonly proxyAddress?: ServiceAddress;
 }
@@ -36,7 +40,7 @@ export function initCommand(context: CliContext, tools: ClusterTools): Command {
   const command = new Command('init')
     .description('create a cluster; with --host, also start the roles of this host and print the line that adds others')
     .addHelpText('after', helpText('cluster init --host 10.0.0.1 --object-store s3://strata'));
-  return withSetup(command, context, tools);
+  return withSetup(command.addOption(encryptOption()), context, tools);
 }
 
 export function loadCommand(context: CliContext, tools: ClusterTools): Command {
@@ -44,7 +48,17 @@ export function loadCommand(context: CliContext, tools: ClusterTools): Command {
     .description('create a new cluster from a backup of one machine or of a cluster')
     .argument('<backup>', 'directory that "strata backup" has written', notEmpty)
     .addHelpText('after', helpText('cluster load /mnt/backup --host 10.0.0.1 --object-store s3://strata'));
-  return withSetup(command, context, tools);
+  return withSetup(command.addOption(encryptOption()), context, tools);
+}
+
+export function recoverCommand(context: CliContext, tools: ClusterTools): Command {
+  const command = new Command('recover')
+    .description('create a new cluster from the bucket of a lost cluster or machine')
+    .requiredOption('--key-file <file>', 'file that contains the recovery key; - reads standard input', notEmpty)
+    .option('--yes', 'confirm the recovery even if a platform still uses the bucket')
+    .option('--accept-loss', 'continue if objects are corrupt or missing, and abandon the data that needs them')
+    .addHelpText('after', helpText('cluster recover --host 10.0.0.1 --object-store s3://db --key-file key'));
+  return withSetup(command, context, tools, 'bucket of the lost platform');
 }
 
 export function joinCommand(context: CliContext, tools: ClusterTools): Command {
@@ -65,7 +79,12 @@ export function joinCommand(context: CliContext, tools: ClusterTools): Command {
     });
 }
 
-function withSetup(command: Command, context: CliContext, tools: ClusterTools): Command {
+function withSetup(
+  command: Command,
+  context: CliContext,
+  tools: ClusterTools,
+  bucket = 'empty bucket or prefix',
+): Command {
   command
     .option(
       '--host <address>',
@@ -74,11 +93,10 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
     )
     .option('--state <url>', 'empty Postgres database for the metadata (default: STRATA_STATE)', notEmpty)
     .addOption(
-      new Option('--object-store <url>', 'empty bucket or prefix, as s3://bucket/prefix?endpoint=…')
+      new Option('--object-store <url>', `${bucket}, as s3://bucket/prefix?endpoint=…`)
         .env('STRATA_OBJECT_STORE')
         .makeOptionMandatory(),
     )
-    .addOption(encryptOption())
     .addOption(domainOption())
     .addOption(proxyAddressOption());
   return withHostOptions(command, 'without --host, the directory of the control plane; with --foreground, of all roles')
@@ -89,7 +107,19 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
       const { host, dataDir, objectStore, domain, proxyAddress, state = context.environment['STRATA_STATE'] } = flags;
       if (flags.state !== undefined) refusePassword(flags.state);
       if (!state) throw new CliError('a cluster keeps its metadata in Postgres: set STRATA_STATE or --state', 2);
-      const cluster = { state, objectStore, domain, backup, ...(flags.encrypt && { encrypts: true }) };
+      const recovery = flags.keyFile && {
+        recoveryKey: await readKeyFile(flags.keyFile),
+        isConfirmed: flags.yes === true,
+        acceptsDamage: flags.acceptLoss === true,
+      };
+      const cluster = {
+        state,
+        objectStore,
+        domain,
+        backup,
+        ...(recovery && { recovery }),
+        ...(flags.encrypt && { encrypts: true }),
+      };
       if (host !== undefined) {
         const options = { ...cluster, ...hostOptions(command), host, proxyAddress };
         return tools.initHost(options, (done) => showHost(context, flags, done));
@@ -98,8 +128,10 @@ function withSetup(command: Command, context: CliContext, tools: ClusterTools): 
       if (hasHostFlags) throw new CliError('--roles, --foreground and --proxy-address need --host', 2);
       if (dataDir === undefined)
         throw new CliError('set --host to set up this host, or --data-dir for only the keys', 2);
-      const { apiKeyFile, certificateFile } = await tools.init({ ...cluster, dataDir });
-      show(context, flags, { api_key_file: apiKeyFile, certificate_file: certificateFile }, () =>
+      const { apiKeyFile, certificateFile, recovery: report } = await tools.init({ ...cluster, dataDir });
+      // With --host, the operator sees only the standard error of this step.
+      if (report !== undefined && flags.output !== 'json') context.printError(`${reportText(report)}\n`);
+      show(context, flags, { api_key_file: apiKeyFile, certificate_file: certificateFile, recovery: report }, () =>
         formatFields([
           ['API key', apiKeyFile],
           ['CA certificate', certificateFile],

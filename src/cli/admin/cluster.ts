@@ -7,7 +7,7 @@ import { formatBytes, formatTable } from '../../base/format.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 import { apiByUrl } from '../client/platform.ts';
-import { initCommand, joinCommand, loadCommand } from './cluster-setup.ts';
+import { initCommand, joinCommand, loadCommand, recoverCommand } from './cluster-setup.ts';
 import { dataDirOption } from './run.ts';
 import { notEmpty } from './start.ts';
 
@@ -31,6 +31,7 @@ export function clusterCommand(context: CliContext, tools: ClusterTools): Comman
     .description('set up and inspect a cluster, whose roles run on several hosts')
     .addCommand(initCommand(context, tools))
     .addCommand(loadCommand(context, tools))
+    .addCommand(recoverCommand(context, tools))
     .addCommand(joinCommand(context, tools))
     .addCommand(token)
     .addCommand(statusCommand(context))

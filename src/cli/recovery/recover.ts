@@ -1,21 +1,32 @@
 /** `strata recover`: rebuilds a lost data directory from the object store. */
 import { resolve } from 'node:path';
-import { Command } from 'commander';
+import { Command, Option } from 'commander';
 import type { RecoveryReport, RecoveryRequest } from '../../api/recovery/report.ts';
-import { formatFields, formatTable, quoteForShell } from '../../base/format.ts';
+import type { DrillReport, DrillRequest, ListedBackup, UnpackRequest } from '../../api/recovery/tools.ts';
+import { CliError } from '../../base/cli-error.ts';
+import { formatAgo, formatCount, formatTable, quoteForShell } from '../../base/format.ts';
+import { backupLocation } from '../admin/backup-options.ts';
+import { readKeyFile, reportText } from '../admin/recovery-text.ts';
 import { notEmpty } from '../admin/start.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { type CommandHelp, helpText } from '../client/help.ts';
 import { chooseDataDirectory } from '../client/platform.ts';
-import { readTextFile } from '../client/text-file.ts';
+import { catchSignals } from '../client/progress.ts';
 
 export interface RecoveryTools {
   readonly recover: (request: RecoveryRequest) => Promise<RecoveryReport>;
+  readonly drill: (request: DrillRequest) => Promise<DrillReport>;
+  readonly listBackups: (location: string) => Promise<ListedBackup[]>;
+  readonly unpackBackup: (request: UnpackRequest) => Promise<ListedBackup>;
 }
 
 interface GivenOptions extends CommonOptions {
-  readonly objectStore: string;
-  readonly keyFile: string;
+  readonly objectStore?: string;
+  readonly keyFile?: string;
+  readonly drill?: true;
+  readonly backup?: string;
+  readonly backupId?: string;
+  readonly list?: true;
   readonly yes?: true;
   readonly acceptLoss?: true;
 }
@@ -23,47 +34,116 @@ interface GivenOptions extends CommonOptions {
 const HELP: CommandHelp = {
   notes: `
 The command writes a data directory and exits. Then run "strata start" with your
-usual options. The previous platform can never write to the object store again.`,
-  examples: ['strata recover --object-store s3://my-bucket/strata --key-file recovery-key', 'strata start'],
+usual options. The previous platform can never write to the object store again.
+--drill and --backup only read, and do not affect a running platform.`,
+  examples: [
+    'strata recover --object-store s3://my-bucket/strata --key-file recovery-key',
+    'strata start',
+    'strata recover --drill --object-store s3://my-bucket/strata --key-file key',
+    'strata recover --backup /mnt/backups/strata --key-file recovery-key',
+  ],
 };
 
 export function recoverCommand(context: CliContext, tools: RecoveryTools): Command {
   return new Command('recover')
-    .description('recover a lost platform from its object store')
-    .requiredOption('--object-store <url>', 'object store of the lost platform', notEmpty)
-    .requiredOption('--key-file <file>', 'file that contains the recovery key', notEmpty)
+    .description('recover a lost platform from its object store or from a backup')
+    .option('--object-store <url>', 'object store of the lost platform', notEmpty)
+    .option('--key-file <file>', 'file that contains the recovery key; - reads standard input', notEmpty)
     .option('--data-dir <directory>', 'new data directory (default: STRATA_DATA_DIR, else .strata)')
     .option('--yes', 'confirm the recovery even if a platform still uses the object store')
     .option('--accept-loss', 'continue if objects are corrupt or missing, and abandon the data that needs them')
+    .addOption(
+      new Option('--drill', 'only try the recovery in a temporary directory, and check each branch').conflicts(
+        'dataDir',
+      ),
+    )
+    .addOption(
+      new Option('--backup <location>', 'restore a scheduled or encrypted backup from this directory or bucket')
+        .argParser(backupLocation)
+        .conflicts(['objectStore', 'drill', 'acceptLoss']),
+    )
+    .option('--backup-id <id>', 'backup to restore (default: the newest)', notEmpty)
+    .option('--list', 'only list the backups of --backup')
     .addOption(outputOption())
     .addHelpText('after', helpText(HELP))
     .action(async (options: GivenOptions) => {
+      const { objectStore, backup, backupId, list } = options;
+      if (backup !== undefined)
+        return list ? listBackups(context, tools, options, backup) : unpack(context, tools, options, backup);
+      if (list || backupId !== undefined) throw new CliError('--list and --backup-id need --backup', 2);
+      if (objectStore === undefined)
+        throw new CliError('nothing to recover from: specify --object-store or --backup', 2);
+      const request = { ...(await commonRequest(context, options)), objectStore };
+      if (options.drill) return drill(context, tools, options, request);
       const report = await tools.recover({
-        objectStore: options.objectStore,
-        recoveryKey: readTextFile(options.keyFile, `the recovery key in ${options.keyFile}`, 'check --key-file'),
-        dataDirectory: resolve(chooseDataDirectory(options.dataDir, context.environment)),
+        ...request,
         isConfirmed: options.yes === true,
-        acceptsDamage: options.acceptLoss,
-        progress: (text) => options.output !== 'json' && context.printError(`${text} …`),
+        acceptsDamage: options.acceptLoss === true,
       });
-      const start = `strata start --data-dir ${quoteForShell(report.data_directory)}`;
-      const next = `Now start the platform, with your usual options: ${start}`;
+      const next = `Now start the platform, with your usual options: ${startLine(report.data_directory)}`;
       show(context, options, report, () => `${reportText(report)}\n\n${next}`);
     });
 }
 
-export function reportText(report: RecoveryReport): string {
-  const extensions = report.extensions.map(({ name, pg_version: major }) => `${name} (Postgres ${major})`);
-  return [
-    formatTable(
-      ['PROJECT', 'BRANCH', 'RECOVERED TO', 'LSN'],
-      report.branches.map((each) => [each.project_name, each.name, each.recovered_to ?? '-', each.lsn ?? '-']),
-    ),
-    formatFields([
-      ['last metadata change', report.metadata_changed_at],
-      ['Postgres versions', report.pg_versions.join(', ')],
-      ['extension packages', extensions.join(', ') || 'none'],
-    ]),
-    ...report.warnings.map((text) => `warning: ${text}`),
-  ].join('\n\n');
+async function commonRequest(context: CliContext, options: GivenOptions) {
+  if (options.keyFile === undefined) throw new CliError('the recovery key is missing: specify --key-file', 2);
+  return {
+    recoveryKey: await readKeyFile(options.keyFile),
+    dataDirectory: resolve(chooseDataDirectory(options.dataDir, context.environment)),
+    progress: (text: string) => options.output !== 'json' && context.printError(`${text} …`),
+  };
+}
+
+async function drill(
+  context: CliContext,
+  tools: RecoveryTools,
+  options: GivenOptions,
+  { objectStore, recoveryKey, progress }: Omit<DrillRequest, 'signal'>,
+): Promise<void> {
+  using interrupted = catchSignals(['SIGINT', 'SIGTERM', 'SIGHUP']);
+  const report = await tools.drill({ objectStore, recoveryKey, progress, signal: interrupted.signal });
+  const rows = report.branches.map((each) => [
+    ...[each.project_name, each.name, each.last_commit_at ?? '-', each.recovered_to ?? '-'],
+    each.error ?? (each.table_count === null ? 'not ready' : `ok, ${formatCount(each.table_count, 'table')}`),
+  ]);
+  show(context, options, report, () =>
+    [
+      formatTable(['PROJECT', 'BRANCH', 'LAST COMMIT', 'WAL UPLOADED UNTIL', 'CHECK'], rows),
+      ...report.warnings.map((text) => `warning of this trial recovery: ${text}`),
+      ...(report.is_passed ? ['the drill has passed'] : []),
+    ].join('\n\n'),
+  );
+  if (!report.is_passed) throw new CliError('the drill has failed: run "strata scrub" on the platform');
+}
+
+async function listBackups(
+  context: CliContext,
+  tools: RecoveryTools,
+  options: GivenOptions,
+  location: string,
+): Promise<void> {
+  const backups = await tools.listBackups(location);
+  const rows = backups.map(({ id, started_at: at }) => [id, formatAgo(at, context.now())]);
+  show(context, options, backups, () => formatTable(['ID', 'STARTED'], rows));
+}
+
+async function unpack(
+  context: CliContext,
+  tools: RecoveryTools,
+  options: GivenOptions,
+  location: string,
+): Promise<void> {
+  const request = { ...(await commonRequest(context, options)), location, id: options.backupId };
+  const backup = await tools.unpackBackup(request);
+  const next = `Now pass the directory to "strata cluster load", or run: ${startLine(request.dataDirectory)}`;
+  show(
+    context,
+    options,
+    { ...backup, data_directory: request.dataDirectory },
+    () => `restored the backup of ${backup.started_at}\n\n${next}`,
+  );
+}
+
+function startLine(dataDirectory: string): string {
+  return `strata start --data-dir ${quoteForShell(dataDirectory)}`;
 }

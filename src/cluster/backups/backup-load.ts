@@ -37,14 +37,13 @@ export class BackupLoad {
   readonly id: string;
   readonly adminPassword: string;
   readonly #path: string;
-  readonly #keys: ReadonlyMap<string, Buffer>;
   readonly #progress: (text: string) => void;
   /** The index file of each timeline in the backup, keyed by its name in the object store. */
   readonly #indexes = new Map<string, RemoteIndex>();
 
   private constructor(path: string, progress: (text: string) => void) {
     this.id = idOf(path);
-    this.#keys = readKeyFiles(path);
+    readKeyFiles(path); // Throws if a key is missing.
     assertKind(path, 'standard');
     this.adminPassword = readSecrets(path).adminPassword;
     this.#path = path;
@@ -64,28 +63,11 @@ export class BackupLoad {
     return load;
   }
 
-  /**
-   * Copies the backup's metadata file into the data directory. Opening the metadata database later moves the file's
-   * contents into Postgres.
-   */
   copyFiles(dataDirectory: string): void {
-    if (isInPostgres(dataDirectory)) return;
-    makeDirectories(join(dataDirectory, 'tls'), 0o700);
-    for (const [name, bytes] of this.#keys) {
-      if (name !== SECRETS_FILE_NAME) writeFileDurably(join(dataDirectory, name), bytes, 0o600);
-    }
-    const path = join(dataDirectory, STATE_FILE_NAME);
-    for (const suffix of ['-wal', '-shm']) rmSync(`${path}${suffix}`, { force: true });
-    writeFileDurably(path, readFileSync(join(this.#path, STATE_FILE_NAME)), 0o600);
-    this.#assertUnchanged();
-    const metadata = Metadata.open(path);
-    try {
+    copyPlatformFiles(this.#path, dataDirectory, (metadata) => {
+      this.#assertUnchanged();
       this.#assertComplete(metadata);
-      metadata.run(db.deleteFrom('settings').where('name', 'in', ['safekeepers', 'last-safekeeper-id']));
-      expectLoadedWal(new Settings(metadata));
-    } finally {
-      metadata.close();
-    }
+    });
   }
 
   /** Uploads the backup's objects. Uploads are atomic, so objects from an earlier attempt are skipped. */
@@ -139,6 +121,29 @@ export class BackupLoad {
 
   #damaged(reason: string): StrataError {
     return new StrataError('conflict', `the backup in ${this.#path} is damaged (${reason}): use another copy`);
+  }
+}
+
+/**
+ * Copies the keys and the metadata file into the data directory. Opening the metadata database later moves the
+ * file's contents into Postgres.
+ */
+export function copyPlatformFiles(source: string, dataDirectory: string, check?: (metadata: Metadata) => void): void {
+  if (isInPostgres(dataDirectory)) return;
+  makeDirectories(join(dataDirectory, 'tls'), 0o700);
+  for (const [name, bytes] of readKeyFiles(source)) {
+    if (name !== SECRETS_FILE_NAME) writeFileDurably(join(dataDirectory, name), bytes, 0o600);
+  }
+  const path = join(dataDirectory, STATE_FILE_NAME);
+  for (const suffix of ['-wal', '-shm']) rmSync(`${path}${suffix}`, { force: true });
+  writeFileDurably(path, readFileSync(join(source, STATE_FILE_NAME)), 0o600);
+  const metadata = Metadata.open(path);
+  try {
+    check?.(metadata);
+    metadata.run(db.deleteFrom('settings').where('name', 'in', ['safekeepers', 'last-safekeeper-id']));
+    expectLoadedWal(new Settings(metadata));
+  } finally {
+    metadata.close();
   }
 }
 

@@ -1,6 +1,6 @@
 /**
  * A backup has no WAL. At the first start after `strata cluster load`, the control plane starts each timeline's WAL at
- * the LSN where its pages end.
+ * the LSN where its pages end. After `strata cluster recover`, the WAL continues from the bucket's.
  *
  * This happens only while the metadata setting `loaded-backup` is `needs-wal`, and no compute starts until it is
  * `done`. At any later time, empty safekeepers could mean that the wrong disks are mounted, and starting the WAL anew
@@ -58,26 +58,34 @@ export async function beginLoadedWal(options: LoadedWalOptions): Promise<void> {
  * attempt already initialized.
  */
 async function beginLogs(options: LoadedWalOptions): Promise<RebuiltLog[]> {
-  const written = (await options.pageserver.listTimelines()).flatMap((timeline) => {
-    if (timeline.kind === 'loaded') return timeline.lastRecordLsn > timeline.startLsn ? [timeline] : [];
+  const timelines = (await options.pageserver.listTimelines()).map((timeline) => {
+    if (timeline.kind === 'loaded') return timeline;
     throw new StrataError('unavailable', `timeline ${timeline.timelineId} cannot be read: ${timeline.reason}`);
   });
   const rebuild = new LogRebuild({ ...options, wal: new OffloadedWal(await openBucket(options.objectStore)) });
-  await forEachLimited(written, LOGS_AT_A_TIME, async ({ timelineId }) => {
-    options.signal.throwIfAborted();
-    await rebuild.rebuild(timelineId);
-  }).finally(() => rebuild.close());
+  const keptLsns = new Map(timelines.map(({ timelineId, lastRecordLsn }) => [timelineId, lastRecordLsn]));
+  let written: string[];
+  try {
+    written = await rebuild.written(timelines);
+    await forEachLimited(written, LOGS_AT_A_TIME, async (timelineId) => {
+      options.signal.throwIfAborted();
+      const rebuilt = await rebuild.rebuild(timelineId);
+      if (rebuilt !== undefined) keptLsns.set(timelineId, rebuilt.keptLsn);
+    });
+  } finally {
+    rebuild.close();
+  }
   // Verify that a majority of safekeepers has each timeline, because the rebuild above reports no error if no
   // safekeeper responds.
   const members = await listMembers(options);
-  return written.map(({ timelineId, lastRecordLsn: retainedLsn }) => {
+  return written.map((timelineId) => {
     const safekeepers = members.flatMap(({ id, timelineIds }) => (timelineIds.has(timelineId) ? id : []));
     if (safekeepers.length <= members.length / 2) {
       throw new StrataError('unavailable', `no majority of the safekeepers has timeline ${timelineId} yet`);
     }
     return {
       timelineId,
-      keptLsn: retainedLsn,
+      keptLsn: keptLsns.get(timelineId)!,
       safekeepers,
       source: 'backup',
       atMs: Date.now(),

@@ -137,19 +137,28 @@ function assertNoOtherCluster(runner: HostRunner, roots: string | undefined): vo
  * the metadata database and the bucket.
  */
 async function initializeAs(user: RoleUser | undefined, dataDir: string, options: FirstHostOptions): Promise<void> {
-  const { backup, objectStore, domain, state } = options;
+  const { backup, recovery, objectStore, domain, state } = options;
   mkdirSync(dataDir, { recursive: true, mode: 0o700 });
   if (user !== undefined) chownSync(dataDir, user.uid, user.gid);
+  // The key goes through standard input, because the user of the roles may be unable to read the operator's file.
+  const recover = recovery && [
+    'recover',
+    '--key-file',
+    '-',
+    ...(recovery.isConfirmed ? ['--yes'] : []),
+    ...(recovery.acceptsDamage ? ['--accept-loss'] : []),
+  ];
   const args = [
-    ...['cluster', ...(backup === undefined ? ['init'] : ['load', resolve(backup)])],
+    ...['cluster', ...(recover ?? (backup === undefined ? ['init'] : ['load', resolve(backup)]))],
     ...['--data-dir', dataDir, '--object-store', objectStore, ...(domain === undefined ? [] : ['--domain', domain])],
     ...(options.encrypts === true ? ['--encrypt'] : []),
   ];
   const child = spawn(EXECUTABLE, args, {
     ...(user && { uid: user.uid, gid: user.gid, cwd: '/' }),
     env: { ...process.env, STRATA_STATE: state, ...(user && { HOME: user.home }) },
-    stdio: ['ignore', 'ignore', 'inherit'],
+    stdio: ['pipe', 'ignore', 'inherit'],
   });
+  child.stdin?.on('error', () => {}).end(recovery?.recoveryKey);
   const [code] = (await once(child, 'exit').catch((error: unknown) => {
     const next = 'install Strata in a directory that all users can read, such as /opt/strata';
     throw new StrataError('bad-request', `the user of the roles cannot run ${EXECUTABLE}: ${next}`, { cause: error });

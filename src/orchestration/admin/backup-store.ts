@@ -3,11 +3,12 @@
  *
  *   platform                 `strata-backup-store 1 <ID of the platform's object store>\n`
  *   keyring/…                as in the platform's object store (object-store/encryption/keyring.ts)
+ *   owners/…                 a heartbeat for each owner epoch that has written here (object-store/ownership.ts)
  *   layers/…-<CRC32>         a layer, under its name in the platform's object store
  *   state/<backup ID>        the metadata, as a SQLite file
  *   backups/<backup ID>      the `Manifest`, as JSON
  *
- * All but the first two are encrypted under the platform's metadata key. A backup's ID is its start time in UTC,
+ * All but the first three are encrypted under the platform's metadata key. A backup's ID is its start time in UTC,
  * followed by `-manual` unless it was scheduled.
  *
  * Invariant: a backup exists if its manifest does. The manifest is written after the backup's other objects, and
@@ -24,7 +25,7 @@ import { type Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.
 import { Settings } from '../../control/metadata/settings.ts';
 import { type CallOptions, isObjectError, listAll, type ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { replacedAtMs } from '../../object-store/ownership.ts';
+import { latestEpoch, replacedAtMs, writeHeartbeat } from '../../object-store/ownership.ts';
 import { LAYERS_PREFIX } from '../../pageserver/remote/object-names.ts';
 import { IDENTITY_NAME } from '../storage/object-store.ts';
 import { PlatformKeys } from '../storage/platform-keys.ts';
@@ -56,6 +57,7 @@ export interface BackupStoreOptions {
   readonly dataDirectory: string;
   /** The number of scheduled backups to keep. Absent for a manual backup, which replaces the previous manual one. */
   readonly keptCount?: number;
+  readonly ownerEpoch: number;
   /** Throws if another platform or control plane has taken over, and may now write the backups. */
   readonly assertInCharge: (signal: AbortSignal) => Promise<void>;
 }
@@ -102,7 +104,6 @@ export class BackupStore implements BackupTarget {
     options: BackupStoreOptions,
     signal: AbortSignal,
   ): Promise<BackupStore> {
-    await options.assertInCharge(signal);
     if (!isBucket(location)) makeDirectories(location, 0o700);
     const access = { dataKey: options.keys.ensure().metadataKey };
     const store = await openObjectStore(location, { mayCreate: true, retry: RETRY, access });
@@ -139,7 +140,7 @@ export class BackupStore implements BackupTarget {
     const lost = layers.map(storedName).find((name) => !sizes.has(name));
     if (lost !== undefined)
       throw new StrataError('unavailable', `${lost} has disappeared from ${this.path}: try again`);
-    await this.#options.assertInCharge(this.#call.signal);
+    await this.#assertInCharge();
     const manifest: Manifest = { ...file, layers, files };
     await this.#store.put(MANIFESTS_PREFIX + this.#id, Buffer.from(JSON.stringify(manifest)), slowCall);
   }
@@ -165,27 +166,42 @@ export class BackupStore implements BackupTarget {
       this.#lock = await lockDirectory(this.path, 0);
       addIgnoreRules(this.path, [EVERYTHING]);
     }
+    await this.#assertInCharge();
+    await writeHeartbeat(store, this.#options.ownerEpoch, 'stopped', call);
     await this.#options.keys.publish(store, call);
     rmSync(this.#staging, { recursive: true, force: true });
     for (const directory of [this.#staging, this.partial, this.incoming]) makeDirectories(directory, 0o700);
   }
 
+  /** A replaced platform that has moved to another object store sees its successor only here. */
+  async #assertInCharge(): Promise<void> {
+    await this.#options.assertInCharge(this.#call.signal);
+    const epoch = await latestEpoch({
+      list: (prefix, options) => this.#store.list(prefix, { ...options, ...this.#call }),
+    });
+    if (epoch <= this.#options.ownerEpoch) return;
+    throw new StrataError(
+      'conflict',
+      `${this.path} has backups of the platform that replaced this one: choose another location`,
+    );
+  }
+
   /** Deletes the oldest backups of this backup's kind, and then every object that no backup needs. */
   async #applyRetention(): Promise<void> {
-    const [store, call, { keptCount, assertInCharge }] = [this.#store, this.#call, this.#options];
+    const [store, call, { keptCount }] = [this.#store, this.#call, this.#options];
     const useless = new Map([...(await this.#sizes(LAYERS_PREFIX)), ...(await this.#sizes(STATE_PREFIX))]);
     const backups = await listBackups(store, call);
     const others = backups.filter(
       ({ id, isScheduled }) => id !== this.#id && isScheduled === (keptCount !== undefined),
     );
     const expired = others.reverse().slice((keptCount ?? 1) - 1);
-    await assertInCharge(call.signal);
+    await this.#assertInCharge();
     for (const { id } of expired) await store.delete(MANIFESTS_PREFIX + id, call);
     for (const { id } of backups.filter((backup) => !expired.includes(backup))) {
       useless.delete(STATE_PREFIX + id);
       for (const layer of (await readManifest(store, id, call)).layers) useless.delete(storedName(layer));
     }
-    await assertInCharge(call.signal);
+    await this.#assertInCharge();
     const names = [...useless.keys()];
     while (names.length > 0) await store.deleteMany(names.splice(0, 100), call);
     await store.removeUnfinished(DAY_MS, call);
@@ -205,7 +221,12 @@ export function backupStoreOptions(dataDirectory: string, metadata: Metadata, st
       return;
     throw new StrataError('conflict', 'a recovery has replaced this platform: back up the new one instead');
   };
-  return { keys: new PlatformKeys(dataDirectory, new Settings(metadata)), dataDirectory, assertInCharge };
+  return {
+    keys: new PlatformKeys(dataDirectory, new Settings(metadata)),
+    dataDirectory,
+    ownerEpoch: store.ownerEpoch ?? 0,
+    assertInCharge,
+  };
 }
 
 /** Returns the ID of the platform whose backups `store` holds, or undefined if it is not a backup store. */
