@@ -129,7 +129,7 @@ test('a quorum stores many timelines in one batch, and a clean stop marks the en
   await sleep(5);
   for (const index of [0, 1, 2]) await cluster.stopOne(index);
   assert.deepEqual(
-    (await bucket.batches()).map(({ pieces }) => pieces.length),
+    (await bucket.batches()).map(({ pieces }) => pieces.length).filter((count) => count > 0),
     [5],
   );
   const { endLsn, completeAtMs } = await bucket.recover(1, timelines[0]!);

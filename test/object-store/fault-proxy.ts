@@ -85,7 +85,9 @@ export class FaultProxy {
       socket.setNoDelay(true);
       socket.on('error', breakOff).on('close', () => {
         this.#sockets.delete(socket);
-        breakOff();
+        // A server may close the connection after its response, which is still being delayed.
+        if (socket === server && fault?.kind === 'slow') setTimeout(() => client.end(), fault.delayMs);
+        else breakOff();
       });
     }
     client.on('data', (chunk: Buffer) => {
