@@ -6,6 +6,7 @@ import { after, before, test } from 'node:test';
 import type { ObjectStore } from '../../../src/object-store/object-store.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { claimOwnership, lastHeartbeat } from '../../../src/object-store/ownership.ts';
+import { runCommand } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
 import { failure } from '../follow/followed-platform.ts';
@@ -53,6 +54,13 @@ test('a running platform ends its sessions, rejects changes, and exports its las
 
 test('after a restart, it still exports them, and changes nothing in the store', async () => {
   await platform.killEverything();
+  const dataDir = join(directory, 'successor');
+  const from = ['--object-store', join(directory, 'store'), '--key-file', join(platform.dataDir, 'recovery-key')];
+  await runCommand(['recover', '--data-dir', dataDir, ...from, '--yes'], process.env);
+  const successor = await TestPlatform.start({ dataDir });
+  await successor
+    .psql('DROP TABLE IF EXISTS t; CREATE TABLE other AS SELECT generate_series(1, 100000)')
+    .finally(() => successor.destroy());
   const objects = await store.list('');
   // Without this file, the pageserver takes its state from the store.
   rmSync(join(platform.dataDir, 'pageserver', 'generation'));
