@@ -302,6 +302,8 @@ export class FileSystemStore implements ObjectStore {
     const directory = dirname(path);
     for (let attempt = 1; ; attempt++) {
       try {
+        // Do not recreate a store that was moved or unmounted during this put.
+        if (!this.#durableDirectories.has(directory)) await stat(partial);
         const way = await this.#makeDirectory(directory);
         if (ifAbsent) await link(partial, path);
         else await rename(partial, path);
