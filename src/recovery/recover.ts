@@ -2,7 +2,7 @@
  * Rebuilds a platform's data directory from its object store (docs/internals/recovery/steps.md). It starts no service
  * and downloads no page. After an interruption, a new attempt starts from the beginning, with a new epoch.
  */
-import { mkdtempDisposableSync } from 'node:fs';
+import { mkdtempDisposableSync, readdirSync, rmSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { RecoveryReport, RecoveryRequest } from '../api/recovery/report.ts';
 import { StrataError } from '../base/errors.ts';
@@ -24,6 +24,7 @@ import { openTarget } from './target-directory.ts';
 import { recoverTimelines } from './timelines.ts';
 
 const OWNERSHIP_CLUSTER_VERSION = 12;
+const SCRATCH_PREFIX = 'recovery-check-';
 
 export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
   const { objectStore } = request;
@@ -77,7 +78,11 @@ async function checkMetadata(
   keys: Keys,
   { dataDirectory, isConfirmed }: RecoveryRequest,
 ): Promise<void> {
-  using scratch = mkdtempDisposableSync(join(dataDirectory, 'recovery-check-'));
+  // An interrupted attempt leaves its copy of the secrets.
+  for (const name of readdirSync(dataDirectory).filter((each) => each.startsWith(SCRATCH_PREFIX))) {
+    rmSync(join(dataDirectory, name), { recursive: true });
+  }
+  using scratch = mkdtempDisposableSync(join(dataDirectory, SCRATCH_PREFIX));
   await downloadState(store, keys, scratch.path);
   const metadata = Metadata.open(join(scratch.path, STATE_FILE_NAME));
   const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
