@@ -152,7 +152,9 @@ void describe('a cluster can be backed up, and loaded from a backup', { skip: no
     }
   });
 
-  test('a backup of a sharded branch has each cross-shard commit entirely or not at all', async () => {
+  test('a backup of a sharded branch has each cross-shard commit entirely or not at all', async (context) => {
+    process.env['STRATA_PROJECT'] = 'first';
+    context.after(() => delete process.env['STRATA_PROJECT']);
     await cluster.cli(['branches', 'create', 'ledger', '--parent', 'dev']);
     await cluster.sql(await cluster.connectionString('ledger'), LEDGER);
     await cluster.cli([...LEDGER_INIT, '--unsharded', 'notes,filling', 'ledger']);
