@@ -8,7 +8,7 @@
  *   statement may take any time while Strata is alive, and a backend that is blocked in `send` ignores a cancellation.
  *   It needs PL/pgSQL and `track_activities`. Without them, only the timeouts of `GUARDED_SETTINGS` remain.
  */
-import type { Client } from 'pg';
+import type { Client, DatabaseError } from 'pg';
 import type { SourceConnection } from '../../api/follow/follower.ts';
 import { StrataError } from '../../base/errors.ts';
 import { connectionOf } from '../../pg-tools/raw-query.ts';
@@ -30,6 +30,7 @@ const OWN_SETTINGS = `SET ROLE NONE; SET search_path = ''; SET jit = off; ${KEEP
 /** A session yields at the second poll that finds it blocking another, so that short reads can finish. */
 const POLL_MS = 45;
 const HEARTBEAT_MS = SILENCE_MS_MAX / 4;
+const ADMIN_SHUTDOWN = '57P01';
 
 /**
  * - `reader`: yields by ending.
@@ -119,6 +120,10 @@ export class SourceGuard {
     client.once('end', member.abandon);
     connectionOf(client)
       .once('replicationStart', () => this.#members.delete(member)) // A streaming walsender watches its socket.
+      // The watchdog's notice arrives on another socket, which this process may read later.
+      .prependListener('errorMessage', ({ code }: DatabaseError) => {
+        if (code === ADMIN_SHUTDOWN && kind !== 'replication') member.hasYielded = true;
+      })
       .on('readyForQuery', () => {
         member.answeredAtMs = performance.now();
         if (client.getTransactionStatus() === 'I') member.wasBusy = false;

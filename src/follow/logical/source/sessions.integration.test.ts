@@ -75,6 +75,17 @@ for (const database of ['shop', 'bare']) {
   });
 }
 
+test('a session that the watchdog ends during a pause of this process has yielded', async (context) => {
+  const [reader, migration] = [await sessionsOf(context).open(), await source.connect()];
+  await ask(reader, 'BEGIN; TABLE public.idle');
+  await untilBackends(1, `${OURS} AND wait_event = 'PgSleep'`);
+  // The result makes the session's socket readable before the watchdog's.
+  const reading = ask(reader, 'SELECT').then(() => ask(reader, 'SELECT pg_sleep(600)'));
+  const migrating = migration.query('SELECT pg_sleep(0.2); TRUNCATE idle');
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_000);
+  await Promise.all([assert.rejects(reading, SourceBusy), migrating.finally(() => migration.end())]);
+});
+
 test("the probe's session survives yielding, and the guard then rests", async (context) => {
   const probe = new Probe(await sessionsOf(context).open(), SCOPE);
   const reading = assert.rejects(ask(probe.client, 'TABLE public.scanned; SELECT pg_sleep(600)'), SourceBusy);
