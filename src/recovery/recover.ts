@@ -17,6 +17,7 @@ import { claimOwnership, IN_USE_MS, lastHeartbeat } from '../object-store/owners
 import { markRecovery } from '../orchestration/host/recovery-marker.ts';
 import { explained, START_RETRY } from '../orchestration/storage/object-store.ts';
 import { writeRecoveryKey } from '../orchestration/storage/platform-keys.ts';
+import { takeOverSlots } from './followed-sources.ts';
 import { downloadState } from './metadata.ts';
 import { moveToNewHost, softwareWarnings } from './new-host.ts';
 import { reconcile } from './reconcile/reconcile.ts';
@@ -100,6 +101,8 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
   const warn = (text: string) => void warnings.push(text);
   const metadata = Metadata.open(join(dataDirectory, STATE_FILE_NAME));
   try {
+    if (request.overlayDirectory === undefined)
+      warnings.push(...(await takeOverSlots(metadata, dataDirectory, store.ownerEpoch!)));
     progress('finding the end of each branch');
     const acceptsDamage = request.acceptsDamage ?? request.overlayDirectory !== undefined;
     const { damage, ...stored } = await recoverTimelines(store, metadata, acceptsDamage);

@@ -2,6 +2,7 @@
 import type { StrataError } from '../../base/errors.ts';
 
 export interface StoreOwnership {
+  readonly epoch: number;
   /** Set once a recovery has replaced this platform. It is the error for everything that is then rejected. */
   readonly replaced: StrataError | undefined;
   /** True if the store has been unreachable for some time. */

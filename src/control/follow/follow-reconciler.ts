@@ -16,6 +16,7 @@ import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { FollowedSource, FollowRecords } from './follow-records.ts';
 import { FollowRun, type RunParts } from './follow-run.ts';
 import { describeLeftover, LeftoverSlots } from './leftover-slots.ts';
+import { slotOwner } from './slot-ownership.ts';
 import { SlotWatch } from './slot-watch.ts';
 
 /**
@@ -166,7 +167,7 @@ export class FollowReconciler {
     if (this.#runs.has(row.id)) return;
     if (row.method === 'logical' && this.#records.branchOf(row)?.state !== 'ready') return;
     const run = this.#outsideRequests(() => {
-      const watch = this.#watches.get(row.id) ?? new SlotWatch(row.id, this.#records, this.leftovers);
+      const watch = this.#watches.get(row.id) ?? new SlotWatch(row.id, this.#records, this.leftovers, slotOwner(this.#parts.context, row.id));
       this.#watches.set(row.id, watch);
       const started = new FollowRun(this.#parts, this.#records, row, watch);
       if (row.copied_at === null) this.#recordCopy(row, started);

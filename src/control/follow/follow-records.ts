@@ -20,10 +20,12 @@ export interface NewCopy {
   readonly exclusions: FollowExclusions;
 }
 
-export class FollowRecords {
-  readonly #context: ControlContext;
+type RecordsContext = Pick<ControlContext, 'metadata' | 'secrets' | 'now'>;
 
-  constructor(context: ControlContext) {
+export class FollowRecords {
+  readonly #context: RecordsContext;
+
+  constructor(context: RecordsContext) {
     this.#context = context;
   }
 

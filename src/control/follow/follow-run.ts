@@ -71,7 +71,7 @@ export class FollowRun {
     this.#records = records;
     this.#row = row;
     this.#watch = watch;
-    watch.onSynchronous = (problem) => this.#interrupting.abort(new StrataError('unavailable', problem));
+    watch.onObstacle = (problem) => this.#interrupting.abort(new StrataError('unavailable', problem));
     this.done = this.#retry().finally(() => this.#stopping.abort());
   }
 
@@ -222,7 +222,7 @@ export class FollowRun {
       failedOver: () => this.#watch.noteFailover(),
       // An error of a callback would later replace the run's own error (base/net/invocations.ts).
       uploaded:
-        context.ownership && ((lsn) => awaitUpload(context, spec, lsn, this.#stopping.signal).catch(() => false)),
+        context.ownership && ((lsn) => awaitUpload(context, this.#watch, spec, lsn, this.#stopping.signal).catch(() => false)),
     };
     this.#stopping.signal.throwIfAborted();
     [this.#spec, this.#interrupting] = [spec, new AbortController()];

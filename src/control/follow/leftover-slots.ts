@@ -19,10 +19,10 @@ import { newLeftoverSlot } from '../metadata/follows.ts';
 import type { FollowRow, LeftoverSlotRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { type FollowedSource, type FollowRecords, slotServerOf } from './follow-records.ts';
+import { prepareDrop } from './slot-ownership.ts';
 import { loadSourceCode } from './source-code.ts';
 
 const ATTEMPT_TIMEOUT_MS = 20_000;
-const UPLOAD_TIMEOUT_MS = 5_000;
 const RETRY_MS_MIN = 2_000;
 const RETRY_MS_MAX = 300_000;
 /** After this time, Strata erases the credentials, and only reports the slot. */
@@ -141,10 +141,8 @@ export class LeftoverSlots {
     const { removeSlot, inspectSlots } = await loadSourceCode();
     const place = { name, source: this.#records.sourceOf({ ...row, id: name }), holder: slotServerOf(row) };
     if (cause !== 'restore') {
-      // Otherwise a recovered platform could still expect to follow from this slot.
-      await this.#context.storage.storeMetadata?.(UPLOAD_TIMEOUT_MS);
-      await this.#context.ownership?.verify();
-      return removeSlot({ ...place, cause, session, current: await this.#currentServer(row) });
+      const check = await prepareDrop(this.#context, name);
+      return removeSlot({ ...place, cause, session, check, current: await this.#currentServer(row) });
     }
     const slots = await inspectSlots(place);
     const slot = slots.find((each) => each.name === name);

@@ -16,6 +16,15 @@ const POLL_MS = 2_000;
 const RETRY_MS_MAX = 15_000;
 const TIMEOUT_MS = 10_000;
 
+/** This platform as the owner of a slot (follow/source/owner-marker.ts). */
+export interface SlotOwner {
+  readonly epoch: number;
+  /** True if an earlier platform has had the slot, which therefore needs a marker. */
+  readonly isInherited: boolean;
+}
+
+export const TAKEN_OVER = 'a platform that was recovered from the object store has taken over the slot';
+
 export class SlotWatch {
   /** The state of the slot when it was last read. */
   slot: SlotState | undefined;
@@ -23,15 +32,22 @@ export class SlotWatch {
   isCurrent = false;
   /** For how long the polls have found the slot without a reader. */
   unusedMs = 0;
-  /** Called while the source would treat a physical follow as a synchronous standby. */
-  onSynchronous: (problem: string) => void = () => {};
+  /** The `performance.now` time at which the source last had no marker of a later owner. */
+  ownedAtMs = -Infinity;
+  isTakenOver = false;
+  /** Called while the engine must not run: it would be a synchronous standby, or read another platform's slot. */
+  onObstacle: (problem: string) => void = () => {};
+  readonly #owner: SlotOwner | undefined;
+  /** The sessions that have tried to place the marker. A failure is not repeated, because the source logs each. */
+  readonly #marking = new WeakSet<Client>();
   readonly #id: string;
   readonly #records: FollowRecords;
   readonly #leftovers: LeftoverSlots;
   #polling = new AbortController();
   #session: Client | undefined;
 
-  constructor(id: string, records: FollowRecords, leftovers: LeftoverSlots) {
+  constructor(id: string, records: FollowRecords, leftovers: LeftoverSlots, owner?: SlotOwner) {
+    this.#owner = owner;
     this.#id = id;
     this.#records = records;
     this.#leftovers = leftovers;
@@ -92,6 +108,7 @@ export class SlotWatch {
   async #read(session: Client, signal: AbortSignal): Promise<void> {
     const { readSlot, identifyServer, isOtherServer, findSynchronousProblem } = await loadSourceCode();
     const slot = await readSlot(session, this.#id);
+    if (this.#owner !== undefined) await this.#checkOwner(session, this.#owner, slot !== undefined);
     const before = slotServerOf(this.#records.find(this.#id)!);
     // Within a session, only a promotion changes the server's identity.
     const isSettled = this.isCurrent && this.slot !== undefined && before?.isStandby === false;
@@ -109,7 +126,20 @@ export class SlotWatch {
     }
     // The physical engine has only replication connections, on which it cannot read settings while it streams.
     const problem = row.method === 'physical' ? await findSynchronousProblem(session) : undefined;
-    if (problem !== undefined) this.onSynchronous(problem);
+    if (problem !== undefined) this.onObstacle(problem);
+  }
+
+  async #checkOwner(session: Client, { epoch, isInherited }: SlotOwner, hasSlot: boolean): Promise<void> {
+    const { markOwner, readOwner } = await loadSourceCode();
+    // The recovery may not have reached the source, and a marker does not survive a failover.
+    if (isInherited && hasSlot && !this.#marking.has(session)) {
+      this.#marking.add(session);
+      await markOwner(session, this.#id, epoch).catch(() => {});
+    }
+    const atMs = performance.now();
+    this.isTakenOver = (await readOwner(session, this.#id)) > epoch;
+    if (this.isTakenOver) this.onObstacle(TAKEN_OVER);
+    else this.ownedAtMs = atMs;
   }
 
   #store(server: ServerIdentity): void {

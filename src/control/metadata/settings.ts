@@ -23,6 +23,7 @@ export type SettingName =
   | 'object-store-url'
   | 'object-store-id'
   | 'owner-epoch'
+  | 'inherited-slots'
   | 'keyring'
   | 'safekeepers'
   | `safekeepers-${number}`

@@ -31,15 +31,18 @@ export interface Removal extends SlotPlace {
   readonly current: ServerIdentity | undefined;
   /** A session that was opened earlier. It still works after a change of the password. */
   readonly session: Client | undefined;
+  /** Throws if the slot must stay on the server of `client`. */
+  readonly check?: ((client: Client) => Promise<void>) | undefined;
 }
 
 const SESSION_TIMEOUT_MS = 6_000;
 
 /** Throws, with the reason, if a server may still have the slot. */
-export async function removeSlot({ name, source, holder, cause, current, session }: Removal): Promise<void> {
+export async function removeSlot({ name, source, holder, cause, current, session, check }: Removal): Promise<void> {
   const drop = async (client: Client) => {
     const server = await identifyServer(client);
     const isCurrent = server.instance === current?.instance;
+    if (!isCurrent) await check?.(client);
     const types = isCurrent ? [] : await dropSlots(client, name);
     // A physical slot is never copied to a standby, so it identifies its server.
     const isProven = cause === 'stop' ? types.includes('physical') : cause === 'move' && !isCurrent;

@@ -5,6 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
 import type { SourceConnection } from '../../api/follow/follower.ts';
+import { MARKED_EPOCH } from './owner-marker.ts';
 import { AWAITED_STANDBYS } from './synchronous-standbys.ts';
 
 export interface SlotState {
@@ -54,7 +55,7 @@ export async function readSlot(client: Client, name: string): Promise<SlotState 
          ELSE pg_current_wal_lsn() END - restart_lsn)::float8 AS retained, min(safe_wal_size)::float8 AS safe,
        CASE WHEN bool_or(to_jsonb(s) ->> 'failover' = 'true') THEN ${AWAITED_STANDBYS} END AS awaited,
        bool_or(active) AS "isActive"
-     FROM pg_replication_slots s WHERE starts_with(slot_name, $1)`,
+     FROM pg_replication_slots s WHERE starts_with(slot_name, $1) AND ${MARKED_EPOCH} IS NULL`,
     [name],
   );
   const { retained, safe, awaited, isActive } = rows[0]!;
@@ -100,10 +101,11 @@ export function isOtherServer(before: ServerIdentity, now: ServerIdentity): bool
   return before.instance !== now.instance && (differs('system') || differs('timeline') || differs('isStandby'));
 }
 
-/** Returns the type of each dropped slot: `logical` or `physical`. */
+/** Returns the type of each dropped slot: `logical`, `physical` or `marker`. */
 export async function dropSlots(client: Client, name: string): Promise<string[]> {
   const slots = `FROM pg_replication_slots s WHERE starts_with(slot_name, $1) AND ${IS_OWN}`;
-  const drop = `SELECT slot_type AS type, pg_drop_replication_slot(slot_name) ${slots}`;
+  const drop = `SELECT CASE WHEN ${MARKED_EPOCH} IS NULL THEN slot_type ELSE 'marker' END AS type,
+    pg_drop_replication_slot(slot_name) ${slots}`;
   await client.query(`SET statement_timeout = '10s'`);
   for (let attempt = 1; ; attempt++) {
     try {

@@ -49,10 +49,10 @@ export async function watchOwnership(options: OwnershipOptions, cleanup: Cleanup
 class OwnershipWatch implements StoreOwnership {
   replaced: StrataError | undefined;
   isStoreDown = false;
+  readonly epoch: number;
   readonly uploadIntervalMs: number;
   readonly #options: OwnershipOptions;
   readonly #store: ObjectStore;
-  readonly #epoch: number;
   readonly #settings: Settings;
   readonly #closing = new AbortController();
   #loops: Promise<unknown> | undefined;
@@ -61,7 +61,7 @@ class OwnershipWatch implements StoreOwnership {
   constructor(options: OwnershipOptions, store: ObjectStore, epoch: number) {
     this.#options = options;
     this.#store = store;
-    this.#epoch = epoch;
+    this.epoch = epoch;
     this.#settings = new Settings(options.metadata);
     this.uploadIntervalMs = options.access!.uploadIntervalMs!;
   }
@@ -80,7 +80,7 @@ class OwnershipWatch implements StoreOwnership {
       this.#repeat(CHECK_INTERVAL_MS, async () => (this.replaced ? this.#stopWork() : this.#check())),
       this.#repeat(HEARTBEAT_INTERVAL_MS, async () => {
         const limits = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal };
-        if (this.replaced === undefined) await writeHeartbeat(this.#store, this.#epoch, 'running', limits);
+        if (this.replaced === undefined) await writeHeartbeat(this.#store, this.epoch, 'running', limits);
       }),
     ]);
   }
@@ -99,13 +99,13 @@ class OwnershipWatch implements StoreOwnership {
     this.#closing.abort();
     await this.#loops;
     if (this.replaced !== undefined || this.#options.isCluster) return;
-    await writeHeartbeat(this.#store, this.#epoch, 'stopped', { timeoutMs: BRIEF_TIMEOUT_MS }).catch(() => {});
+    await writeHeartbeat(this.#store, this.epoch, 'stopped', { timeoutMs: BRIEF_TIMEOUT_MS }).catch(() => {});
   }
 
   async #check(timeoutMs = TIMEOUT_MS): Promise<void> {
     if (this.replaced !== undefined) return;
     const limits = { timeoutMs, signal: this.#closing.signal };
-    const ask = () => replacedAtMs(this.#store, this.#epoch, limits);
+    const ask = () => replacedAtMs(this.#store, this.epoch, limits);
     let atMs: number | undefined;
     try {
       // One timeout proves no outage, because this process may have been paused.
