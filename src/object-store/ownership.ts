@@ -71,8 +71,13 @@ export async function replacedAtMs(store: ObjectStore, epoch: number, options?: 
   }
 }
 
+/** Formats an epoch, or a counter within one, so that object names sort by it. */
+export function epochToHex(epoch: number): string {
+  return epoch.toString(16).padStart(8, '0');
+}
+
 function claimName(epoch: number): string {
-  return `${OWNERS_PREFIX}${epoch.toString(16).padStart(8, '0')}`;
+  return OWNERS_PREFIX + epochToHex(epoch);
 }
 
 async function listOwners(store: Pick<ObjectStore, 'list'>) {

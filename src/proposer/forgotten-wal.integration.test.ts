@@ -93,6 +93,21 @@ test('a safekeeper with an old copy of its disk does not vote until the others h
   assert.equal((await elect()).startLsn, wal.endLsn);
 });
 
+test('the object store learns every epoch of a disk, whatever the upload interval', async (context) => {
+  const storeAccess = { ownerEpoch: 0, uploadIntervalMs: 3_600_000 };
+  const { objectStore, diskOf, elect } = await start(context, { checksDisk: true, storeAccess });
+  const read = (...path: string[]) => readFile(join(...path, 'epoch'), 'hex').catch(() => '');
+  const [raised, stored] = [new Set<string>(), new Set<string>()];
+  while (raised.size < 6) {
+    await (await elect({ mayCreate: true })).close();
+    raised.add(await read(diskOf(0)));
+    stored.add(await read(objectStore, 'safekeepers', '1'));
+    await sleep(100);
+  }
+  // The last upload is still in progress, and the polls can miss another.
+  assert(stored.size >= 4, `${stored.size} epochs were uploaded`);
+});
+
 test('a safekeeper accepts its original disk again after starting with an old copy of it', async (context) => {
   const { cluster, elect, loseCommit } = await start(context, { checksDisk: true });
   await loseCommit();

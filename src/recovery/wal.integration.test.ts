@@ -12,6 +12,7 @@ import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { fixedSafekeepers } from '../api/safekeeper-set.ts';
 import { FaultyStore, StoreCrash } from '../object-store/faulty-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
+import { restoreWal, scrubWal } from '../orchestration/admin/scrub-wal.ts';
 import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
@@ -340,4 +341,57 @@ test('a rebuild after lost disks uses the batches, and a batch that arrives late
   await store(cluster);
   await bucket.recover(1, timeline);
   assert.deepEqual(await bucket.read(1, timeline), bytesOf(0, 9, diverged));
+});
+
+test('a rebuild cuts off the abandoned record at the end of a segment', async (context) => {
+  const [bucket, timeline, diverged] = [new Bucket(), newTimeline(), history(20, 1)];
+  const range = { fromLsn: START_LSN, endLsn: START_LSN + 62_000, bytes: WAL.bytes.subarray(0, 62_000) };
+  const wal = new OffloadedWal(await bucket.open(0));
+  await wal.put({ ...timeline, ...range, history: [{ term: 0, startLsn: START_LSN }] });
+  const cluster = await bucket.start(context, { quietMs: 50 });
+  assert.equal(await bucket.rebuild(cluster, 0, timeline), endOf(20));
+  await commit(cluster, timeline, 20, 25, diverged);
+  await eventually(async () => (await wal.list(timeline)).at(-1)!.endLsn === endOf(25, diverged));
+  assert((await bucket.read(0, timeline)).equals(bytesOf(0, 25, diverged)));
+});
+
+test('scrub finds and repairs a batch that is corrupt, truncated or lost', async (context) => {
+  const [bucket, timeline] = [new Bucket(), newTimeline()];
+  const [cluster, opened] = [await bucket.start(context, { uploadIntervalMs: 20 }), await bucket.open(0)];
+  await commit(cluster, timeline, 0, 9).then(() => store(cluster));
+  const options = {
+    ...{ store: opened, safekeepers: [{ address: cluster.addresses[0]!, token: await cluster.token() }] },
+    ...{ startLsns: new Map<string, Lsn>(), rebuilt: new Set<string>() },
+    ...{ isWanted: () => true, onProgress: () => {}, signal: context.signal },
+  };
+  for (const damage of [
+    (bytes: Buffer) => bytes.fill(7, bytes.length - 8),
+    (bytes: Buffer) => bytes.fill(7, 20, 28),
+    (bytes: Buffer) => bytes.subarray(0, -8),
+    () => undefined,
+  ]) {
+    const { name } = (await bucket.batches()).find(({ pieces }) => pieces.length > 0)!;
+    const damaged = damage(await opened.get(name));
+    await (damaged === undefined ? opened.delete(name) : opened.put(name, damaged));
+    const { findings } = await scrubWal(options);
+    assert.equal(findings[0]?.name, damaged === undefined ? 'wal-batches/' : name);
+    assert.deepEqual(await restoreWal(options, findings), findings);
+    assert.deepEqual((await scrubWal(options)).findings, []);
+  }
+  assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(9));
+});
+
+test('a safekeeper uploads its WAL again to a store that was emptied', async (context) => {
+  const [bucket, timeline] = [new Bucket(), newTimeline()];
+  const cluster = await Cluster.start(context, 1, {
+    ...{ objectStore: bucket.path, checksDisk: true, safekeeperCount: 1, offload: { quietMs: 20, lookMs: 20 } },
+    storeAccess: { ownerEpoch: 0, uploadIntervalMs: NEVER_MS },
+  });
+  await commit(cluster, timeline, 0, 30);
+  await eventually(async () => (await uploadOf(cluster, timeline)).storedLsn === endOf(30));
+  await cluster.stopOne(0);
+  for (const name of ['wal', 'wal-batches', 'safekeepers']) rmSync(join(bucket.path, name), { recursive: true });
+  await cluster.startOne(0);
+  await commit(cluster, timeline, 30, 31).then(() => store(cluster));
+  assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(31));
 });

@@ -32,14 +32,13 @@ import { readDecoded, replaceFile } from '../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { isObjectError, type ObjectStore } from '../object-store/object-store.ts';
+import { epochToHex } from '../object-store/ownership.ts';
 import { decodeControlFile, encodeControlFile, type EpochRecord } from './control-file.ts';
-import { epochToHex } from './inherited/inheritance.ts';
 
 export const WITNESS_DIRECTORY = `/dev/shm/strata-${process.geteuid?.() ?? 0}-epochs`;
 
 const FILE_NAME = 'epoch';
 const INTERVAL_MS = 1_000;
-const PACED_UPLOAD_MS = 5_000;
 const READ_TIMEOUT_MS = 5_000;
 /**
  * The timeout for reading the disk's epoch from the object store when /dev/shm has no record of it. The safekeeper
@@ -59,8 +58,6 @@ export interface DiskEpochOptions {
   readonly nodeId: number;
   readonly dataDir: string;
   readonly store: ObjectStore;
-  /** If true, uploads are at least `PACED_UPLOAD_MS` apart, because a bucket charges for each. */
-  readonly isPaced?: boolean;
   /**
    * True on one machine, where restoring the whole platform rolls back the disk and the object store together. Such a
    * disk is accepted.
@@ -91,6 +88,8 @@ export class UnconfirmedDiskError extends StrataError {
 }
 
 export class DiskEpoch {
+  /** True if the start found that the object store has lost an epoch, as an empty store or an old copy has. */
+  isStoreBehind = false;
   readonly #options: DiskEpochOptions;
   readonly #memory: MemoryWitness;
   readonly #closing = new AbortController();
@@ -157,6 +156,7 @@ export class DiskEpoch {
       const isRolledBack = mayRollBackWithStore && stored < (memory?.uploadedEpoch ?? 0);
       witnessedEpoch = isRolledBack ? stored : Math.max(stored, memory?.epoch ?? 0);
       this.#uploadedEpoch = stored;
+      this.isStoreBehind = stored === 0 || stored < (memory?.uploadedEpoch ?? 0);
     } else if (memory !== undefined) {
       log.warn({ reason: stored.message }, "checking the disk against this host's memory, without the object store");
       witnessedEpoch = memory.epoch;
@@ -229,7 +229,6 @@ export class DiskEpoch {
     await this.#options.store.put(this.#objectName, encodeControlFile({ kind: 'epoch', epoch }), options);
     this.#uploadedEpoch = epoch;
     await this.#remember();
-    if (this.#options.isPaced === true) await this.#pause(PACED_UPLOAD_MS);
   }
 
   /**
@@ -278,9 +277,9 @@ export class DiskEpoch {
     }
   }
 
-  /** Resolves to false if the safekeeper is stopping. */
-  #pause(durationMs = INTERVAL_MS): Promise<boolean> {
-    return sleep(durationMs, true, { signal: this.#closing.signal }).catch(() => false);
+  /** Waits for `INTERVAL_MS`. Resolves to false if the safekeeper is stopping. */
+  #pause(): Promise<boolean> {
+    return sleep(INTERVAL_MS, true, { signal: this.#closing.signal }).catch(() => false);
   }
 }
 

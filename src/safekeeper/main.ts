@@ -118,6 +118,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     const offloading = store && startOffloading(config, store, batches);
     const timelines = await Timelines.load(nodeId, dataDir, log, { offloading, onLost: lost, isInCluster });
     timelines.watch(() => epoch?.changed());
+    if (batches !== undefined && epoch?.isStoreBehind === true) await offloadAllAgain(timelines, log);
     const sockets = new Set<Socket>();
     const accept = (socket: Socket): void => {
       sockets.add(socket);
@@ -157,6 +158,14 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
   }
 }
 
+/** Without this, new batches would follow a gap, and a recovery could not use them. */
+async function offloadAllAgain(timelines: Timelines, log: Logger): Promise<void> {
+  for (const { tenantId, timelineId } of timelines.list()) {
+    const warn = (err: unknown): void => log.warn({ timelineId, err }, 'could not offload WAL');
+    await timelines.offloadAgain(tenantId, timelineId).catch(warn);
+  }
+}
+
 function watchPresence(path: string, onLost: (path: string) => void): NodeJS.Timeout {
   const look = async (): Promise<void> => {
     const found = await stat(path).catch((error: NodeJS.ErrnoException) => error);
@@ -192,7 +201,6 @@ function checkDisk(config: SafekeeperConfig, store: ObjectStore, onLost: (path: 
     nodeId,
     dataDir,
     store,
-    isPaced: config.storeAccess?.uploadIntervalMs !== undefined,
     mayRollBackWithStore: isInCluster !== true,
     discard,
     onOutdated: () => onLost(dataDir),

@@ -24,7 +24,7 @@ import { crc32c } from '../base/crc32c.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import type { TermHistory } from '../consensus/messages.ts';
 import { formatLsn, type Lsn, lsnFromHex, lsnToHex, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
-import { epochToHex } from './inherited/inheritance.ts';
+import { epochToHex } from '../object-store/ownership.ts';
 
 export interface OffloadedHead extends TimelineIdentity {
   readonly fromLsn: Lsn;

@@ -137,6 +137,14 @@ export class OffloadedWal {
     return old.length;
   }
 
+  /** Removes the WAL from `endLsn` on, so that other WAL can take its place. It can be interrupted and repeated. */
+  async truncate(timeline: Ids, endLsn: Lsn): Promise<void> {
+    const longer = (await this.list(timeline)).filter((object) => object.endLsn > endLsn);
+    for (const object of longer.filter(({ fromLsn }) => fromLsn < endLsn))
+      await this.add(await this.#download({ ...object, endLsn }));
+    await this.#delete(longer);
+  }
+
   async #delete(objects: readonly OffloadedName[]): Promise<void> {
     for (const { name } of objects) this.#cache.delete(name);
     if (objects.length > 0) await this.store.deleteMany(objects.map(({ name }) => name));

@@ -70,6 +70,8 @@ export interface ContinuousUpload {
   store(signal: AbortSignal): Promise<void>;
   /** Returns true if a known batch has WAL of the timeline. */
   hasAny(timelineId: string): boolean;
+  /** Replaces the batches at the next sweep, because one is corrupt or missing. */
+  replace(): void;
 }
 
 export interface TimelinesOptions {
@@ -322,6 +324,8 @@ export class Timelines {
     timeline.kept.forgetOffloaded();
     await timeline.kept.save();
     this.#offloading?.offloader.notice(timeline);
+    this.#offloading?.batches?.notice(timeline);
+    this.#offloading?.batches?.replace();
   }
 
   /**

@@ -1,6 +1,7 @@
 /**
  * Scrubs offloaded WAL. Every object is read, and must pass its checksum and match its name. Together, a timeline's
- * objects must cover all WAL from the oldest readable LSN to the LSN that the safekeepers report as offloaded.
+ * objects must cover all WAL from the oldest readable LSN to the LSN that the safekeepers report as offloaded. Batches
+ * of recent WAL are read too, and must cover the rest of what the safekeepers report as stored.
  *
  * A corrupt or missing object can be restored while a safekeeper still has that WAL on disk, by asking it to offload
  * again. Pages do not depend on offloaded WAL, but rebuilding a corrupt layer and reading old WAL do.
@@ -15,6 +16,8 @@ import type { TimelineWalStatus } from '../../api/safekeeper-protocol.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { isObjectError, listAll, type ObjectStore } from '../../object-store/object-store.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { BATCH_PREFIX } from '../../safekeeper/batches/batch-format.ts';
+import { StoredBatches } from '../../safekeeper/batches/stored-batches.ts';
 import {
   decodeOffloaded,
   OFFLOADED_PREFIX,
@@ -41,7 +44,7 @@ export interface WalScrub {
   bytes: number;
 }
 
-/** A problem with the WAL in the range `[fromLsn, endLsn)`. */
+/** A problem with the WAL in the range `[fromLsn, endLsn)`. The IDs are empty if the head of a batch is corrupt. */
 export interface WalFinding extends Finding {
   readonly tenantId: string;
   readonly fromLsn: Lsn;
@@ -53,6 +56,8 @@ export interface WalFinding extends Finding {
 /** The safekeepers' statuses for one timeline. Empty if no safekeeper responded. */
 type Statuses = readonly TimelineWalStatus[];
 
+type Range = Pick<OffloadedName, 'fromLsn' | 'endLsn'>;
+
 const RESTORE_MS = 90_000;
 const POLL_MS = 500;
 const ATTEMPTS = 3;
@@ -62,6 +67,8 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
   const wal = new OffloadedWal(store);
   const result: WalScrub = { findings: [], objects: 0, bytes: 0 };
   const known = await statusesOf(options);
+  const batches = new StoredBatches(store);
+  await checkBatches(options, batches, result);
   const tenants = new Map<string, string>();
   for (const [timelineId, [status]] of known) tenants.set(timelineId, status!.tenantId);
   for await (const { name } of listAll(store, OFFLOADED_PREFIX)) {
@@ -76,11 +83,9 @@ export async function scrubWal(options: WalScrubOptions): Promise<WalScrub> {
       if (found !== undefined) result.findings.push(found);
       onProgress(result.objects, result.bytes);
     }
-    if (
-      holesIn(options, timelineId, known.get(timelineId) ?? [], await wal.list({ tenantId, timelineId })).length === 0
-    )
-      continue;
-    result.findings.push(...(await holesOf(options, tenantId, timelineId)));
+    const objects = await wal.list({ tenantId, timelineId });
+    if (holesIn(options, timelineId, known.get(timelineId) ?? [], objects, batches).length === 0) continue;
+    result.findings.push(...(await holesOf(options, tenantId, timelineId, batches)));
   }
   return result;
 }
@@ -96,26 +101,38 @@ export async function restoreWal(options: WalScrubOptions, findings: readonly Wa
   const known = findings.length === 0 ? new Map<string, Statuses>() : await statusesOf(options);
   for (const finding of findings) {
     const has = ({ localStartLsn }: TimelineWalStatus): boolean => localStartLsn <= finding.fromLsn;
-    if (!(known.get(finding.timelineId) ?? []).some(has)) continue;
-    if (finding.isDamaged) await store.delete(finding.name);
+    // The safekeepers delete a batch after they have replaced it, because it has the WAL of other timelines too.
+    if (!finding.name.startsWith(BATCH_PREFIX)) {
+      if (!(known.get(finding.timelineId) ?? []).some(has)) continue;
+      if (finding.isDamaged) await store.delete(finding.name);
+    }
     wanted.push(finding);
   }
-  for (const { tenantId, timelineId } of wanted) {
-    for (const endpoint of safekeepers) {
-      const client = new SafekeeperClient(endpoint);
-      // Ignore failures, because it is enough that one of the safekeepers uploads the WAL again.
+  for (const endpoint of wanted.length === 0 ? [] : safekeepers) {
+    const client = new SafekeeperClient(endpoint);
+    // A request for any of its timelines makes a safekeeper replace all batches.
+    const hasBatch = wanted.some(({ name }) => name.startsWith(BATCH_PREFIX));
+    const any = hasBatch ? (await client.walStatus().catch(() => [])).slice(0, 1) : [];
+    // Ignore failures, because it is enough that one of the safekeepers uploads the WAL again.
+    for (const { tenantId, timelineId } of [...any, ...wanted.filter((each) => known.has(each.timelineId))])
       await client.offloadAgain(tenantId, timelineId).catch(() => {});
-      client.close();
-    }
+    client.close();
   }
+  const batches = new StoredBatches(store);
+  const isRestored = async (finding: WalFinding): Promise<boolean> => {
+    const { name, timelineId, fromLsn, endLsn, isDamaged } = finding;
+    if (!name.startsWith(BATCH_PREFIX)) return uncovered(await wal.list(finding), fromLsn, endLsn).length === 0;
+    if (isDamaged) return (await store.list(name)).objects.length === 0;
+    await batches.refresh();
+    return uncovered([...piecesOf(batches, timelineId), ...(await wal.list(finding))], fromLsn, endLsn).length === 0;
+  };
   const restored: WalFinding[] = [];
   const deadline = performance.now() + RESTORE_MS;
   for (const finding of wanted) {
-    const { tenantId, timelineId, fromLsn, endLsn } = finding;
     for (;;) {
-      const left = uncovered(await wal.list({ tenantId, timelineId }), fromLsn, endLsn);
-      if (left.length === 0) restored.push(finding);
-      if (left.length === 0 || performance.now() > deadline) break;
+      const isDone = await isRestored(finding);
+      if (isDone) restored.push(finding);
+      if (isDone || performance.now() > deadline) break;
       await sleep(POLL_MS, undefined, { signal });
     }
   }
@@ -133,6 +150,38 @@ async function statusesOf({ safekeepers }: WalScrubOptions): Promise<Map<string,
       found.set(status.timelineId, [...(found.get(status.timelineId) ?? []), status]);
   }
   return found;
+}
+
+async function checkBatches(options: WalScrubOptions, batches: StoredBatches, result: WalScrub): Promise<void> {
+  const { isWanted, onProgress, signal } = options;
+  const report = (name: string, { tenantId = '', timelineId = '', fromLsn = 0, endLsn = 0 } = {}): void => {
+    const place = { where: 'object store', name, offset: 0, reason: 'the batch of recent WAL is corrupt' } as const;
+    result.findings.push({ ...place, tenantId, timelineId, fromLsn, endLsn, isDamaged: true });
+  };
+  await batches.refresh({ signal });
+  for (const name of batches.damaged) report(name);
+  for (const batch of batches.known) {
+    signal.throwIfAborted();
+    const pieces = batch.pieces.filter(({ head }) => isWanted(head.timelineId));
+    const isIntact = (entries: typeof pieces): Promise<boolean> =>
+      batches.read(batch, entries).then(
+        () => true,
+        (error: unknown) => {
+          if (!isObjectError(error, 'not-found') && !isObjectError(error, 'damaged')) throw error;
+          return isObjectError(error, 'not-found');
+        },
+      );
+    if (pieces.length === 0) continue;
+    if (!(await isIntact(pieces)))
+      for (const piece of pieces) if (!(await isIntact([piece]))) report(batch.name, piece.head);
+    result.objects++;
+    result.bytes += pieces.reduce((sum, { sizeBytes }) => sum + sizeBytes, batch.headBytes);
+    onProgress(result.objects, result.bytes);
+  }
+}
+
+function piecesOf(batches: StoredBatches, timelineId: string): Range[] {
+  return batches.known.flatMap(({ pieces }) => pieces.flatMap(({ head }) => (head.timelineId === timelineId ? head : [])));
 }
 
 async function checkObject(
@@ -162,12 +211,13 @@ async function checkObject(
 /**
  * Finds gaps in a timeline's offloaded WAL. Apparent gaps are rechecked, because unneeded WAL is deleted concurrently.
  */
-async function holesOf(options: WalScrubOptions, tenantId: string, timelineId: string): Promise<WalFinding[]> {
+async function holesOf(options: WalScrubOptions, tenantId: string, timelineId: string, batches: StoredBatches): Promise<WalFinding[]> {
   const wal = new OffloadedWal(options.store);
-  let holes: { fromLsn: Lsn; endLsn: Lsn }[] = [];
+  let holes: ReturnType<typeof holesIn> = [];
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
     const statuses = (await statusesOf(options)).get(timelineId) ?? [];
-    holes = holesIn(options, timelineId, statuses, await wal.list({ tenantId, timelineId }));
+    await batches.refresh();
+    holes = holesIn(options, timelineId, statuses, await wal.list({ tenantId, timelineId }), batches);
     if (holes.length === 0) return [];
   }
   return holes.map((hole) => {
@@ -182,7 +232,8 @@ function holesIn(
   timelineId: string,
   statuses: Statuses,
   objects: readonly OffloadedName[],
-): { fromLsn: Lsn; endLsn: Lsn }[] {
+  batches: StoredBatches,
+): (Range & { readonly name?: string })[] {
   const offloadedLsn = Math.max(0, ...statuses.map((status) => status.offloadedLsn));
   const oldestLsns = statuses.flatMap(({ feedback }) => (feedback === undefined ? [] : [feedback.oldestLsn]));
   const startLsn = startLsns.get(timelineId);
@@ -192,12 +243,17 @@ function holesIn(
   // - No safekeeper has heard from the pageserver which WAL is still needed.
   const isBeginKnown = startLsn !== undefined && oldestLsns.length > 0 && !rebuilt.has(timelineId);
   const firstLsn = Math.min(offloadedLsn, ...objects.map(({ fromLsn }) => fromLsn));
-  return uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn);
+  const storedLsn = Math.max(0, ...statuses.map(({ upload }) => upload?.storedLsn ?? 0));
+  const unbatched = uncovered([...objects, ...piecesOf(batches, timelineId)], offloadedLsn, storedLsn);
+  return [
+    ...uncovered(objects, isBeginKnown ? Math.max(startLsn, ...oldestLsns) : firstLsn, offloadedLsn),
+    ...unbatched.map((hole) => ({ ...hole, name: BATCH_PREFIX })),
+  ];
 }
 
 /** Returns the parts of the WAL range `[fromLsn, endLsn)` that no offloaded object covers. */
 export function uncovered(
-  objects: readonly Pick<OffloadedName, 'fromLsn' | 'endLsn'>[],
+  objects: readonly Range[],
   fromLsn: Lsn,
   endLsn: Lsn,
 ): { fromLsn: Lsn; endLsn: Lsn }[] {

@@ -212,6 +212,8 @@ export class LogRebuild {
       { timelineId, safekeepers, source, keptLsn: formatLsn(retainedLsn), term: state.term, damage },
       'a majority of the safekeepers has lost the WAL of this timeline; rebuilding it',
     );
+    // A segment that ends in an abandoned record would otherwise pass for the new WAL, which would never be uploaded.
+    await this.#options.wal.truncate(timeline, retainedLsn);
     for (const index of targets) {
       await members[index]!.client.rebuildTimeline({
         timeline: identityOf(timeline),

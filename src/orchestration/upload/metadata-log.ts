@@ -16,6 +16,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { RowChanges } from '../../control/metadata/changes/change-feed.ts';
 import { seal, unseal } from '../../object-store/encryption/cipher.ts';
 import { type CallOptions, listAll, type ObjectStore } from '../../object-store/object-store.ts';
+import { epochToHex } from '../../object-store/ownership.ts';
 import type { HostState } from './host-state.ts';
 
 export interface LogEntry extends RowChanges {
@@ -40,7 +41,7 @@ const HEADER = Buffer.from('STMD\x01', 'latin1');
 
 /** Later entries have greater names. */
 export function entryName({ ownerEpoch, logNumber, sequence }: EntryId): string {
-  return PREFIX + [ownerEpoch, logNumber, sequence].map((each) => each.toString(16).padStart(8, '0')).join('-');
+  return PREFIX + [ownerEpoch, logNumber, sequence].map(epochToHex).join('-');
 }
 
 /** Lists the entries of all logs, oldest first. */

@@ -1,6 +1,6 @@
 /**
  * Copies WAL that only batches have into ordinary segments, when the safekeepers that would have uploaded those are
- * lost. No other code reads WAL from batches. Folding can be interrupted and repeated.
+ * lost. Folding can be interrupted and repeated.
  */
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { historyUpTo } from '../../consensus/term-history.ts';

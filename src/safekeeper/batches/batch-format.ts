@@ -21,7 +21,7 @@ import { constants, zstdCompress, zstdDecompressSync } from 'node:zlib';
 import { crc32c } from '../../base/crc32c.ts';
 import type { TermHistory } from '../../consensus/messages.ts';
 import { ObjectStoreError } from '../../object-store/object-store.ts';
-import { epochToHex } from '../inherited/inheritance.ts';
+import { epochToHex } from '../../object-store/ownership.ts';
 import type { OffloadedHead } from '../offloaded-segment.ts';
 
 /** Unlike a segment, a piece can begin anywhere, and can cross segment boundaries. */

@@ -74,6 +74,7 @@ export class BatchUploader implements ContinuousUpload {
   #isStarted = false;
   #hasListed = false;
   #isFailing = false;
+  #isMergeWanted = false;
   #uploading: Promise<void> | undefined;
   #sweeping: Promise<void> | undefined;
 
@@ -134,6 +135,10 @@ export class BatchUploader implements ContinuousUpload {
 
   hasAny(timelineId: string): boolean {
     return this.#batches.known.some(({ pieces }) => pieces.some(({ head }) => head.timelineId === timelineId));
+  }
+
+  replace(): void {
+    this.#isMergeWanted = true;
   }
 
   /** Uploads a last batch, and gives up after `CLOSE_TIMEOUT_MS`. All proposers must have disconnected. */
@@ -322,6 +327,7 @@ export class BatchUploader implements ContinuousUpload {
     if (damaged.length > 0) this.#options.log.error({ names: damaged }, 'replacing corrupt batches of WAL');
     const merged = await this.#upload([...this.#timelines.values()], (wal) => wal.timeline.kept.offloadedLsn, true);
     await batches.delete([...this.#removable(known, merged), ...damaged], this.#call);
+    this.#isMergeWanted = false;
   }
 
   /** Returns the names of the unneeded batches. The one with the latest time stays, for the sake of that time. */
@@ -341,6 +347,7 @@ export class BatchUploader implements ContinuousUpload {
     const readableLsn = ({ kept, commitLsn, isFailed }: Timeline): Lsn => (isFailed ? kept.offloadedLsn : commitLsn);
     const mergeable = known.filter((batch) => !removable.has(batch.name) && this.#isCovered(batch, readableLsn));
     return (
+      this.#isMergeWanted ||
       damaged.length > 0 ||
       mergeable.filter((batch) => walBytes(batch) < BATCH_BYTES).length >= MERGE_COUNT ||
       mergeable.some(({ pieces }) => pieces.some(({ head }) => this.#deleted.has(head.timelineId)))

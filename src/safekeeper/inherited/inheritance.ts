@@ -15,6 +15,7 @@
  */
 import { crc32c } from '../../base/crc32c.ts';
 import { isObjectError, type ObjectStore, ObjectStoreError } from '../../object-store/object-store.ts';
+import { epochToHex } from '../../object-store/ownership.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface InheritedWal {
@@ -33,10 +34,6 @@ const MAGIC = Buffer.from('STRATAWI');
 const VERSION = 1;
 const FIXED_BYTES = 12;
 const CRC_BYTES = 4;
-
-export function epochToHex(epoch: number): string {
-  return epoch.toString(16).padStart(8, '0');
-}
 
 export async function writeInheritance(store: ObjectStore, epoch: number, inheritance: Inheritance): Promise<void> {
   const payload = Buffer.from(JSON.stringify(inheritance));
