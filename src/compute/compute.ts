@@ -204,6 +204,7 @@ export class Compute extends BaseCompute {
         delayMs: proposer === undefined ? DEFERRED_ELECTION_MS : waitMs,
         log,
         processor: environment.ownWal === undefined ? environment.processors : undefined,
+        uploadIntervalMs: environment.uploadIntervalMs,
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
@@ -270,6 +271,10 @@ export class Compute extends BaseCompute {
 
   get unacknowledgedLsn(): Lsn | undefined {
     return this.#wal.proposer?.unacknowledgedLsn;
+  }
+
+  get walTransit(): WalStream['transit'] {
+    return this.#wal.transit;
   }
 
   get commitLsn(): Lsn {

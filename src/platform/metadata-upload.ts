@@ -12,7 +12,6 @@ import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import type { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import type { StorageAdmin } from '../orchestration/storage/storage.ts';
 import { MetadataUploader } from '../orchestration/upload/metadata-uploader.ts';
-import { UnsentWal } from '../orchestration/upload/unsent-wal.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 
@@ -55,11 +54,10 @@ export function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): () 
   });
   parts.storage.uploads = uploader;
   cleanup.add(() => uploader.close());
-  const unsent = (parts.storage.unsentWal = new UnsentWal());
-  const timer = setInterval(() => {
-    for (const compute of computes.all.values()) if ('commitLsn' in compute) unsent.look(compute);
-  }, intervalMs);
-  cleanup.add(() => clearInterval(timer));
+  parts.storage.walTransits = () => {
+    const primaries = [...computes.all.values()].filter((compute) => 'walTransit' in compute);
+    return new Map(primaries.map(({ timelineId, walTransit }) => [timelineId, walTransit]));
+  };
   return async () => {
     uploader.start();
     await uploader.flush().catch((error: Error) => host.progress(error.message));

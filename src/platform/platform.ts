@@ -276,7 +276,7 @@ function createStorage(
   });
 }
 
-function agentConfig({ options, host, services, shim }: Foundation, storage: StorageAdmin): AgentConfig {
+function agentConfig({ options, host, services, shim, ownership }: Foundation, storage: StorageAdmin): AgentConfig {
   const { directory, installations, certificates, user, sharedMemoryDir, secrets, progress, log } = host;
   const { safekeepers, pageserverAddress, pageAddress, supervisor, issuer, processors: cpus } = services;
   const { identity, pageserver } = services.agent;
@@ -310,6 +310,7 @@ function agentConfig({ options, host, services, shim }: Foundation, storage: Sto
       tokens: new TimelineCredentials({ fetch: (timelineId) => issuer.timelineTokens(timelineId), identity, log }),
       adminPassword: secrets.adminPassword,
       backpressure: backpressureLimits(options.walLimitBytes),
+      uploadIntervalMs: ownership?.uploadIntervalMs,
       processors: cpus,
     },
     progress,

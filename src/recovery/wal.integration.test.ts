@@ -395,3 +395,33 @@ test('a safekeeper uploads its WAL again to a store that was emptied', async (co
   await commit(cluster, timeline, 30, 31).then(() => store(cluster));
   assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(31));
 });
+
+test("a small commit does not wait for the upload of another timeline's large batch", async (context) => {
+  const [bucket, busy, slow] = [new Bucket(), newTimeline(), newTimeline()];
+  const [begun, released] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  context.after(() => released.resolve());
+  const batches = new StoredBatches(await bucket.open(0));
+  const put = batches.put.bind(batches);
+  context.mock.method(StoredBatches.prototype, 'put', async (...call: Parameters<typeof put>) => {
+    if (call[0].some(({ head }) => head.timelineId === busy.timelineId)) await (begun.resolve(), released.promise);
+    return put(...call);
+  });
+  const cluster = await bucket.start(context, { uploadIntervalMs: 500 });
+  await commit(cluster, busy, 0, 1, makeWal(START_LSN, [WAL_SEGMENT_SIZE / 2]));
+  await begun.promise;
+  await commit(cluster, slow, 0, 1);
+  await eventually(async () => (await uploadOf(cluster, slow)).storedLsn === endOf(1));
+});
+
+test("a timeline's segments do not wait until another timeline has uploaded all of its own", async (context) => {
+  const [bucket, first, second] = [new Bucket(), newTimeline(), newTimeline()];
+  const cluster = await bucket.start(context, { quietMs: 60_000 });
+  const order: string[] = [];
+  context.mock.method(OffloadedWal.prototype, 'put', async ({ timelineId }: TimelineIdentity) => {
+    if (order.push(timelineId) === 1) await commit(cluster, second, 0, 30);
+    await sleep(50);
+  });
+  await commit(cluster, first, 0, 1, makeWal(START_LSN, [3 * WAL_SEGMENT_SIZE]));
+  await eventually(() => order.length >= 4);
+  assert(order.slice(0, 3).includes(second.timelineId));
+});

@@ -107,6 +107,8 @@ export class Offloader {
   readonly #closing = new AbortController();
   #timer: NodeJS.Timeout | undefined;
   #looking: Promise<void> | undefined;
+  /** True if the last pass has left WAL that is due. */
+  #isBehind = false;
 
   constructor(options: OffloaderOptions) {
     this.#options = options;
@@ -155,18 +157,22 @@ export class Offloader {
 
   #schedule(): void {
     if (this.#timer !== undefined || this.#closing.signal.aborted) return;
-    this.#timer = setTimeout(() => {
-      this.#looking = this.#runPass().finally(() => {
-        this.#timer = undefined;
-        if (this.#pending.size > 0 || this.#toTrim.size > 0) this.#schedule();
-      });
-    }, this.#limits.lookMs);
+    this.#timer = setTimeout(
+      () => {
+        this.#looking = this.#runPass().finally(() => {
+          this.#timer = undefined;
+          if (this.#pending.size > 0 || this.#toTrim.size > 0) this.#schedule();
+        });
+      },
+      this.#isBehind ? 0 : this.#limits.lookMs,
+    );
     this.#timer.unref();
   }
 
   /** Runs one pass over the timelines that have WAL to offload or delete. Never rejects. */
   async #runPass(): Promise<void> {
     const queue = [...this.#pending];
+    this.#isBehind = false;
     const work = async (): Promise<void> => {
       for (let next = queue.pop(); next !== undefined; next = queue.pop()) {
         const [timeline, pending] = next;
@@ -196,12 +202,18 @@ export class Offloader {
 
   async #offloadDue(timeline: Timeline, pending: Pending): Promise<void> {
     const { kept: retained } = timeline;
+    const endMs = performance.now() + this.#limits.lookMs;
     for (let hasMoved = false; ; hasMoved = true) {
       const due = this.#due(timeline, pending);
       if (due === undefined || this.#closing.signal.aborted) return;
       // With batches, learn early that a peer has uploaded a whole segment, so that no batch repeats it.
       const isWhole = segmentOffset(due.endLsn) === 0;
       if (!due.isOurTurn && !hasMoved && !(isWhole && this.#options.hasBatches === true)) return;
+      // A bulk load must not prolong the pass, because the other timelines wait for the next one.
+      if (hasMoved && due.isOurTurn && performance.now() > endMs) {
+        this.#isBehind = true;
+        return;
+      }
       if (!(await this.#offload(timeline, due, pending))) return;
       pending.isFailing = false;
       pending.partialAtMs = performance.now();

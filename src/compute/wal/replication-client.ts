@@ -49,6 +49,8 @@ export interface ReplicationOptions {
 export interface ReplicationHandlers {
   /** `bytes` is valid only until the handler returns. */
   onWal(lsn: Lsn, bytes: Buffer): void;
+  /** Called before the WAL of each message, with the end of the WAL that Postgres has flushed. */
+  readonly onFlushed?: ((lsn: Lsn) => void) | undefined;
   /** Called when the server requests an immediate status update. */
   onStatusWanted(): void;
   /** Called once when the connection closes, whichever side closed it. */
@@ -263,6 +265,7 @@ export class ReplicationClient {
       if (bytes.length < head) return 0;
       this.#walLsn = bytes.readUInt32BE(6) * 2 ** 32 + bytes.readUInt32BE(10);
       this.#walLeft = end - head;
+      handlers.onFlushed?.(bytes.readUInt32BE(14) * 2 ** 32 + bytes.readUInt32BE(18));
       return head;
     }
     if (bytes.length < end) return 0;

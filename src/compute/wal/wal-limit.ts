@@ -16,13 +16,19 @@ import type { Proposer } from '../../proposer/proposer.ts';
  * writes at once.
  */
 const WAL_LIMIT_BYTES = 16 * WAL_SEGMENT_SIZE;
+/**
+ * The limit while acknowledged commits are late at the safekeeper, so that a bulk load cannot outrun the upload
+ * interval. It cannot block for ever: late WAL is already flushed, and its arrival lifts this limit.
+ */
+const LATE_LIMIT_BYTES = 2 * WAL_SEGMENT_SIZE;
 
 /** Limits the unreplicated WAL of the Postgres that runs in this directory, for as long as the proposer lives. */
-export function limitWal(instanceDir: string, proposer: Proposer): void {
-  let endLsn: Lsn = 0;
+export function limitWal(instanceDir: string, proposer: Proposer, isLate = (): boolean => false): void {
+  let [endLsn, highestLsn]: [Lsn, Lsn] = [0, 0];
   const move = (takenLsn: Lsn): void => {
-    const nextLsn = segmentStart(takenLsn) + WAL_LIMIT_BYTES;
-    if (nextLsn <= endLsn) return;
+    highestLsn = Math.max(highestLsn, takenLsn);
+    const nextLsn = segmentStart(highestLsn) + (isLate() ? LATE_LIMIT_BYTES : WAL_LIMIT_BYTES);
+    if (nextLsn === endLsn) return;
     try {
       writeInPlace(join(instanceDir, 'wal-room'), nextLsn);
       endLsn = nextLsn;

@@ -13,7 +13,7 @@ import type { SharedCpu } from '../../base/process/cpu-affinity.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { DELAY_MS_MAX, delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
-import { ReplicationClient, type ReplicationOptions } from './replication-client.ts';
+import { ReplicationClient, type ReplicationHandlers, type ReplicationOptions } from './replication-client.ts';
 import { PROPOSER_NAME } from '../process/settings.ts';
 
 export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationName'> {
@@ -35,6 +35,7 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
    * replicas, WAL is also requested between batches, so that they do not lag (shim/wal/walsender.c).
    */
   readonly isFollowed?: () => boolean;
+  readonly onFlushed?: ReplicationHandlers['onFlushed'];
 }
 
 /** How long to retry a failed or lost connection before assuming that Postgres has exited. */
@@ -161,6 +162,7 @@ export class WalPush {
           if (waitMs >= SLOW_MS_MIN) this.#slow(waitMs);
           if (this.#isFull || this.#slowTimer !== undefined) client.pause();
         },
+        onFlushed: this.#options.onFlushed,
         onStatusWanted: () => {
           this.#isAsked = true;
           client.sendStatus(proposer.commitLsn);

@@ -6,18 +6,26 @@
  * such computes are deleted first, and their timelines never reach a safekeeper.
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
 import { limitWal } from './wal-limit.ts';
 import { WalPush, type WalPushOptions } from './wal-push.ts';
+import { WalTransit } from './wal-transit.ts';
 
-export interface WalStreamOptions extends Omit<WalPushOptions, 'proposer' | 'signal'> {
+export interface WalStreamOptions extends Omit<WalPushOptions, 'proposer' | 'signal' | 'onFlushed'> {
   readonly instanceDir: string;
   /** The elected proposer, or a function that runs the deferred election. */
   readonly proposer: Proposer | ((signal: AbortSignal) => Promise<Proposer>);
   readonly delayMs: number;
+  readonly uploadIntervalMs?: number | undefined;
 }
 
+/** WAL is late if its way to the safekeeper takes more than this share of the upload interval. */
+const LATE_SHARE = 0.05;
+
 export class WalStream {
+  /** Has no measurements if commits wait for the safekeepers. */
+  readonly transit = new WalTransit();
   readonly #options: WalStreamOptions;
   readonly #ended = Promise.withResolvers<string>();
   /** Resolves to the reason when no more WAL can be sent, so that Postgres must stop. */
@@ -78,11 +86,15 @@ export class WalStream {
   #attach(proposer: Proposer): void {
     const end = this.#ended.resolve;
     this.#proposer = proposer;
-    limitWal(this.#options.instanceDir, proposer);
+    const { instanceDir, isUnhurried, uploadIntervalMs = Infinity } = this.#options;
+    const onFlushed = isUnhurried === true ? (lsn: Lsn) => this.transit.flushed(lsn) : undefined;
+    // This listener must precede that of `limitWal`.
+    proposer.on('taken', (lsn) => this.transit.taken(lsn));
+    limitWal(instanceDir, proposer, () => this.transit.unsentMs > LATE_SHARE * uploadIntervalMs);
     proposer.once('fenced', (term) => end(`another compute is the primary of this branch (term ${term})`));
     if (proposer.fenced) end('another compute is the primary of this branch');
     proposer.once('unfit', (reason) => end(`could not store the compute's WAL: ${reason}`));
-    this.#push = new WalPush({ ...this.#options, proposer });
+    this.#push = new WalPush({ ...this.#options, proposer, onFlushed });
     void this.#push.closed.then((reason) => end(`the WAL stream ended: ${reason}`));
   }
 }

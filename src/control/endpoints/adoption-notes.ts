@@ -43,11 +43,18 @@ export function hasOutsidePages(metadata: Metadata, branch: BranchRow): boolean 
 }
 
 /** Encrypts the record of a physically followed server, because a custom setting can be a secret. */
-export function sealSourceRecord({ secrets }: Pick<ControlContext, 'secrets'>, followId: string, record: RecordedSource): Uint8Array {
+export function sealSourceRecord(
+  { secrets }: Pick<ControlContext, 'secrets'>,
+  followId: string,
+  record: RecordedSource,
+): Uint8Array {
   return secrets.seal(JSON.stringify(record), `settings of ${followId}`);
 }
 
-export function sourceRecordOf({ secrets }: Pick<ControlContext, 'secrets'>, follow: FollowRow | undefined): RecordedSource {
+export function sourceRecordOf(
+  { secrets }: Pick<ControlContext, 'secrets'>,
+  follow: FollowRow | undefined,
+): RecordedSource {
   if (!follow?.sealed_settings) return {};
   return JSON.parse(secrets.open(follow.sealed_settings, `settings of ${follow.id}`)) as RecordedSource;
 }

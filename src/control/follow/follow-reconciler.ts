@@ -167,7 +167,9 @@ export class FollowReconciler {
     if (this.#runs.has(row.id)) return;
     if (row.method === 'logical' && this.#records.branchOf(row)?.state !== 'ready') return;
     const run = this.#outsideRequests(() => {
-      const watch = this.#watches.get(row.id) ?? new SlotWatch(row.id, this.#records, this.leftovers, slotOwner(this.#parts.context, row.id));
+      const watch =
+        this.#watches.get(row.id) ??
+        new SlotWatch(row.id, this.#records, this.leftovers, slotOwner(this.#parts.context, row.id));
       this.#watches.set(row.id, watch);
       const started = new FollowRun(this.#parts, this.#records, row, watch);
       if (row.copied_at === null) this.#recordCopy(row, started);

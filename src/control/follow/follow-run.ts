@@ -222,7 +222,8 @@ export class FollowRun {
       failedOver: () => this.#watch.noteFailover(),
       // An error of a callback would later replace the run's own error (base/net/invocations.ts).
       uploaded:
-        context.ownership && ((lsn) => awaitUpload(context, this.#watch, spec, lsn, this.#stopping.signal).catch(() => false)),
+        context.ownership &&
+        ((lsn) => awaitUpload(context, this.#watch, spec, lsn, this.#stopping.signal).catch(() => false)),
     };
     this.#stopping.signal.throwIfAborted();
     [this.#spec, this.#interrupting] = [spec, new AbortController()];

@@ -10,8 +10,24 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { StoreOwnership } from '../core/store-ownership.ts';
 import { Settings } from '../metadata/settings.ts';
-import { type SlotOwner, type SlotWatch, TAKEN_OVER } from './slot-watch.ts';
 import { loadSourceCode } from './source-code.ts';
+
+/** What slot-watch.ts has seen in the source. */
+export interface SlotView {
+  readonly isCurrent: boolean;
+  readonly unusedMs: number;
+  readonly ownedAtMs: number;
+  readonly isTakenOver: boolean;
+}
+
+/** This platform as the owner of a slot (follow/source/owner-marker.ts). */
+export interface SlotOwner {
+  readonly epoch: number;
+  /** True if an earlier platform has had the slot, which therefore needs a marker. */
+  readonly isInherited: boolean;
+}
+
+export const TAKEN_OVER = 'a platform that was recovered from the object store has taken over the slot';
 
 /** Longer than the delay between two attempts of another platform's engine (retries.ts). */
 const UNUSED_MS = 20_000;
@@ -27,7 +43,7 @@ export function slotOwner({ ownership, metadata }: ControlContext, name: string)
 }
 
 /** Throws unless this platform may open the slot. */
-export async function assertMayOpen(context: ControlContext, watch: SlotWatch, isCopied: boolean): Promise<void> {
+export async function assertMayOpen(context: ControlContext, watch: SlotView, isCopied: boolean): Promise<void> {
   const { ownership, storage } = context;
   if (watch.isTakenOver) throw new StrataError('conflict', TAKEN_OVER);
   // A reader may be a later owner that could not place its marker.
@@ -55,7 +71,7 @@ export async function prepareDrop({ ownership, storage }: ControlContext, name: 
 /** Implements `FollowObserver.uploaded`. */
 export async function awaitUpload(
   context: ControlContext,
-  watch: SlotWatch,
+  watch: SlotView,
   spec: FollowSpec,
   sourceLsn: Lsn,
   signal: AbortSignal,
@@ -82,7 +98,7 @@ async function isOwnedInStore(ownership: StoreOwnership): Promise<boolean> {
 }
 
 /** Waits for the watch's next poll, because this process may have been paused since the last one. */
-async function isOwnedInSource(watch: SlotWatch): Promise<boolean> {
+async function isOwnedInSource(watch: SlotView): Promise<boolean> {
   const askedAtMs = performance.now();
   while (watch.ownedAtMs < askedAtMs && watch.isCurrent && !watch.isTakenOver) await sleep(POLL_MS);
   return watch.ownedAtMs >= askedAtMs;

@@ -10,22 +10,14 @@ import { within } from '../../base/time-limit.ts';
 import type { ServerIdentity, SlotState } from '../../follow/source/source-objects.ts';
 import { type FollowRecords, slotServerOf } from './follow-records.ts';
 import type { LeftoverSlots } from './leftover-slots.ts';
+import { type SlotOwner, type SlotView, TAKEN_OVER } from './slot-ownership.ts';
 import { loadSourceCode } from './source-code.ts';
 
 const POLL_MS = 2_000;
 const RETRY_MS_MAX = 15_000;
 const TIMEOUT_MS = 10_000;
 
-/** This platform as the owner of a slot (follow/source/owner-marker.ts). */
-export interface SlotOwner {
-  readonly epoch: number;
-  /** True if an earlier platform has had the slot, which therefore needs a marker. */
-  readonly isInherited: boolean;
-}
-
-export const TAKEN_OVER = 'a platform that was recovered from the object store has taken over the slot';
-
-export class SlotWatch {
+export class SlotWatch implements SlotView {
   /** The state of the slot when it was last read. */
   slot: SlotState | undefined;
   /** False if the last attempt to read the slot has failed. */

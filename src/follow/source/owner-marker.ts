@@ -14,7 +14,9 @@ const SLOTS = 'FROM pg_replication_slots WHERE starts_with(slot_name, $1)';
 
 /** Returns 0 if the slot has no marker. */
 export async function readOwner(client: Client, name: string): Promise<number> {
-  const { rows } = await client.query<{ epoch: number | null }>(`SELECT max(${MARKED_EPOCH}) AS epoch ${SLOTS}`, [name]);
+  const { rows } = await client.query<{ epoch: number | null }>(`SELECT max(${MARKED_EPOCH}) AS epoch ${SLOTS}`, [
+    name,
+  ]);
   return rows[0]!.epoch ?? 0;
 }
 

@@ -181,7 +181,9 @@ async function checkBatches(options: WalScrubOptions, batches: StoredBatches, re
 }
 
 function piecesOf(batches: StoredBatches, timelineId: string): Range[] {
-  return batches.known.flatMap(({ pieces }) => pieces.flatMap(({ head }) => (head.timelineId === timelineId ? head : [])));
+  return batches.known.flatMap(({ pieces }) =>
+    pieces.flatMap(({ head }) => (head.timelineId === timelineId ? head : [])),
+  );
 }
 
 async function checkObject(
@@ -211,7 +213,12 @@ async function checkObject(
 /**
  * Finds gaps in a timeline's offloaded WAL. Apparent gaps are rechecked, because unneeded WAL is deleted concurrently.
  */
-async function holesOf(options: WalScrubOptions, tenantId: string, timelineId: string, batches: StoredBatches): Promise<WalFinding[]> {
+async function holesOf(
+  options: WalScrubOptions,
+  tenantId: string,
+  timelineId: string,
+  batches: StoredBatches,
+): Promise<WalFinding[]> {
   const wal = new OffloadedWal(options.store);
   let holes: ReturnType<typeof holesIn> = [];
   for (let attempt = 1; attempt <= ATTEMPTS; attempt++) {
@@ -252,11 +259,7 @@ function holesIn(
 }
 
 /** Returns the parts of the WAL range `[fromLsn, endLsn)` that no offloaded object covers. */
-export function uncovered(
-  objects: readonly Range[],
-  fromLsn: Lsn,
-  endLsn: Lsn,
-): { fromLsn: Lsn; endLsn: Lsn }[] {
+export function uncovered(objects: readonly Range[], fromLsn: Lsn, endLsn: Lsn): { fromLsn: Lsn; endLsn: Lsn }[] {
   const holes: { fromLsn: Lsn; endLsn: Lsn }[] = [];
   let at = fromLsn;
   for (const object of [...objects].sort((a, b) => a.fromLsn - b.fromLsn)) {

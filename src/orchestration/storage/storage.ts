@@ -41,7 +41,7 @@ import { toPgVersion } from '../../postgres/version.ts';
 import { readRanges, type WalRange } from './branch-wal.ts';
 import { type MetadataUploads, RetentionSender } from './continuous-upload.ts';
 import { storedTimelines } from './stored-timelines.ts';
-import { walDelayMs } from './wal-delay.ts';
+import { walDelayMs, type WalTransits } from './wal-delay.ts';
 
 export interface StorageAdminOptions {
   readonly pageserver: PageserverClient;
@@ -78,7 +78,7 @@ export class StorageAdmin implements Storage {
   /** Set while continuous upload is on. */
   uploads: MetadataUploads | undefined;
   /** The delay of commits on their way to the safekeepers. */
-  unsentWal: { readonly delayMs: number } | undefined;
+  walTransits: (() => WalTransits) | undefined;
   readonly #options: StorageAdminOptions;
   readonly #retention: RetentionSender;
   /** Safekeeper clients by node ID. */
@@ -264,8 +264,7 @@ export class StorageAdmin implements Storage {
     if (this.uploads === undefined) return undefined;
     const { intervalMs, delayMs: metadataMs, failure } = this.uploads;
     const groups = this.#options.safekeepers.all().map((group) => [...this.#clientsOf(group).values()]);
-    const receivedMs = await walDelayMs(groups);
-    const walMs = receivedMs === undefined ? undefined : Math.max(receivedMs, this.unsentWal?.delayMs ?? 0);
+    const walMs = await walDelayMs(groups, this.walTransits?.());
     return { intervalMs, metadataMs, failure, walMs };
   }
 

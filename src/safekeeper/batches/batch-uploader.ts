@@ -3,7 +3,8 @@
  *
  * A batch is due when the oldest commit that the store lacks has waited for most of the interval. Safekeepers take
  * turns: each waits longer than its predecessor, and first looks at the batches of the others. WAL that arrives fast
- * enough to fill segments in time is left to the offloader.
+ * enough to fill segments in time is left to the offloader. Large pieces get batches of their own, for which the small
+ * commits of other timelines do not wait.
  *
  * A *sweep* deletes the batches whose WAL is in segments. If many remain, or one has WAL of a deleted timeline, the
  * sweep first *merges* them: it uploads all WAL that is not in segments again, from the disk.
@@ -38,6 +39,7 @@ export interface BatchUploaderOptions {
 
 /** A batch is ended at this size. A timeline that is further behind is left to the offloader. */
 const BATCH_BYTES = 2 * WAL_SEGMENT_SIZE;
+const SMALL_BYTES_MAX = 2 * 1024 * 1024;
 /** Less WAL than this says too little about the rate at which a timeline writes. */
 const FAST_BYTES_MIN = 1024 * 1024;
 /** The time that a commit can normally take to reach the safekeeper (docs/internals/decisions/commit-path.md). */
@@ -76,6 +78,8 @@ export class BatchUploader implements ContinuousUpload {
   #isFailing = false;
   #isMergeWanted = false;
   #uploading: Promise<void> | undefined;
+  /** The upload of large pieces that is in progress. */
+  #large: Promise<void> | undefined;
   #sweeping: Promise<void> | undefined;
 
   constructor(options: BatchUploaderOptions) {
@@ -146,6 +150,7 @@ export class BatchUploader implements ContinuousUpload {
     this.#closing.abort();
     const timer = setTimeout(() => this.#cancelling.abort(), CLOSE_TIMEOUT_MS);
     await this.#uploading;
+    await this.#large;
     await this.#uploadDue();
     this.#cancelling.abort();
     await this.#sweeping;
@@ -192,7 +197,10 @@ export class BatchUploader implements ContinuousUpload {
       const due = this.#due();
       if (due !== undefined) {
         for (const { timeline } of this.#waiting) this.#noteGroup(timeline);
-        await this.#upload(due, (wal) => wal.storedLsn, this.#isMarkDue);
+        const large = this.#closing.signal.aborted ? [] : due.filter(({ sizeBytes }) => sizeBytes > SMALL_BYTES_MAX);
+        if (large.length > 0) this.#large = this.#uploadLarge(large);
+        const small = due.filter((wal) => !large.includes(wal));
+        await this.#upload(small, (wal) => wal.storedLsn, this.#isMarkDue);
       }
       this.#isFailing = false;
       return due?.some((wal) => wal.isUnreadable) !== true;
@@ -202,6 +210,12 @@ export class BatchUploader implements ContinuousUpload {
       this.#isFailing = true;
       return false;
     }
+  }
+
+  /** An outage is reported by the next ordinary batch, which is due for the sake of its time. */
+  async #uploadLarge(timelines: readonly UnstoredWal[]): Promise<void> {
+    await this.#upload(timelines, (wal) => wal.storedLsn, false).catch(() => this.#pause(RETRY_MS));
+    this.#large = undefined;
   }
 
   /** True if a batch is due only for the sake of its time: writes have ended, or segments carry them all. */
@@ -214,7 +228,8 @@ export class BatchUploader implements ContinuousUpload {
   #due(): UnstoredWal[] | undefined {
     const [nowMs, waitMs] = [performance.now(), this.#waitMs];
     const ageMs = (wal: UnstoredWal): number => nowMs - (wal.sinceMs ?? nowMs);
-    const waiting = [...this.#waiting].filter(({ sizeBytes }) => sizeBytes > 0 && sizeBytes <= BATCH_BYTES);
+    const bytesMax = this.#large === undefined ? BATCH_BYTES : SMALL_BYTES_MAX;
+    const waiting = [...this.#waiting].filter(({ sizeBytes }) => sizeBytes > 0 && sizeBytes <= bytesMax);
     const isDue = (wal: UnstoredWal): boolean => ageMs(wal) >= waitMs || wal.storedLsn < wal.wantedLsn;
     if (!waiting.some(isDue) && !this.#isMarkDue) return undefined;
     const fillsSegment = (wal: UnstoredWal): boolean =>

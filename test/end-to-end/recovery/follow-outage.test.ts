@@ -47,9 +47,8 @@ async function insertAndConfirm(): Promise<void> {
   await untilNoSlot(`coalesce(confirmed_flush_lsn, restart_lsn) < '${lsn}'`);
 }
 
-/** Resolves to the command's output, also if it fails. */
-function stop({ project_id: project }: Follow): Promise<string> {
-  return old.cli(['follow', 'stop', '--project', project, '--yes']).then(JSON.stringify, String);
+async function stop({ project_id: project }: Follow): Promise<string> {
+  return (await old.cli(['unfollow', project, '--yes'])).stdout;
 }
 
 test('without its store, the owner still confirms and drops slots', async () => {
