@@ -87,17 +87,7 @@ function Services({ services }: { readonly services: readonly Service[] }) {
 function Findings() {
   const { data, error, refetch, isFetching } = useQuery({
     queryKey: ['doctor'],
-    queryFn: async ({ signal }) => {
-      const [{ findings }, { object_store: store }] = await Promise.all([
-        api.request('GET /doctor', { signal }),
-        // Ignore a failure to get the object store's status. It comes from the pageserver, and `GET /doctor` already
-        // reports an unresponsive pageserver.
-        api.request('GET /object_store', { signal }).catch(() => ({
-          object_store: null,
-        })),
-      ]);
-      return { findings, store };
-    },
+    queryFn: ({ signal }) => api.request('GET /doctor', { signal }),
     staleTime: 0,
   });
   return (
@@ -119,18 +109,32 @@ function Findings() {
           {next !== undefined && <p>{next}</p>}
         </div>
       ))}
-      {data !== undefined && data.store !== null && (
-        <p class="quiet">
-          Object store: <span class="path">{data.store.location}</span>,{' '}
-          {data.store.pending_size === 0 ? 'up to date' : `${formatBytes(data.store.pending_size)} pending upload`}
-        </p>
-      )}
-      {data?.store?.upload_interval_seconds !== undefined && (
-        <p class="quiet">
-          Upload delay: {describeDelay(data.store.upload_delay_seconds, data.store.upload_interval_seconds)}
-        </p>
-      )}
+      {data?.notes?.map((note) => (
+        <p key={note}>Note: {note}</p>
+      ))}
+      <Uploads />
     </section>
+  );
+}
+
+/** Shows nothing after a failure. The status comes from the pageserver, and the page reports if that is down. */
+function Uploads() {
+  const { data, error } = useQuery({
+    queryKey: ['samples', 'object_store'],
+    queryFn: ({ signal }) => api.request('GET /object_store', { signal }),
+  });
+  const store = data?.object_store;
+  if (!store || error !== null) return null;
+  return (
+    <>
+      <p class="quiet">
+        Object store: <span class="path">{store.location}</span>,{' '}
+        {store.pending_size === 0 ? 'all layers are uploaded' : `${formatBytes(store.pending_size)} pending upload`}
+      </p>
+      {store.upload_interval_seconds !== undefined && (
+        <p class="quiet">Upload delay: {describeDelay(store.upload_delay_seconds, store.upload_interval_seconds)}</p>
+      )}
+    </>
   );
 }
 
