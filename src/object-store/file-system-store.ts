@@ -6,7 +6,8 @@
  *   <root>/.partial/<random>      objects that are being written
  *
  * `.partial` is created with the store and never removed. If it is missing, the directory is assumed to be an empty
- * mount point. Calls then fail with `no-store`: nothing is written, and no object is reported as absent.
+ * mount point. Calls then fail with `no-store`: nothing is written, and no object is reported as absent. Tools such as
+ * rclone omit empty directories, so a store that is opened with the object `platform` and no `.partial` is accepted.
  *
  * A put writes a file in `.partial`, fsyncs it, renames it into place (or hard-links it, with `ifAbsent`), and fsyncs
  * the directories. A crash leaves at most a file in `.partial`. `removeUnfinished` removes only old ones, because
@@ -24,7 +25,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { Dirent } from 'node:fs';
-import { constants, createReadStream } from 'node:fs';
+import { constants, createReadStream, existsSync } from 'node:fs';
 import { link, open, readdir, rename, rmdir, stat, unlink } from 'node:fs/promises';
 import type { FileHandle } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
@@ -65,6 +66,7 @@ export interface FileSystemStoreOptions {
 export type PutStep = 'created' | 'written' | 'synced' | 'named' | 'folder-synced';
 
 const PARTIAL = '.partial';
+const IDENTITY = 'platform';
 const TIMEOUT_MS = 300_000;
 const CHUNK_BYTES = 1024 * 1024;
 const RENAME_ATTEMPTS = 10;
@@ -75,6 +77,8 @@ export class FileSystemStore implements ObjectStore {
   readonly supportsIfAbsent = true;
   readonly canShareFiles = true;
   readonly #root: string;
+  /** The entry that shows that the store is mounted. */
+  readonly #marker: string;
   readonly #timeoutMs: number;
   readonly #atStep: (step: PutStep, name: string) => void;
   /** Directories that are known to exist, with a durable path from the root. */
@@ -82,6 +86,7 @@ export class FileSystemStore implements ObjectStore {
 
   private constructor(root: string, options: FileSystemStoreOptions) {
     this.#root = root;
+    this.#marker = !existsSync(join(root, PARTIAL)) && existsSync(join(root, IDENTITY)) ? IDENTITY : PARTIAL;
     this.description = root;
     this.#timeoutMs = options.timeoutMs ?? TIMEOUT_MS;
     this.#atStep = options.atStep ?? ((): void => {});
@@ -261,6 +266,7 @@ export class FileSystemStore implements ObjectStore {
   ): Promise<void> {
     return this.#call('put', name, options, async (path, signal) => {
       const partial = join(this.#root, PARTIAL, randomUUID());
+      if (this.#marker === IDENTITY && (await this.#isMounted())) await makeMissingDirectories(dirname(partial), 0o700);
       const removePartial = (): Promise<void> => unlink(partial).catch(() => {});
       let isCrash = false;
       const atStep = (step: PutStep): void => {
@@ -381,7 +387,8 @@ export class FileSystemStore implements ObjectStore {
     const names = (entries ?? []).map(sortName).sort((a, b) => (a < b ? -1 : 1));
     for (const entry of names) {
       const name = directory + entry;
-      if (name.startsWith('.')) continue; // Skip the `.partial` directory.
+      // Skip `.partial`, and the directory of a disk's root that only the superuser can read.
+      if (name.startsWith('.') || name === 'lost+found/') continue;
       if (!entry.endsWith('/')) {
         if (name > after && name.startsWith(prefix)) yield name;
       } else if ((name.startsWith(prefix) || prefix.startsWith(name)) && (name > after || after.startsWith(name))) {
@@ -415,7 +422,7 @@ export class FileSystemStore implements ObjectStore {
   }
 
   async #isMounted(): Promise<boolean> {
-    return stat(join(this.#root, PARTIAL)).then(
+    return stat(join(this.#root, this.#marker)).then(
       () => true,
       (error: unknown) => !ABSENT.has(errorCode(error) ?? ''),
     );

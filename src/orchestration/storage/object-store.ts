@@ -65,7 +65,7 @@ export async function chooseObjectStore(
     .catch((error: unknown) => {
       throw explained(url, error);
     });
-  let id = settings.get('object-store-id');
+  const id = settings.get('object-store-id');
   if (foundId !== undefined && foundId !== id) {
     const next = 'choose another bucket, prefix or directory with --object-store';
     const why =
@@ -91,8 +91,6 @@ export async function chooseObjectStore(
         'on the local disk';
       throw new StrataError('conflict', `the object store ${url} ${what}: ${next}; ${lost}`);
     }
-    id ??= randomBytes(16).toString('hex');
-    settings.set('object-store-id', id);
   }
   let found: string;
   try {
@@ -101,7 +99,7 @@ export async function chooseObjectStore(
     // object store yet, because the data directory may be a restored backup. The branches must then be in the backup's
     // own object store, or in a copy of it.
     if (foundId !== undefined || recorded === undefined) await findBranches(store, url, dataDirectory, settings);
-    if (foundId === undefined) await writeIdentity(store, id!, access);
+    if (foundId === undefined) await writeIdentity(store, ensureId(settings), access);
     // The detection writes an object, which a drill must not do.
     found = access.overlayDirectory !== undefined ? url : await withDetectedFeatures(url, { retry: START_RETRY });
   } catch (error) {
@@ -132,8 +130,7 @@ export async function chooseObjectStore(
  * the store already has this platform's store ID. Throws `conflict` for any other store that is not empty.
  */
 export async function claimEmptyObjectStore(url: string, settings: Settings, access: StoreAccess = {}): Promise<void> {
-  const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
-  settings.set('object-store-id', id);
+  const id = ensureId(settings);
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
     if ((await readIdentity(store, url)) === id) return;
@@ -177,6 +174,13 @@ async function findBranches(store: ObjectStore, url: string, dataDirectory: stri
     `${known.length} ${known.length === 1 ? 'branch is' : 'branches are'} neither in the object store ${url} nor ` +
     `in ${pageserver}`;
   throw new StrataError('conflict', `${lost}: restore the contents of one of them, and start again`);
+}
+
+/** A platform that has an ID can no longer choose encryption, so a rejected start must not create one. */
+function ensureId(settings: Settings): string {
+  const id = settings.get('object-store-id') ?? randomBytes(16).toString('hex');
+  settings.set('object-store-id', id);
+  return id;
 }
 
 function assertCanRefill(dataDirectory: string, url: string): void {

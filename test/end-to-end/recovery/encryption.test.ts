@@ -42,6 +42,8 @@ test('an existing store is encrypted only through a backup', async () => {
 
   const start = (...args: string[]) => TestPlatform.start({ dataDir: at('data'), args: ['--encrypt', ...args] });
   await assert.rejects(start(), /cannot be encrypted in place/);
+  const forgetful = TestPlatform.start({ dataDir: at('data'), args: ['--object-store', at('store')] });
+  await assert.rejects(forgetful, /neither in the object store/);
   platform = await start('--object-store', at('store'));
   rmSync(at('data', 'object-store'), { recursive: true });
   assert.equal(await platform.psql(COUNT), '50000');
