@@ -101,6 +101,8 @@ async function drill(
   { objectStore, recoveryKey, progress }: Omit<DrillRequest, 'signal'>,
 ): Promise<void> {
   using interrupted = catchSignals(['SIGINT', 'SIGTERM', 'SIGHUP']);
+  // A closed pipe or terminal must not end the process while the decrypted data is still on disk.
+  process.stderr.on('error', () => {});
   const report = await tools.drill({ objectStore, recoveryKey, progress, signal: interrupted.signal });
   const rows = report.branches.map((each) => [
     ...[each.project_name, each.name, each.last_commit_at ?? '-', each.recovered_to ?? '-'],

@@ -12,12 +12,14 @@ import type { Platform } from '../../platform/platform.ts';
 const DATABASES = 'SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate';
 /**
  * `currtid2` reads a page without planning a query on the table. The planner would evaluate the functions of its
- * indexes, which are the owner's code, as the superuser.
+ * indexes, which are the owner's code, as the superuser. A table that a prepared transaction has locked is skipped.
  */
 const READ_TABLES = `
   SELECT CASE WHEN pages > 0 THEN ARRAY[currtid2(name, '(0,1)'), currtid2(name, format('(%s,1)', pages - 1)::tid)] END
   FROM (SELECT oid::regclass::text AS name, pg_relation_size(oid) / 8192 AS pages FROM pg_class
         WHERE relkind IN ('r', 'm') AND relpersistence = 'p' AND oid >= 16384
+          AND NOT EXISTS (SELECT FROM pg_locks JOIN pg_database d ON d.oid = database AND datname = current_database()
+                          WHERE relation = pg_class.oid AND pid IS NULL AND mode = 'AccessExclusiveLock')
           AND relam = (SELECT oid FROM pg_am WHERE amname = 'heap')) AS tables`;
 
 export class BranchCheck {

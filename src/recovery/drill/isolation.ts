@@ -1,7 +1,5 @@
 /** Edits a drill's metadata so that its platform contacts no other server, and does no scheduled work. */
 import { join } from 'node:path';
-import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
-import { preloadLibrariesOf } from '../../control/endpoints/compute-specs.ts';
 import { followOf } from '../../control/metadata/follows.ts';
 import { leaveSources } from '../../control/metadata/metadata-copy.ts';
 import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
@@ -22,7 +20,8 @@ export function isolate(dataDirectory: string): Set<string> {
       metadata.run(db.updateTable('masked_branches').set({ refresh_seconds: null }));
       // The endpoints that never suspend would all start at once.
       metadata.run(db.updateTable('endpoints').set({ suspend_timeout_seconds: 0 }));
-      removeScheduler(metadata);
+      metadata.run(db.deleteFrom('settings').where('name', '=', 'backup-schedule'));
+      removePreloadedLibraries(metadata);
     });
     return new Set(unready.map(({ id }) => id));
   } finally {
@@ -30,13 +29,10 @@ export function isolate(dataDirectory: string): Set<string> {
   }
 }
 
-/** A job of pg_cron could write to another server, such as through a foreign table. */
-function removeScheduler(metadata: Metadata): void {
+/** The background workers of libraries such as pg_cron, pg_net and pglogical can contact other servers. */
+function removePreloadedLibraries(metadata: Metadata): void {
   for (const project of metadata.all(db.selectFrom('projects').select(['id', 'settings']))) {
-    const { preloadLibraries = [] } = preloadLibrariesOf(project);
-    if (!preloadLibraries.includes(JOB_SCHEDULER)) continue;
-    const preload = { enabled_libraries: preloadLibraries.filter((name) => name !== JOB_SCHEDULER) };
-    const settings = JSON.stringify({ ...(JSON.parse(project.settings) as object), preload_libraries: preload });
+    const settings = JSON.stringify({ ...(JSON.parse(project.settings) as object), preload_libraries: undefined });
     metadata.run(db.updateTable('projects').set({ settings }).where('id', '=', project.id));
   }
 }
