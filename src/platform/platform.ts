@@ -35,6 +35,7 @@ import { Settings } from '../control/metadata/settings.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from '../orchestration/host/api-listener.ts';
 import { openBackup } from '../orchestration/admin/backup-directory.ts';
+import { type BackupSetting, chooseBackups } from '../orchestration/admin/backup-setting.ts';
 import { backupSource, type BackupSourceOptions } from '../orchestration/admin/backup-source.ts';
 import { Backups } from '../orchestration/admin/backups.ts';
 import { backupStoreOptions } from '../orchestration/admin/backup-store.ts';
@@ -136,7 +137,8 @@ async function bringUp(
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
   const store = await openObjectStore(opened.objectStoreUrl, { access: opened.storeAccess });
-  const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup, options.backups?.location);
+  const schedule = chooseBackups(options.backups, opened.settings, opened.objectStoreUrl);
+  const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup, { storage, backups: schedule });
   const published = recoveryKeys.publish();
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
 
@@ -153,7 +155,7 @@ async function bringUp(
   cleanup.add(() => upgrades.close());
   cleanup.add(() => host.installations.close());
 
-  const { backups, scheduledBackups } = createBackups(foundation, control.jobs, {
+  const { backups, scheduledBackups } = createBackups(foundation, control.jobs, schedule, {
     storage,
     store,
     holdShards: control.holdShards,
@@ -351,6 +353,7 @@ function controlConfig(
 function createBackups(
   foundation: Foundation,
   jobs: JobRunner,
+  schedule: BackupSetting | undefined,
   parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
 ): { readonly backups: Backups; readonly scheduledBackups: ScheduledBackups | undefined } {
   const { metadata, settings, objectStoreUrl, version } = foundation;
@@ -366,7 +369,6 @@ function createBackups(
     strataVersion: version,
     log,
   };
-  const schedule = foundation.options.backups;
   return { backups: new Backups(options), scheduledBackups: schedule && new ScheduledBackups(schedule, options) };
 }
 

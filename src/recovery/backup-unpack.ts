@@ -58,7 +58,8 @@ export async function unpackBackup(request: UnpackRequest): Promise<ListedBackup
     if (!isObjectError(error, 'damaged') && !isObjectError(error, 'not-found')) throw error;
     throw new StrataError(
       'conflict',
-      `backup ${backup.id} is corrupt or has expired (${error.message}): choose another with --backup-id`,
+      `backup ${backup.id} is corrupt or has expired (${error.message}): choose another with --backup-id; ` +
+        'if the platform still runs, delete a corrupt layer here, so that the next backup copies it again',
     );
   }
   return backup;

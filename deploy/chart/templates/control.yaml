@@ -23,6 +23,8 @@
 - { name: STRATA_BACKUP_TO, value: {{ quote . }} }
 - { name: STRATA_BACKUP_INTERVAL, value: {{ $.Values.backup.interval | default "1d" | quote }} }
 - { name: STRATA_BACKUP_KEEP, value: "{{ int $.Values.backup.keep }}" }
+{{- else }}
+- { name: STRATA_BACKUP_TO, value: none }
 {{- end }}
 {{- with .Values.domain }}
 - { name: STRATA_DOMAIN, value: {{ quote . }} }

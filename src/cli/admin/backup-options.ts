@@ -10,9 +10,12 @@ const DEFAULT_KEPT_COUNT = 7;
 
 export function backupOptions(locations: string): Option[] {
   return [
-    new Option('--backup-to <location>', `write encrypted backups on a schedule to ${locations}`)
+    new Option(
+      '--backup-to <location>',
+      `write encrypted backups on a schedule to ${locations}; remembered until set to none`,
+    )
       .env('STRATA_BACKUP_TO')
-      .argParser(backupLocation),
+      .argParser((text) => (text === 'none' ? text : backupLocation(text))),
     new Option('--backup-interval <time>', 'time between scheduled backups, such as 6h (default: 1d, at midnight UTC)')
       .env('STRATA_BACKUP_INTERVAL')
       .argParser((text) => (/^[1-9]\d{0,5}s$/.test(text) ? Number.parseInt(text) * 1000 : timeMs(text))),

@@ -46,6 +46,7 @@ export function recoveryKeyCommand(context: CliContext): Command {
     const made = await openPlatform(context, options).api.request('POST /recovery_key/change');
     show(context, options, made, () => made.key);
     context.printError(`${SAVE}; the previous key works until then`);
+    context.printError('keep the previous key for encrypted backups outside the current location of --backup-to');
   });
   return new Command('recovery-key')
     .description('show, confirm or change the key that a recovery needs')

@@ -8,7 +8,6 @@ import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 import type { ClusterBackupSource, ServedBackups } from '../../api/cluster/backups.ts';
 import type { JobRunner } from '../../api/jobs/job.ts';
-import type { BackupSchedule } from '../../api/start-options.ts';
 import { type BackupMetadata, OBJECT_PART_BYTES } from '../../api/v2/backups.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -17,6 +16,7 @@ import { formatTimestampMs } from '../../control/core/timestamps.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
+import type { BackupSetting } from '../../orchestration/admin/backup-setting.ts';
 import { type BackupSource, backupSource, type BackupSourceOptions } from '../../orchestration/admin/backup-source.ts';
 import { backupStoreOptions } from '../../orchestration/admin/backup-store.ts';
 import { ScheduledBackups } from '../../orchestration/admin/scheduled-backups.ts';
@@ -38,7 +38,7 @@ export function serveBackups(options: BackupServiceOptions): ServedBackups {
 }
 
 export function scheduleBackups(
-  schedule: BackupSchedule,
+  schedule: BackupSetting,
   options: BackupServiceOptions & { readonly store: ObjectStore; readonly jobs: JobRunner; readonly log: Logger },
 ): ScheduledBackups {
   const { dataDirectory, metadata, store, objectStore, version: strataVersion, jobs, log } = options;

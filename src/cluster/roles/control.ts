@@ -24,6 +24,7 @@ import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db, lit } from '../../control/metadata/query.ts';
 import { generationMethods, Settings } from '../../control/metadata/settings.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
+import { chooseBackups } from '../../orchestration/admin/backup-setting.ts';
 import {
   type Certificates,
   LOCAL_DOMAIN,
@@ -179,17 +180,14 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const tools = clusterTools({ ...parts, ...connected, httpPort: options.httpPort });
   const backups = connected.serveBackups(control.holdShards);
   const store = await openObjectStore(parts.objectStore.url, { access: parts.objectStore.access });
-  const recoveryKeys = new RecoveryKeys(
-    new PlatformKeys(dataDirectory, parts.settings),
-    store,
-    cleanup,
-    options.backups?.location,
-  );
+  const schedule = chooseBackups(options.backups, parts.settings, parts.objectStore.url);
+  const keys = new PlatformKeys(dataDirectory, parts.settings);
+  const recoveryKeys = new RecoveryKeys(keys, store, cleanup, { storage, backups: schedule });
   recoveryKeys.advice().forEach((text) => progress(text));
   void recoveryKeys.publish(); // The control plane must start during an outage of the bucket.
   const backupParts = { store, storage, pageserver: connected.pageservers.client, holdShards: control.holdShards };
   const scheduledBackups =
-    options.backups && scheduleBackups(options.backups, { ...parts, ...backupParts, jobs: control.jobs, version });
+    schedule && scheduleBackups(schedule, { ...parts, ...backupParts, jobs: control.jobs, version });
   const api = control.createApi({
     ...clusterAdmin({ ...parts, ...connected, backups, version }),
     ...tools,

@@ -119,9 +119,8 @@ function branchesWithMergedLsn() {
 }
 
 function detachFromOriginal(copy: SqliteStatements): void {
-  copy.run(
-    db.deleteFrom('settings').where('name', 'in', ['object-store-url', 'object-store-id', 'owner-epoch', 'keyring']),
-  );
+  const names = ['object-store-url', 'object-store-id', 'owner-epoch', 'keyring', 'backup-schedule'];
+  copy.run(db.deleteFrom('settings').where('name', 'in', names));
   skipEndpointAddresses(copy);
 }
 

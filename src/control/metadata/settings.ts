@@ -18,6 +18,7 @@ const GENERATION_MAX = 2 ** 32 - 1;
 export type SettingName =
   | 'pageserver-generation'
   | 'audit-retention-days'
+  | 'backup-schedule'
   | 'cluster-version'
   | 'control-addresses'
   | 'object-store-url'

@@ -161,7 +161,7 @@ export function inspectBackup(path: string): BackupFile {
 }
 
 function unfinished(path: string): StrataError {
-  const next = `run "strata backup ${path}" again on the platform that it belongs to`;
+  const next = `run "strata backup ${path}" again on its platform, or repeat "strata recover --backup"`;
   return new StrataError('conflict', `${path} contains an unfinished backup: ${next}`);
 }
 

@@ -67,12 +67,15 @@ const MANIFESTS_PREFIX = 'backups/';
 const MANIFEST_NAME = /^backups\/(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)(-manual)?$/;
 const QUICK_TIMEOUT_MS = 30_000;
 const DAY_MS = 86_400_000;
+/** All backups share a layer, so its corruption would spoil all later ones too. Each is read again this often. */
+const VERIFY_MS = 30 * DAY_MS;
 
 export class BackupStore implements BackupTarget {
   readonly path: string;
   readonly partial: string;
   readonly incoming: string;
   readonly #id: string;
+  readonly #startedAtMs: number;
   readonly #staging: string;
   readonly #store: ObjectStore;
   readonly #options: BackupStoreOptions;
@@ -89,6 +92,7 @@ export class BackupStore implements BackupTarget {
     const suffix = options.keptCount === undefined ? '-manual' : '';
     this.path = location;
     this.#id = new Date(file.startedAtMs).toISOString().replaceAll(':', '-') + suffix;
+    this.#startedAtMs = file.startedAtMs;
     this.#staging = join(options.dataDirectory, `${STATE_FILE_NAME}.staged-backup${suffix}`);
     this.partial = join(this.#staging, 'files');
     this.incoming = join(this.#staging, 'incoming');
@@ -119,8 +123,13 @@ export class BackupStore implements BackupTarget {
 
   async openLayers(): Promise<StoredLayers> {
     const sizes = await this.#sizes(LAYERS_PREFIX);
+    const previousMs = (await listBackups(this.#store, this.#call)).at(-1)?.startedAtMs ?? this.#startedAtMs;
+    // The checksum spreads the layers over the period.
+    const periodOf = ({ crc32 }: BackupLayer, atMs: number) => Math.floor(atMs / VERIFY_MS + crc32 / 2 ** 32);
     return {
-      has: async (layer) => sizes.get(storedName(layer)) === layer.sizeBytes,
+      has: async (layer) =>
+        sizes.get(storedName(layer)) === layer.sizeBytes &&
+        (periodOf(layer, previousMs) === periodOf(layer, this.#startedAtMs) || (await this.#isIntact(layer))),
       assertRoom: async (neededBytes) => (isBucket(this.path) ? undefined : assertRoom(this.path, neededBytes)),
       add: (layer, path, options) => this.#store.putFile(storedName(layer), path, options),
       removeOthers: () => this.#applyRetention(),
@@ -158,7 +167,7 @@ export class BackupStore implements BackupTarget {
       if (other !== undefined) {
         const what =
           owner === undefined ? `data that is not an encrypted backup (${other.name})` : 'backups of another platform';
-        throw new StrataError('conflict', `${this.path} contains ${what}: choose another location, or empty this one`);
+        throw new StrataError('conflict', `${this.path} contains ${what}: choose another location`);
       }
       await store.put(IDENTITY_NAME, Buffer.from(`strata-backup-store 1 ${platform}\n`), call);
     }
@@ -205,6 +214,19 @@ export class BackupStore implements BackupTarget {
     const names = [...useless.keys()];
     while (names.length > 0) await store.deleteMany(names.splice(0, 100), call);
     await store.removeUnfinished(DAY_MS, call);
+  }
+
+  async #isIntact(layer: BackupLayer): Promise<boolean> {
+    const path = join(this.incoming, 'verified');
+    try {
+      await this.#store.getToFile(storedName(layer), path, { ...this.#call, timeoutMs: LAYER_TIMEOUT_MS });
+      return true;
+    } catch (error) {
+      if (isObjectError(error, 'damaged')) return false;
+      throw error;
+    } finally {
+      rmSync(path, { force: true });
+    }
   }
 
   async #sizes(prefix: string): Promise<Map<string, number>> {

@@ -20,14 +20,17 @@ async function start(context: TestContext) {
   const url = join(directory, 'store');
   const store = await openObjectStore(url, { mayCreate: true });
   const backups = await openObjectStore(`${url}-backups`, { mayCreate: true });
-  const admin = new RecoveryKeys(
-    keys,
-    await openObjectStore(url, { access: { ownerEpoch: 0 } }),
-    cleanup,
-    `${url}-backups`,
-  );
+  const uploaded = new Map<string, string>();
+  const storeMetadata = async (): Promise<boolean> => {
+    for (const [name, value] of settings) uploaded.set(name, value);
+    return true;
+  };
+  const admin = new RecoveryKeys(keys, await openObjectStore(url, { access: { ownerEpoch: 0 } }), cleanup, {
+    storage: { storeMetadata },
+    backups: { location: `${url}-backups`, isPaused: false },
+  });
   await admin.publish();
-  return { directory, url, settings, keys, store, backups, admin, first: admin.reveal() };
+  return { directory, url, settings, uploaded, keys, store, backups, admin, first: admin.reveal() };
 }
 
 test('the previous recovery key works until the new one is confirmed', async (context) => {
@@ -50,6 +53,15 @@ test('the previous recovery key works until the new one is confirmed', async (co
   assert(!existsSync(keys.file));
   for (const content of [second, first, 'other']) keys.acceptFile(content);
   assert.equal(admin.reveal(), second);
+});
+
+test('a change and its confirmation are in the uploaded metadata when they return', async (context) => {
+  const { directory, uploaded, keys, admin } = await start(context);
+  const recovered = new PlatformKeys(directory, uploaded);
+  const second = await admin.change();
+  assert.deepEqual(recovered.status, keys.status);
+  await admin.confirm(second);
+  assert.deepEqual(recovered.status, keys.status);
 });
 
 test('a key file can have another encoding, labels and comments', async (context) => {

@@ -1,4 +1,5 @@
 /** Keeps the keyring in the platform's object store current, and serves `strata recovery-key`. */
+import type { Storage } from '../../api/control.ts';
 import type { RecoveryKeyStatus } from '../../api/v2/accounts.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -15,19 +16,24 @@ const RETRY_MS = 5_000;
 /** A keyring that the store has lost or corrupted is written again within this time. */
 const CHECK_MS = 60 * 60_000;
 
+/** The places besides the store's keyring that a change of the key must reach. */
+interface KeyHolders {
+  readonly storage: Pick<Storage, 'storeMetadata'>;
+  readonly backups: { readonly location: string; readonly isPaused: boolean } | undefined;
+}
+
 export class RecoveryKeys implements RecoveryKeyAdmin {
   readonly #keys: PlatformKeys;
   readonly #store: ObjectStore;
-  readonly #backupLocation: string | undefined;
+  readonly #holders: KeyHolders;
   readonly #mutex = new KeyedMutex();
   readonly #closing = new AbortController();
   readonly #call: CallOptions = { signal: this.#closing.signal, timeoutMs: TIMEOUT_MS };
   #timer: NodeJS.Timeout | undefined;
   #failure: string | undefined;
 
-  /** `backupLocation` is the store of the scheduled backups. */
-  constructor(keys: PlatformKeys, store: ObjectStore, cleanup: Cleanup, backupLocation?: string) {
-    this.#backupLocation = backupLocation;
+  constructor(keys: PlatformKeys, store: ObjectStore, cleanup: Cleanup, holders: KeyHolders) {
+    this.#holders = holders;
     this.#keys = keys;
     this.#store = store;
     if (store.ownerEpoch !== undefined) keys.ensure();
@@ -92,14 +98,22 @@ export class RecoveryKeys implements RecoveryKeyAdmin {
   async #publishNow(): Promise<void> {
     await this.publish();
     if (this.#failure !== undefined) throw new StrataError('unavailable', `${this.#failure}; run the command again`);
-    if (!(await this.#isReplaced())) return this.#publishToBackups();
-    throw new StrataError('conflict', 'a recovery has replaced this platform: run the command on the new one');
+    if (await this.#isReplaced()) {
+      throw new StrataError('conflict', 'a recovery has replaced this platform: run the command on the new one');
+    }
+    // A recovery with older metadata would return to the previous key.
+    if ((await this.#holders.storage.storeMetadata?.(TIMEOUT_MS)) === false) {
+      throw new StrataError('unavailable', 'could not upload the metadata to the object store; run the command again');
+    }
+    await this.#publishToBackups();
   }
 
   /** Cannot wait for the next backup, because the operator may discard the previous key at once. */
   async #publishToBackups(): Promise<void> {
-    if (this.#backupLocation === undefined) return;
-    const store = await openObjectStore(this.#backupLocation);
+    const { backups } = this.#holders;
+    if (backups === undefined) return;
+    if (backups.isPaused) throw new StrataError('conflict', 'the scheduled backups are paused: see "strata doctor"');
+    const store = await openObjectStore(backups.location);
     try {
       if ((await listKeyring(store, this.#call)).length > 0) await this.#keys.publish(store, this.#call);
     } catch (error) {

@@ -1,6 +1,18 @@
 /** Tests scheduled and encrypted backups to a directory. The tests depend on their order. */
 import assert from 'node:assert/strict';
-import { chmodSync, cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import {
+  chmodSync,
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
@@ -8,7 +20,7 @@ import type { ListedBackup } from '../../../src/api/recovery/tools.ts';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { newRecoveryKey } from '../../../src/object-store/encryption/keyring.ts';
 import { findBackups } from '../../../src/recovery/backup-unpack.ts';
-import { runCommand } from '../../harness/cli.ts';
+import { executable, runCommand } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const NOTES = `SELECT string_agg(note, ',' ORDER BY note) FROM notes`;
@@ -34,7 +46,8 @@ async function nextBackup(): Promise<void> {
 
 before(async () => {
   chmodSync(root, 0o711);
-  mkdirSync(location);
+  mkdirSync(join(location, 'lost+found'), { recursive: true });
+  writeFileSync(join(location, 'lost+found', '12'), '');
   writeFileSync(join(location, 'notes.txt'), '');
   const args = ['--backup-to', location, '--backup-interval', '1s', '--backup-keep', '2'];
   platform = await TestPlatform.start({ dataDir: join(root, 'data'), args });
@@ -65,6 +78,18 @@ test('the layers of a deleted branch expire with the last backup that has them',
   await waitUntil(async () => (await ids()).length === 2 && !isStored(), 'two backups without the branch remain');
 });
 
+test('a start without the options keeps the schedule, and does not replace an unmounted disk', async () => {
+  await platform.stop();
+  renameSync(location, `${location}.away`);
+  await platform.start([]);
+  await waitUntil(async () => (await findings()).includes('mount its disk'), 'doctor reports the missing directory');
+  await assert.rejects(platform.cli(['recovery-key', 'change']), /keyring of the scheduled backups/);
+  renameSync(`${location}.away`, location);
+  await nextBackup();
+  writeFileSync(keyFile, (await platform.cli(['recovery-key', 'change'])).stdout);
+  await platform.cli(['recovery-key', 'confirm', '--key-file', keyFile]);
+});
+
 test('a restart repeats no backup, and a manual backup replaces only a manual one', async () => {
   await platform.stop();
   const scheduled = await ids();
@@ -85,6 +110,20 @@ test('a restart repeats no backup, and a manual backup replaces only a manual on
     assert.doesNotMatch(readFileSync(path, 'latin1'), /SQLite format|secrets\.json|pg_catalog/, path);
 });
 
+test('a drill writes no backup, and cleans up although its output is closed', async () => {
+  const [store, scratch] = [join(root, 'data', 'object-store'), join(root, 't')];
+  await platform.start(['--upload-interval', '5s', '--backup-to', join(root, 'other'), '--backup-interval', '1s']);
+  await platform.stop();
+  const written = await findBackups(join(root, 'other')).catch(() => []);
+  mkdirSync(scratch);
+  const args = ['recover', '--drill', '--object-store', store, '--key-file', keyFile];
+  const drill = spawn(executable, args, { env: { ...process.env, TMPDIR: scratch } });
+  drill.stderr.destroy();
+  assert.deepEqual(await once(drill, 'exit'), [0, null]);
+  assert.doesNotMatch(readdirSync(scratch).join(), /strata-drill/);
+  assert.deepEqual(await findBackups(join(root, 'other')).catch(() => []), written);
+});
+
 test('a wrong key and an altered object are clear errors', async () => {
   writeFileSync(join(root, 'wrong'), newRecoveryKey());
   await assert.rejects(unpack('newest', '--key-file', join(root, 'wrong')), /wrong recovery key/);
@@ -97,12 +136,14 @@ test('a wrong key and an altered object are clear errors', async () => {
 });
 
 test('a platform starts from the newest backup and from an older one', async () => {
+  rmSync(join(location, '.partial'), { recursive: true }); // As in a copy that rclone has made.
   await unpack('newest');
   await unpack('older', '--backup-id', (await ids())[0]!);
   for (const [name, notes] of Object.entries({ newest: 'a,b', older: 'a' })) {
     const restored = await TestPlatform.start({ dataDir: join(root, name) });
     try {
       assert.deepEqual([await restored.psql(NOTES), restored.apiKey], [notes, platform.apiKey]);
+      assert.doesNotMatch((await restored.cli(['doctor'])).stdout, /backups/);
       await assert.rejects(restored.cli(['backup', '--encrypt', location]), /backups of another platform/);
     } finally {
       await restored.destroy();

@@ -1,0 +1,42 @@
+/** Remembers the backup schedule in the metadata, so that a start without its options does not end the backups. */
+import type { BackupSchedule } from '../../api/start-options.ts';
+import type { Settings } from '../../control/metadata/settings.ts';
+
+interface Stored extends BackupSchedule {
+  /** The platform's object store when the operator last gave the schedule. */
+  readonly objectStoreUrl: string;
+  readonly hasBackups: boolean;
+}
+
+export interface BackupSetting extends BackupSchedule {
+  /**
+   * True if the object store has changed since the operator gave the schedule. This platform may then be a copy, whose
+   * backups would displace those of the original.
+   */
+  readonly isPaused: boolean;
+  /** True once a backup to this location was complete. */
+  hasBackups(): boolean;
+  noteBackup(): void;
+}
+
+/** Stores the `given` schedule, or returns the stored one. The location `none` ends the backups. */
+export function chooseBackups(
+  given: BackupSchedule | undefined,
+  settings: Pick<Settings, 'get' | 'set'>,
+  objectStoreUrl: string,
+): BackupSetting | undefined {
+  const read = () => JSON.parse(settings.get('backup-schedule') ?? 'null') as Stored | null;
+  const write = (stored: Stored) => settings.set('backup-schedule', JSON.stringify(stored));
+  if (given !== undefined) {
+    const before = read();
+    write({ ...given, objectStoreUrl, hasBackups: before?.location === given.location && before.hasBackups });
+  }
+  const stored = read();
+  if (stored === null || stored.location === 'none') return undefined;
+  return {
+    ...stored,
+    isPaused: stored.objectStoreUrl !== objectStoreUrl,
+    hasBackups: () => read()!.hasBackups,
+    noteBackup: () => write({ ...stored, hasBackups: true }),
+  };
+}
