@@ -43,7 +43,7 @@ import { nestedBranches } from './storage/nested-branches.ts';
 import { newBranch } from './branches/new-branch.ts';
 import { load, requirePgbench } from './harness/pgbench.ts';
 import { pool } from './proxy/pool.ts';
-import { recovery } from './storage/recovery.ts';
+import { encryption, recovery, uploadInterval } from './storage/recovery.ts';
 import { redo } from './storage/redo.ts';
 import { replicaLag } from './compute/replica-lag.ts';
 import { scale as sizes } from './storage/scale.ts';
@@ -94,6 +94,8 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'slow-reads': slowReads,
   'empty-disk': emptyDisk,
   recovery,
+  encryption,
+  'upload-interval': uploadInterval,
   'nested-branches': nestedBranches,
   'new-branch': newBranch,
   changes,

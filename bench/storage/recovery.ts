@@ -21,32 +21,46 @@ interface Bucket {
   readonly env: Readonly<Record<string, string>>;
 }
 
-export async function recovery({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.05 : 1));
-  assert(gigabytes > 0, 'STRATA_BENCH_GB must be a positive number of gigabytes');
+interface Options {
+  readonly quick: boolean;
+}
+
+export async function recovery(options: Options): Promise<Row[]> {
+  const gigabytes = gigabytesOf(options);
+  const { firstRowMs } = await withBucket((bucket) => loseAndRecover(bucket, gigabytes, []));
+  const question = `from "strata recover" to the first row of ${gigabytes} GB`;
+  return [{ question, unit: 'ms', vanilla: undefined, strata: firstRowMs, isRate: false }];
+}
+
+export async function encryption(options: Options): Promise<Row[]> {
+  const gigabytes = gigabytesOf(options);
   const plain = await withBucket((bucket) => loseAndRecover(bucket, gigabytes, []));
   const encrypted = await withBucket((bucket) => loseAndRecover(bucket, gigabytes, ['--encrypt']));
+  const note = 'compared with an unencrypted bucket';
   const rate = (question: string, step: 'ingestMs' | 'scanMs'): Row => ({
     question,
     unit: 'MB/s',
     vanilla: (gigabytes * 1e6) / plain[step],
     strata: (gigabytes * 1e6) / encrypted[step],
     isRate: true,
-    note: 'compared with an unencrypted bucket',
+    note,
   });
+  const question = 'recovery from an encrypted bucket';
   return [
-    {
-      question: `from "strata recover" to the first row of ${gigabytes} GB`,
-      unit: 'ms',
-      vanilla: undefined,
-      strata: plain.firstRowMs,
-      isRate: false,
-      note: `${encrypted.firstRowMs.toFixed(0)} ms if encrypted`,
-    },
     rate('ingest into an encrypted bucket', 'ingestMs'),
     rate('scan from an encrypted bucket', 'scanMs'),
-    await withBucket((bucket) => commitRate(bucket, quick ? 1 : 5)),
+    { question, unit: 'ms', vanilla: plain.firstRowMs, strata: encrypted.firstRowMs, isRate: false, note },
   ];
+}
+
+export async function uploadInterval({ quick }: Options): Promise<Row[]> {
+  return [await withBucket((bucket) => commitRate(bucket, quick ? 1 : 7))];
+}
+
+function gigabytesOf({ quick }: Options): number {
+  const gigabytes = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.05 : 1));
+  assert(gigabytes > 0, 'STRATA_BENCH_GB must be a positive number of gigabytes');
+  return gigabytes;
 }
 
 async function withBucket<T>(work: (bucket: Bucket) => Promise<T>): Promise<T> {
@@ -94,14 +108,23 @@ async function loseAndRecover({ urlOf, env }: Bucket, gigabytes: number, args: r
 async function commitRate({ urlOf, env }: Bucket, rounds: number): Promise<Row> {
   await using stack = new AsyncDisposableStack();
   const contenders: (() => Promise<number>)[] = [];
+  const rates: number[][] = [];
   for (const interval of ['5m', '5s']) {
     const args = ['--object-store', urlOf(interval), '--upload-interval', interval];
     const platform = stack.adopt(await BenchedPlatform.start(args, env), (started) => started.destroy());
     await load(platform.connectionString, 5);
     await platform.caughtUp();
-    contenders.push(() => tps(platform.directConnectionString(), ['-N', '-M', 'prepared', '-c', '8'], TURN_SECONDS));
+    const own: number[] = [];
+    rates.push(own);
+    contenders.push(async () => {
+      own.push(await tps(platform.directConnectionString(), ['-N', '-M', 'prepared', '-c', '8'], TURN_SECONDS));
+      await platform.caughtUp(); // Otherwise the other platform would pay for this turn's WAL.
+      return own.at(-1)!;
+    });
   }
   const [vanilla, strata] = await inTurns(rounds, ...contenders);
+  const range = rates.map((each) => `${Math.min(...each).toFixed(0)} to ${Math.max(...each).toFixed(0)}`);
+  const note = `compared with an interval of 5 min; the turns had ${range.join(' and ')}`;
   const question = 'durable pgbench -N, 8 clients, with an upload interval of 5 s';
-  return { question, unit: 'tps', vanilla, strata: strata!, isRate: true, note: 'compared with an interval of 5 min' };
+  return { question, unit: 'tps', vanilla, strata: strata!, isRate: true, note };
 }
