@@ -24,7 +24,7 @@ import {
 } from '../branches/merge-records.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
-import { recordAhead } from '../core/record-ahead.ts';
+import { recordBeforeLocks } from '../core/record-ahead.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
@@ -277,6 +277,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
     });
     const verify = async (outcomes: readonly MergeOutcome[]) =>
       approval?.verify(outcomes.map((outcome, at) => ({ ...outcome, database: merges[at]!.database })));
+    const storeRecord = job && (await recordBeforeLocks(storage));
     let startedXid: string | undefined;
     const end: MergeEnd = {
       isPreview,
@@ -290,7 +291,9 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
           noteStarted(metadata, xid, { ...record(all), commitsLsn });
         });
         startedXid = xid;
-        void recordAhead(parts.context.storage); // The merge holds locks, so it must not wait.
+        const stored = storeRecord?.();
+        // A limit on the clients' wait leaves no time for the object store.
+        if (options.max_wait_ms === undefined) await stored;
         await job?.step('commit');
       },
     };
@@ -305,7 +308,6 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       return rehearsed;
     };
     const triesAnySchema = end.maxWaitMs !== undefined || isSharded;
-    if (job !== undefined) await recordAhead(parts.context.storage);
     await job?.step('merge');
     const outcomes = await (isPreview ? run(merges) : mergeAfterRehearsal(merges, triesAnySchema, preview, run));
     if (!isPreview && outcomes.every(({ conflicts }) => conflicts.length === 0)) {

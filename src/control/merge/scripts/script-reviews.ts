@@ -9,6 +9,7 @@ import type { ApprovalOptions, ReviewOptions } from '../../../api/v2/merges.ts';
 import { DEFAULT_LOCK_TIMEOUT_MS } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
+import { recordBeforeLocks } from '../../core/record-ahead.ts';
 import { compareObjects } from '../../diff/branch-objects.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { withBackup } from '../branch-merge.ts';
@@ -143,6 +144,7 @@ async function run(
   };
   await withBackup(parts, running, branch, name, async () => {
     const { failure } = await endpoints.lifecycle.withAwakeCompute(branch, async ({ id: endpointId }) => {
+      const storeJournal = await recordBeforeLocks(storage);
       await running.step('run');
       const start = partialRunOf(request) ?? { startedAtMs: now(), beforeLsn: await storage.headLsn(timelineId) };
       rejectRestored();
@@ -158,6 +160,7 @@ async function run(
             running.commit();
           }
           updateRun(metadata, request.id, { pending: { last, xid } });
+          await storeJournal();
           await running.step('commit');
         },
         didApply: async ({ last }) => {
