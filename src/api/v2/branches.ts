@@ -317,7 +317,7 @@ export const branchRoutes = {
   'GET /projects/:project/branches/:branch/point': {
     action: 'branch.read',
     summary: 'Convert a timestamp to an LSN, or an LSN to a timestamp. With neither, return the head of the branch.',
-    query: object({ lsn: shortText, timestamp: shortText }),
+    query: object({ lsn: shortText, timestamp: shortText, shard: described(shortText, 'Default: the home shard') }),
     response: point,
   },
 } satisfies RouteTable;

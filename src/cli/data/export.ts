@@ -31,9 +31,12 @@ interface ExportOptions extends ProjectOptions {
   readonly pgdata: string;
   readonly lsn?: string;
   readonly at?: string;
+  readonly shard?: string;
   readonly dataChecksums: boolean;
   readonly superuser: string;
 }
+
+const HOME_SHARD = 's1';
 
 const HELP: CommandHelp = {
   notes: `
@@ -56,6 +59,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
     .requiredOption('--pgdata <directory>', 'data directory to create; it must be empty or not exist')
     .option('--lsn <lsn>', 'export the state at this LSN (default: now)')
     .option('--at <point>', `export the state at this point: ${POINT_FORMS}`)
+    .option('--shard <name>', 'export one shard of a sharded branch, to rescue its rows if "strata dump" cannot run')
     .option('--superuser <name>', 'name of the superuser in the exported cluster', 'postgres')
     .option('--data-checksums', 'enable data checksums in the exported cluster', false)
     .action(async (wanted: string | undefined, options: ExportOptions) => {
@@ -65,12 +69,17 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       if (options.pgdata === '') throw new CliError('--pgdata must not be an empty string', 2);
       const { project, ...platform } = await openProject(context, options);
       const branch = await findBranch(platform.api, project, wanted);
+      const { shard } = options;
       const point = await platform.api.request('GET /projects/:project/branches/:branch/point', {
         ...branchParams(branch),
-        query,
+        query: { ...query, ...(shard !== undefined && { shard }) },
       });
       const trait = branch.refused_operations?.export ?? 'was_sharded';
-      if (point.is_sharded === true) throw new CliError(refusal('export', trait, `branch ${branch.name}`).message);
+      // A platform before 0.10 ignores `shard`, and returns the point of the home shard.
+      if (point.is_sharded === true && shard !== HOME_SHARD) {
+        const { message } = refusal('export', trait, `branch ${branch.name}`);
+        throw new CliError(`${message}; if that cannot run, export each shard with --shard`);
+      }
       await recordLocalRead(context, platform, point.timeline_id, 'export');
       const startedMs = context.now();
       const exported = await tool({
@@ -85,6 +94,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       const lsn = formatLsn(parseLsn(point.lsn));
       const value = {
         branch_id: branch.id,
+        shard,
         lsn,
         path: exported.path,
         pg_version: exported.pgVersion,
@@ -99,7 +109,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       };
       show(context, options, value, () =>
         formatFields([
-          ['branch', `${branch.name} at ${lsn}`],
+          ['branch', `${branch.name}${shard === undefined ? '' : ` (only shard ${shard})`} at ${lsn}`],
           ...timeFields(asked),
           ['directory', exported.path],
           ['Postgres', String(exported.pgVersion)],

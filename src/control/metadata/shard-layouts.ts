@@ -152,6 +152,14 @@ export function branchOfShard(metadata: Metadata, home: BranchRow, { branchId }:
   return branchId === null ? home : metadata.byId('branches', branchId)!;
 }
 
+/** Returns the branch of a current shard. A branch that is not sharded is its own home shard. */
+export function shardByName(metadata: Metadata, home: BranchRow, name = HOME_SHARD): BranchRow {
+  if (name === HOME_SHARD) return home;
+  const shard = currentLayout(metadata, home)?.shards.find((each) => each.name === name);
+  if (shard !== undefined) return branchOfShard(metadata, home, shard);
+  throw new StrataError('not-found', `branch ${home.name} has no shard ${name}: run "strata shards list"`);
+}
+
 /** Returns the hidden shard branches of the current layout, without the home shard's branch. */
 export function servingShards(metadata: Metadata, home: BranchRow): BranchRow[] {
   return (currentLayout(metadata, home)?.shards.slice(1) ?? []).flatMap(

@@ -8,12 +8,20 @@ import { noMinio } from '../../clients/programs.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
+import { LEDGER, LEDGER_INIT, TENANTS } from '../shards/ledger.ts';
 
 test('a replaced cluster accepts no writes, and exports its last commits', { skip: noMinio }, async (t) => {
   const cluster = await TestCluster.start({});
   t.after(() => cluster.destroy());
   const directory = directoryForExports();
   t.after(() => rmSync(directory, { recursive: true }));
+  await cluster.cli(['branches', 'create', 'ledger']);
+  await cluster.sql(await cluster.connectionString('ledger'), LEDGER);
+  await cluster.cli([...LEDGER_INIT, 'ledger']);
+  await cluster.cli(['shards', 'split', '--branch', 'ledger']);
+  const update = (id: number) => `UPDATE accounts SET balance = 7 WHERE tenant_id = ${id}`;
+  const ledger = await cluster.connectionString('ledger');
+  for (const id of TENANTS) await cluster.sql(ledger, update(id));
   const uri = await cluster.connectionString();
   const client = await cluster.connect(uri);
   await client.query('CREATE TABLE t AS SELECT 1 AS n');
@@ -33,8 +41,17 @@ test('a replaced cluster accepts no writes, and exports its last commits', { ski
   const isRejected = async () => /replaced by a recovery/.test(await cluster.sql(uri, 'DELETE FROM t').catch(String));
   await waitUntil(isRejected, 'clients are told why they are rejected');
 
-  await cluster.cli(['export', '--pgdata', join(directory, 'data')]);
-  await using postgres = new VanillaPostgres(17, join(directory, 'data'));
-  await postgres.start();
-  assert.deepEqual((await (await postgres.connect('stratadb')).query('TABLE t')).rows, [{ n: 1 }]);
+  const readExport = async (query: string, ...args: string[]): Promise<number[]> => {
+    const path = join(directory, args.at(-1)!);
+    await cluster.cli(['export', ...args, '--pgdata', path]);
+    await using postgres = new VanillaPostgres(17, path);
+    await postgres.start();
+    return (await (await postgres.connect('stratadb')).query<{ n: number }>(query)).rows.map(({ n }) => n);
+  };
+  assert.deepEqual(await readExport('TABLE t', 'main'), [1]);
+  await assert.rejects(readExport('', 'ledger'), /export each shard with --shard/);
+  const updatedOn = (shard: string) =>
+    readExport('SELECT tenant_id::int AS n FROM accounts WHERE balance = 7', 'ledger', '--shard', shard);
+  await assert.rejects(updatedOn('s3'), /has no shard s3/);
+  assert.deepEqual(new Set([...(await updatedOn('s1')), ...(await updatedOn('s2'))]), new Set(TENANTS));
 });

@@ -17,7 +17,7 @@ import {
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
-import { lastLayouts, hasShardHistory } from '../../metadata/shard-layouts.ts';
+import { lastLayouts, hasShardHistory, shardByName } from '../../metadata/shard-layouts.ts';
 import { connectionDetails, defaultBranchId, pageOf, type PasswordOf } from '../../routes/answers.ts';
 
 const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
@@ -128,7 +128,8 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
   // point. Defaults to the head.
   serve('GET /projects/:project/branches/:branch/point', async ({ params, query }) => {
     const { project, branch } = params;
-    const point = await branches.point(project, branch, query);
+    const shard = shardByName(context.metadata, branches.ready(project, branch), query.shard);
+    const point = await branches.points.find(shard, query);
     const isSharded = hasShardHistory(context.metadata, point.keeper.timeline_id);
     return { ...shapes.point(point, await branches.points.timestampUs(point)), ...(isSharded && { is_sharded: true }) };
   });
