@@ -3,7 +3,7 @@ import { resolve } from 'node:path';
 import { type Command, InvalidArgumentError, Option } from 'commander';
 import type { BackupSchedule } from '../../api/start-options.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { timeMs, wholeNumber } from '../client/numbers.ts';
+import { interval, wholeNumber } from '../client/numbers.ts';
 
 const DEFAULT_INTERVAL_MS = 86_400_000;
 const DEFAULT_KEPT_COUNT = 7;
@@ -18,7 +18,7 @@ export function backupOptions(locations: string): Option[] {
       .argParser((text) => (text === 'none' ? text : backupLocation(text))),
     new Option('--backup-interval <time>', 'time between scheduled backups, such as 6h (default: 1d, at midnight UTC)')
       .env('STRATA_BACKUP_INTERVAL')
-      .argParser((text) => (/^[1-9]\d{0,5}s$/.test(text) ? Number.parseInt(text) * 1000 : timeMs(text))),
+      .argParser(interval('365d')),
     new Option('--backup-keep <count>', `number of scheduled backups to keep (default: ${DEFAULT_KEPT_COUNT})`)
       .env('STRATA_BACKUP_KEEP')
       .argParser(wholeNumber(1, 1000)),

@@ -8,7 +8,7 @@ import { PG_VERSIONS } from '../../postgres/version.ts';
 import { DEFAULT_SUSPEND_TIMEOUT_SECONDS } from '../../api/control.ts';
 import { type CommonOptions, outputOption } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { wholeNumber } from '../client/numbers.ts';
+import { interval, wholeNumber } from '../client/numbers.ts';
 import { chooseDataDirectory } from '../client/platform.ts';
 import { readConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { backupOptions, backupSchedule } from './backup-options.ts';
@@ -17,7 +17,6 @@ import { signInConfig, withSignInOptions } from './sign-in-options.ts';
 export const DEFAULT_PG_PORT = 55432;
 export const DEFAULT_HTTP_PORT = 55480;
 const MAX_SUSPEND_TIMEOUT_SECONDS = 604_800;
-const MAX_UPLOAD_INTERVAL_SECONDS = 300;
 const SAFEKEEPER_COUNTS = [1, 3, 5, 7];
 
 interface GivenOptions extends CommonOptions {
@@ -279,12 +278,7 @@ export function uploadIntervalOption(defaultText: string): Option {
   const description = 'time within which commits and metadata reach the object store, such as 30s or 2m';
   return new Option('--upload-interval <time>', `${description} (default: ${defaultText})`)
     .env('STRATA_UPLOAD_INTERVAL')
-    .argParser((text) => {
-      const [, count, unit] = /^(\d+)(s|m|min)?$/.exec(text) ?? [];
-      const seconds = Number(count) * (unit?.startsWith('m') ? 60 : 1);
-      if (seconds >= 1 && seconds <= MAX_UPLOAD_INTERVAL_SECONDS) return seconds * 1000;
-      throw new InvalidArgumentError('It must be a time from 1s to 5m.');
-    });
+    .argParser(interval('5m'));
 }
 
 export function domainOption(): Option {

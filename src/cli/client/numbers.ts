@@ -17,11 +17,25 @@ export function majorVersion(text: string): number {
   throw new InvalidArgumentError('It must be the number of a major version, such as 18.');
 }
 
-const UNITS_MS = { m: 60_000, h: 3_600_000, d: 86_400_000 } as const;
+const UNITS_MS = { s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const;
 
 /** Parses the value of an option such as `--expires-in`. */
 export function timeMs(text: string): number {
-  const match = /^([1-9]\d{0,5})(m|h|d)$/.exec(text);
-  if (match !== null) return Number(match[1]) * UNITS_MS[match[2] as keyof typeof UNITS_MS];
+  const valueMs = durationMs(text);
+  if (valueMs !== undefined && !text.endsWith('s')) return valueMs;
   throw new InvalidArgumentError('It must be in minutes (90m), hours (36h) or days (7d).');
+}
+
+/** Returns a parser like `timeMs` that also accepts seconds. `maximum` is a duration such as `5m`. */
+export function interval(maximum: string): (text: string) => number {
+  return (text) => {
+    const valueMs = durationMs(text);
+    if (valueMs !== undefined && valueMs <= timeMs(maximum)) return valueMs;
+    throw new InvalidArgumentError(`It must be a time from 1s to ${maximum}, such as 30s or 2m.`);
+  };
+}
+
+function durationMs(text: string): number | undefined {
+  const match = /^([1-9]\d{0,5})([smhd])$/.exec(text);
+  return match === null ? undefined : Number(match[1]) * UNITS_MS[match[2] as keyof typeof UNITS_MS];
 }

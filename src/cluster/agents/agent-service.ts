@@ -55,6 +55,9 @@ export interface AgentServiceOptions {
   readonly onStart?: ((endpointId: string) => void) | undefined;
 }
 
+/** How often the reports check which extension packages are installed. */
+const PACKAGES_INTERVAL_MS = 30_000;
+
 export class AgentService {
   readonly #options: AgentServiceOptions;
   /**
@@ -63,6 +66,7 @@ export class AgentService {
    */
   readonly #locks = new KeyedMutex();
   #sequence = 0;
+  #installed = { packages: installedPackages(), atMs: performance.now() };
   #exits: Record<string, string> = {};
 
   constructor(options: AgentServiceOptions) {
@@ -90,7 +94,10 @@ export class AgentService {
     };
     const computes = [...agent.computes.all.values()].flatMap(reported);
     const sizeRefusal = agent.sizes.refusal;
-    const packages = installedPackages();
+    if (performance.now() - this.#installed.atMs > PACKAGES_INTERVAL_MS) {
+      this.#installed = { packages: installedPackages(), atMs: performance.now() };
+    }
+    const { packages } = this.#installed;
     return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages };
   }
 
