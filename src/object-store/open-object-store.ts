@@ -9,6 +9,7 @@
  * is loaded only when needed. Both kinds of store retry according to the `retry` option. `withDetectedFeatures` detects
  * a server's features once and records them in the URL for everything that opens the store later.
  */
+import { resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { StoreAccess } from '../base/store-access.ts';
 import { EncryptedStore } from './encryption/encrypted-store.ts';
@@ -32,6 +33,7 @@ export interface OpenOptions {
   readonly access?: StoreAccess | undefined;
 }
 
+const SCHEME = /^[a-z][a-z0-9+.-]*:/i;
 const S3_SETTINGS = ['endpoint', 'region', 'profile', 'path-style', 'checksums', 'conditional-puts'];
 
 /** Throws `rejected` if the URL is invalid. Opening a store sends no request to an S3 server. */
@@ -45,13 +47,18 @@ export async function openObjectStore(url: string, options: OpenOptions = {}): P
   return dataKey === undefined ? store : new EncryptedStore(store, dataKey);
 }
 
+/** Makes the path of a directory absolute, and leaves a URL unchanged. */
+export function absoluteLocation(location: string): string {
+  return SCHEME.test(location) ? location : resolve(location);
+}
+
 async function openBackend(url: string, options: OpenOptions): Promise<ObjectStore> {
   const { mayCreate = false, retry = DEFAULT_RETRY, environment = REAL_ENVIRONMENT } = options;
   const openDirectory = async (path: string): Promise<ObjectStore> => {
     const store = mayCreate ? await FileSystemStore.open(path) : FileSystemStore.at(path);
     return new RetryingStore(store, retry, environment);
   };
-  if (!/^[a-z][a-z0-9+.-]*:/i.test(url)) return openDirectory(url);
+  if (!SCHEME.test(url)) return openDirectory(url);
   if (/^file:/i.test(url)) return openDirectory(fileURLToPath(url));
   const s3Options = parseS3Url(url);
   const { S3Store } = await import('./s3-store.ts');

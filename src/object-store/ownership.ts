@@ -6,8 +6,8 @@
  *   owners/<epoch>-<random>     one for each recovery that has tried to get the epoch
  *   owners/<epoch>.heartbeat    rewritten while the owner runs
  *
- * Each object contains `strata-owner 1\n`, except that the heartbeat is empty after a shutdown. A listing shows all
- * that they say. They are never encrypted or deleted.
+ * Each object contains `strata-owner 1\n`. A heartbeat continues with `running\n` or `stopped\n`, and then with the
+ * name of the owner's newest metadata object and `\n`, if there is one. They are never encrypted or deleted.
  */
 import { randomBytes } from 'node:crypto';
 import { StrataError } from '../base/errors.ts';
@@ -18,7 +18,17 @@ export const HEARTBEAT_INTERVAL_MS = 10_000;
 /** A store counts as in use if its last heartbeat is younger than this. */
 export const IN_USE_MS = 3 * HEARTBEAT_INTERVAL_MS;
 
+export interface Heartbeat {
+  readonly epoch: number;
+  /** On the store's clock. */
+  readonly atMs: number;
+  readonly isStopped: boolean;
+  /** The store had this metadata object. It has lost metadata unless it has this one or a later one. */
+  readonly lastMetadata: string | undefined;
+}
+
 const CONTENT = Buffer.from('strata-owner 1\n');
+const HEARTBEAT = /^strata-owner 1\n(running|stopped)\n(?:(metadata\/[0-9a-f-]+)\n)?$/;
 const NAME = /^owners\/([0-9a-f]{8})(\.heartbeat|-[0-9a-f]+)?$/;
 
 /**
@@ -44,21 +54,26 @@ export async function latestEpoch(store: Pick<ObjectStore, 'list'>): Promise<num
   return Math.max(0, ...(await listOwners(store)).map(({ epoch }) => epoch));
 }
 
-/** Returns the heartbeat of the latest epoch that has one. `atMs` is on the store's clock. */
-export async function lastHeartbeat(
-  store: Pick<ObjectStore, 'list'>,
-): Promise<{ readonly epoch: number; readonly atMs: number; readonly isStopped: boolean } | undefined> {
+/** Returns the heartbeat of the latest epoch that has one. A corrupt heartbeat counts as that of a running owner. */
+export async function lastHeartbeat(store: Pick<ObjectStore, 'list' | 'get'>): Promise<Heartbeat | undefined> {
   const last = (await listOwners(store)).findLast(({ isHeartbeat }) => isHeartbeat);
-  return last && { epoch: last.epoch, atMs: last.modifiedMs, isStopped: last.sizeBytes === 0 };
+  if (last === undefined) return undefined;
+  const content = await store.get(last.name).catch((error: unknown) => {
+    if (isObjectError(error, 'damaged')) return '';
+    throw error;
+  });
+  const [, state, lastMetadata] = HEARTBEAT.exec(String(content)) ?? [];
+  return { epoch: last.epoch, atMs: last.modifiedMs, isStopped: state === 'stopped', lastMetadata };
 }
 
 export function writeHeartbeat(
   store: ObjectStore,
   epoch: number,
   state: 'running' | 'stopped',
-  options?: CallOptions,
+  { lastMetadata, ...options }: CallOptions & Partial<Pick<Heartbeat, 'lastMetadata'>> = {},
 ): Promise<void> {
-  return store.put(`${claimName(epoch)}.heartbeat`, state === 'running' ? CONTENT : Buffer.alloc(0), options);
+  const lines = lastMetadata === undefined ? `${state}\n` : `${state}\n${lastMetadata}\n`;
+  return store.put(`${claimName(epoch)}.heartbeat`, Buffer.concat([CONTENT, Buffer.from(lines)]), options);
 }
 
 /** Returns when a recovery ended `epoch`, on the store's clock. Returns undefined if none has. */

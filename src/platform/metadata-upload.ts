@@ -44,6 +44,7 @@ export function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): () 
   const { tls, pgBinDir, allowedExtensions } = options;
   const uploader = new MetadataUploader({
     ...{ metadata, intervalMs, tls, dataDirectory: host.directory.path, strataVersion: parts.version, log: host.log },
+    ownership: parts.ownership,
     open: async () => ({ store, metadataKey: keys.ensure().metadataKey }),
     software: () => ({ extensions: installedPackages(), pgBinDir, allowedExtensions }),
     storeWal: async (timeoutMs) => {

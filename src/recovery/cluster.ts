@@ -15,13 +15,11 @@ import { StrataError } from '../base/errors.ts';
 import { copyPlatformFiles } from '../cluster/backups/backup-load.ts';
 import { readNodeFile } from '../cluster/link/node-file.ts';
 import { type ClusterSeed, initCluster, RECOVERY_SEED_ID } from '../cluster/setup.ts';
-import { openKeyring } from '../object-store/encryption/keyring.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { latestEpoch } from '../object-store/ownership.ts';
 import { holdsMetadata } from '../orchestration/host/metadata-location.ts';
 import { readSecrets } from '../orchestration/host/platform-directory.ts';
 import { RECOVERY_KEY_FILE_NAME } from '../orchestration/storage/platform-keys.ts';
-import { readIndexes } from './indexes.ts';
 import { recoverDirectory } from './recover.ts';
 
 /** The files that a recovery has in addition to those of a backup. */
@@ -62,24 +60,11 @@ async function recoverOnce(
   if (await holdsMetadata(state)) {
     throw new StrataError('conflict', 'the metadata database is not empty: set STRATA_STATE to an empty database');
   }
-  if (recovery.acceptsDamage) await assertIndexesIntact(objectStore, recovery.recoveryKey);
   makeDirectories(dataDir, 0o700);
   const progress = (text: string) => console.error(`${text} …`);
   const report = await recoverDirectory({ ...recovery, objectStore, dataDirectory: path, progress });
   writeFileDurably(reportFile, JSON.stringify(report), 0o600);
   return report;
-}
-
-/** A new cluster does not serve before it has read every timeline (cluster/backups/loaded-wal.ts). */
-async function assertIndexesIntact(url: string, recoveryKey: string): Promise<void> {
-  const { dataKey } = await openKeyring(await openObjectStore(url), recoveryKey);
-  const { live, corrupt } = await readIndexes(await openObjectStore(url, { access: { dataKey } }));
-  const liveIds = new Set(live.map(({ timeline }) => timeline.timelineId));
-  const neededIds = [...corrupt.keys(), ...live.flatMap(({ timeline }) => timeline.ancestor?.timelineId ?? [])];
-  const lostId = neededIds.find((id) => !liveIds.has(id));
-  if (lostId === undefined) return;
-  const next = 'restore it, or run "strata recover --accept-loss" on one machine';
-  throw new StrataError('conflict', `a cluster cannot start without the index of timeline ${lostId}: ${next}`);
 }
 
 function seedOf(path: string): ClusterSeed {

@@ -52,6 +52,19 @@ export function putTombstones(store: ObjectStore, indexes: readonly RemoteIndex[
   );
 }
 
+/**
+ * A pageserver can neither load nor delete a timeline whose index or ancestor is unreadable. Without any index, the
+ * timeline is merely missing, and its branch can be deleted.
+ */
+export async function removeIndexes(store: ObjectStore, timelineIds: readonly string[]): Promise<void> {
+  if (timelineIds.length === 0) return;
+  const all = await listIndexes(store);
+  await forEachLimited(timelineIds, CONCURRENCY, async (id) => {
+    // The oldest goes first, so that an interruption cannot make it the newest.
+    for (const { name } of all.get(id) ?? []) await store.delete(name);
+  });
+}
+
 async function put(store: ObjectStore, index: RemoteIndex): Promise<void> {
   const { timeline, generation, sequence } = index;
   await store.put(indexObjectName({ ...timeline, generation, sequence }), encodeRemoteIndex(index));

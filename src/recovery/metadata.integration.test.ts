@@ -50,6 +50,7 @@ async function setUp(context: TestContext, backend = 'SQLite', shared?: FaultySt
       ...{ metadata, log, dataDirectory: directory, strataVersion: '1.2.3', intervalMs: 3_600_000 },
       open: async () => ({ store, metadataKey }),
       storeWal: async () => {},
+      ownership: undefined,
       software: () => ({ extensions: [] }),
       ...more,
     });
@@ -66,10 +67,10 @@ async function setUp(context: TestContext, backend = 'SQLite', shared?: FaultySt
   const download = () => downloadState(store, { metadataKey }, target);
   const assertRecovered = async (): Promise<void> => {
     metadata.copyTo(`${path}.expected`);
-    await download();
+    assert.deepEqual((await download()).damage, []);
     assert.deepEqual(rowsOf(join(target, 'state.db')), rowsOf(`${path}.expected`));
   };
-  const objects = async () => (await store.list('metadata/')).objects;
+  const objects = async () => (await store.list('metadata/')).objects.filter(({ name }) => !name.endsWith('-copy'));
   return { directory, target, metadata, store, makeUploader, insert, download, assertRecovered, objects };
 }
 
@@ -155,8 +156,10 @@ for (const backend of ['SQLite', 'Postgres']) {
     insert('consumption_periods', {});
     metadata.update('api_keys', 1, { name: 'key', last_used_at: 5 });
     assert.equal(uploader.delayMs, 0);
+    const [before, laterMs] = [await objects(), Date.now() + 2 * 86_400_000];
+    context.mock.method(Date, 'now', () => laterMs);
     await uploader.flush();
-    assert.equal((await objects()).length, 1);
+    assert.deepEqual([before.length, await objects()], [1, before]);
     await uploader.close();
     await assertRecovered();
   });
@@ -202,9 +205,27 @@ test('an empty store, a gap and a misplaced entry are errors', async (context) =
   for (let count = 0; count < 3; count++) await uploader.flush().then(() => insert('users', {}));
   const [first, second] = await objects();
   await store.delete(second!.name);
-  await assert.rejects(download(), /is incomplete/);
+  assert.match((await download()).damage.join(), new RegExp(`${second!.name} is missing`));
   await store.put(second!.name, await store.get(first!.name));
-  await assert.rejects(download(), new RegExp(second!.name));
+  await store.delete(first!.name);
+  assert.match((await download()).damage.join(), new RegExp(`${second!.name} is corrupt`));
+  await store.delete(`${first!.name}-copy`);
+  await assert.rejects(download(), /is incomplete/);
+});
+
+test('a day after a deletion, a new scan replaces the log', async (context) => {
+  const { metadata, makeUploader, insert, objects } = await setUp(context);
+  const uploader = makeUploader();
+  insert('users', {});
+  uploader.start();
+  await uploader.flush();
+  metadata.run(db.deleteFrom('users'));
+  await uploader.flush();
+  const laterMs = Date.now() + 2 * 86_400_000;
+  context.mock.method(Date, 'now', () => laterMs);
+  await uploader.flush();
+  await uploader.close();
+  assert.match((await objects()).at(-1)!.name, /2$/);
 });
 
 test('an entry waits for the WAL, and has no change that was made meanwhile', async (context) => {

@@ -11,7 +11,9 @@ import { STATE_FILE_NAME } from '../control/metadata/metadata.ts';
 import { MIGRATIONS } from '../control/metadata/migrations.ts';
 import { emptyDatabase, tablesOf } from '../control/metadata/postgres-schema.ts';
 import { copyDatabase } from '../control/metadata/sqlite-database.ts';
+import { readEitherCopy } from '../object-store/encryption/copies.ts';
 import { isObjectError, type ObjectStore } from '../object-store/object-store.ts';
+import { lastHeartbeat } from '../object-store/ownership.ts';
 import type { HostState, Software } from '../orchestration/upload/host-state.ts';
 import {
   decodeEntry,
@@ -30,6 +32,17 @@ export interface DownloadedState {
   readonly software: Software & { readonly pgVersions: readonly number[] };
   /** The `node.json` of a cluster's control plane, which is not written to the directory. */
   readonly nodeFile?: Buffer;
+  /** Not empty if later changes are lost, because an entry is corrupt or missing. */
+  readonly damage: readonly string[];
+}
+
+class LostEntry extends Error {
+  readonly objectName: string;
+
+  constructor(objectName: string, state: 'missing' | 'corrupt') {
+    super(`${objectName} is ${state}`);
+    this.objectName = objectName;
+  }
 }
 
 const ENTRIES_AT_A_TIME = 32;
@@ -46,19 +59,45 @@ export async function downloadState(
   directory: string,
 ): Promise<DownloadedState> {
   for (let attempt = 1; ; attempt++) {
+    const { state, problem } = await downloadIntact(store, metadataKey, directory);
+    if (problem !== undefined && attempt < ATTEMPTS) continue;
+    if (state !== undefined) {
+      const loss = `so the changes of the metadata after ${new Date(state.atMs).toISOString()} are lost`;
+      return { ...state, damage: problem === undefined ? [] : [`${problem}, ${loss}`] };
+    }
+    if (problem !== undefined) {
+      const next = 'restart its platform if that still exists, restore the object, or start from a backup';
+      throw new StrataError('conflict', `the metadata in ${store.description} is incomplete (${problem}): ${next}`);
+    }
+    const next = 'check --object-store, or start from a backup (Strata uploads its metadata since 0.10.0)';
+    throw new StrataError('not-found', `the object store ${store.description} has no metadata: ${next}`);
+  }
+}
+
+/** Downloads the last state before any lost entry. */
+async function downloadIntact(store: ObjectStore, key: string, directory: string) {
+  // The heartbeat comes first, because it names an entry that was stored before it.
+  const expected = (await lastHeartbeat(store))?.lastMetadata ?? '';
+  let ids = await listEntries(store);
+  for (let problem: string | undefined; ;) {
     try {
-      return await download(store, metadataKey, directory);
+      const last = await findLastEntry(store, key, ids);
+      if ((last === undefined ? '' : entryName(last.id)) < expected) problem ??= `${expected} is missing`;
+      return { state: last && (await download(store, key, directory, last)), problem };
     } catch (error) {
-      if (!isObjectError(error, 'not-found')) throw error;
-      if (attempt < ATTEMPTS) continue;
-      const problem = `the metadata in ${store.description} is incomplete (${error.message})`;
-      throw new StrataError('conflict', `${problem}: restore the object, or start from a backup`, { cause: error });
+      if (!(error instanceof LostEntry)) throw error;
+      problem = error.message;
+      ids = ids.filter((id) => entryName(id) < error.objectName);
     }
   }
 }
 
-async function download(store: ObjectStore, key: string, directory: string): Promise<DownloadedState> {
-  const { id, entry } = await findLastEntry(store, key);
+async function download(
+  store: ObjectStore,
+  key: string,
+  directory: string,
+  { id, entry }: { id: EntryId; entry: LogEntry },
+): Promise<Omit<DownloadedState, 'damage'>> {
   using database = createDatabase(entry.schemaVersion);
   let host: HostState | undefined;
   for (let first = entry.firstSequence!; first <= id.sequence; first += ENTRIES_AT_A_TIME) {
@@ -81,19 +120,24 @@ async function download(store: ObjectStore, key: string, directory: string): Pro
   return { atMs: entry.atMs, ownerEpoch: id.ownerEpoch, strataVersion, software: needed, nodeFile };
 }
 
-/** Finds the end of the newest complete log. A damaged entry is an error, because older metadata may be wrong. */
-async function findLastEntry(store: ObjectStore, key: string): Promise<{ id: EntryId; entry: LogEntry }> {
-  const ends = new Map((await listEntries(store)).map((id) => [`${id.ownerEpoch} ${id.logNumber}`, id]));
+/** Finds the end of the newest complete log. */
+async function findLastEntry(store: ObjectStore, key: string, ids: readonly EntryId[]) {
+  const ends = new Map(ids.map((id) => [`${id.ownerEpoch} ${id.logNumber}`, id]));
   for (const id of [...ends.values()].reverse()) {
     const entry = await readEntry(store, key, id);
     if (entry.firstSequence !== undefined) return { id, entry };
   }
-  const next = 'check --object-store, or start from a backup (Strata uploads its metadata since 0.10.0)';
-  throw new StrataError('not-found', `the object store ${store.description} has no metadata: ${next}`);
+  return undefined;
 }
 
 async function readEntry(store: ObjectStore, key: string, id: EntryId): Promise<LogEntry> {
-  return decodeEntry(key, entryName(id), await store.get(entryName(id)));
+  const name = entryName(id);
+  try {
+    return await readEitherCopy(store, name, (bytes) => decodeEntry(key, name, bytes));
+  } catch (error) {
+    if (isObjectError(error, 'not-found')) throw new LostEntry(name, 'missing');
+    throw isObjectError(error, 'damaged') ? new LostEntry(name, 'corrupt') : error;
+  }
 }
 
 function createDatabase(version: number): DatabaseSync {

@@ -13,6 +13,7 @@ import type { WalRecord } from '../postgres/wal/record.ts';
 import { parseXactRecord, timestampToDate } from '../postgres/xact-record.ts';
 import type { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
 import type { RecoveredTimeline } from './reconcile/context.ts';
+import { ignoreCorruption } from './wal-check.ts';
 
 /** What the last two WAL segments of a shard show. */
 interface WalTail {
@@ -88,7 +89,7 @@ async function lastBytes(wal: OffloadedWal, timeline: RecoveredTimeline): Promis
   const parts: Buffer[] = [];
   let fromLsn = timeline.endLsn;
   while (fromLsn > wantedLsn) {
-    const segment = await wal.find(timeline, fromLsn - 1);
+    const segment = await wal.find(timeline, fromLsn - 1).catch(ignoreCorruption);
     if (segment === undefined) break;
     parts.unshift(segment.bytes.subarray(0, fromLsn - segment.fromLsn));
     fromLsn = segment.fromLsn;

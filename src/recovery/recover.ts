@@ -3,7 +3,7 @@
  * and downloads no page. After an interruption, a new attempt starts from the beginning, with a new epoch.
  */
 import { mkdtempDisposableSync, readdirSync, rmSync } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import type { RecoveryReport, RecoveryRequest } from '../api/recovery/report.ts';
 import { StrataError } from '../base/errors.ts';
 import { pauseForTest } from '../base/process/test-pause.ts';
@@ -12,24 +12,24 @@ import { Metadata, STATE_FILE_NAME } from '../control/metadata/metadata.ts';
 import { clusterVersionObstacle, Settings } from '../control/metadata/settings.ts';
 import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
 import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
-import { openObjectStore } from '../object-store/open-object-store.ts';
+import { absoluteLocation, openObjectStore } from '../object-store/open-object-store.ts';
 import { claimOwnership, IN_USE_MS, lastHeartbeat } from '../object-store/ownership.ts';
 import { markRecovery } from '../orchestration/host/recovery-marker.ts';
-import { explained, START_RETRY } from '../orchestration/storage/object-store.ts';
+import { explained, START_RETRY, writeIdentity } from '../orchestration/storage/object-store.ts';
 import { writeRecoveryKey } from '../orchestration/storage/platform-keys.ts';
+import { rejectDamage } from './damage.ts';
 import { takeOverSlots } from './followed-sources.ts';
 import { downloadState } from './metadata.ts';
 import { moveToNewHost, softwareWarnings } from './new-host.ts';
 import { reconcile } from './reconcile/reconcile.ts';
 import { openTarget } from './target-directory.ts';
-import { recoverTimelines } from './timelines.ts';
+import { checkTimelines, recoverTimelines } from './timelines.ts';
 
 const OWNERSHIP_CLUSTER_VERSION = 12;
 const SCRATCH_PREFIX = 'recovery-check-';
 
 export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
-  const { objectStore } = request;
-  const url = /^[a-z][a-z0-9+.-]*:/i.test(objectStore) ? objectStore : resolve(objectStore);
+  const url = absoluteLocation(request.objectStore);
   try {
     return await recover({ ...request, objectStore: url });
   } catch (error) {
@@ -46,8 +46,8 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   if (!request.isConfirmed) await rejectInUse(unowned);
   using target = await openTarget(request.dataDirectory);
   if (overlayDirectory === undefined) {
-    progress('checking the metadata');
-    await checkMetadata(await open({ dataKey }), keys, { ...request, dataDirectory: target.path });
+    progress('checking the metadata and the WAL');
+    await checkStore(await open({ dataKey }), keys, { ...request, dataDirectory: target.path });
     progress('taking over the object store');
   }
   markRecovery(target.path, 'running');
@@ -74,20 +74,24 @@ async function rejectInUse(store: ObjectStore): Promise<void> {
 }
 
 /** The claim stops the previous platform for ever, so a recovery that cannot succeed must fail before it. */
-async function checkMetadata(
+async function checkStore(
   store: ObjectStore,
   keys: Keys,
-  { dataDirectory, isConfirmed }: RecoveryRequest,
+  { dataDirectory, isConfirmed, acceptsDamage }: RecoveryRequest,
 ): Promise<void> {
   // An interrupted attempt leaves its copy of the secrets.
   for (const name of readdirSync(dataDirectory).filter((each) => each.startsWith(SCRATCH_PREFIX))) {
     rmSync(join(dataDirectory, name), { recursive: true });
   }
   using scratch = mkdtempDisposableSync(join(dataDirectory, SCRATCH_PREFIX));
-  await downloadState(store, keys, scratch.path);
+  const { damage } = await downloadState(store, keys, scratch.path);
   const metadata = Metadata.open(join(scratch.path, STATE_FILE_NAME));
   const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
-  metadata.close();
+  try {
+    if (!acceptsDamage) rejectDamage([...damage, ...(await checkTimelines(store, metadata))], 'before-claim');
+  } finally {
+    metadata.close();
+  }
   if (obstacle === undefined || isConfirmed) return;
   const problem = "the cluster's upgrade was not finalized, and nodes of an earlier release do not notice a recovery";
   throw new StrataError('conflict', `${problem}: stop all nodes, and confirm with --yes`);
@@ -95,8 +99,9 @@ async function checkMetadata(
 
 /** Reads the metadata before the timelines, so that storage is ahead if the previous platform is still uploading. */
 async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRequest): Promise<RecoveryReport> {
-  const { dataDirectory, progress } = request;
+  const { dataDirectory, progress, acceptsDamage = false } = request;
   const state = await downloadState(store, keys, dataDirectory);
+  if (!acceptsDamage) rejectDamage(state.damage, 'after-claim');
   const warnings = softwareWarnings(state.software, dataDirectory);
   const warn = (text: string) => void warnings.push(text);
   const metadata = Metadata.open(join(dataDirectory, STATE_FILE_NAME));
@@ -104,12 +109,13 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
     if (request.overlayDirectory === undefined)
       warnings.push(...(await takeOverSlots(metadata, dataDirectory, store.ownerEpoch!)));
     progress('finding the end of each branch');
-    const acceptsDamage = request.acceptsDamage ?? request.overlayDirectory !== undefined;
-    const { damage, ...stored } = await recoverTimelines(store, metadata, acceptsDamage);
+    const stored = await recoverTimelines(store, metadata, acceptsDamage, warn);
+    const damage = [...state.damage, ...stored.damage];
     const context = { ...stored, metadata, metadataAtMs: state.atMs, nowMs: Date.now(), warn };
     const branches = reconcile(context);
     moveToNewHost(context);
     const settings = new Settings(metadata);
+    await writeIdentity(store, settings.get('object-store-id')!, keys); // The object may be corrupt or missing.
     settings.set('object-store-url', request.objectStore);
     settings.set('owner-epoch', String(store.ownerEpoch));
     return {

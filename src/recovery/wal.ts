@@ -2,7 +2,7 @@
  * Fixes where each timeline's WAL ends for a new owner of the object store (docs/internals/recovery/wal.md).
  * Afterwards, the rebuild of lost logs (orchestration/quorum/log-rebuild.ts) can start the safekeepers from the store.
  *
- * Invariant: nothing is deleted, and the only object of the new epoch is written last. An interrupted recovery
+ * Invariant: nothing intact is deleted, and the only object of the new epoch is written last. An interrupted recovery
  * therefore leaves its epoch empty.
  */
 import { forEachLimited } from '../base/concurrency/all-done.ts';
@@ -21,12 +21,17 @@ import {
 } from '../safekeeper/inherited/inheritance.ts';
 import { OFFLOADED_PREFIX, parseOffloadedName } from '../safekeeper/offloaded-segment.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
+import {
+  type CheckedTimeline,
+  checkWal,
+  contiguousEnd,
+  highestEnd,
+  ignoreCorruption,
+  IntactBatches,
+  type WalDamage,
+} from './wal-check.ts';
 
-export interface StoredTimeline {
-  readonly tenantId: string;
-  readonly timelineId: string;
-  /** The LSN up to which the layers of the timeline's index are complete. */
-  readonly layersLsn: Lsn;
+export interface StoredTimeline extends CheckedTimeline {
   /** The node IDs of the timeline's safekeepers. Required if there were several groups. */
   readonly safekeepers?: readonly number[] | undefined;
   readonly ancestor?: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
@@ -51,22 +56,26 @@ const TIMELINES_AT_A_TIME = 16;
 
 /**
  * `store` must have a newly claimed owner epoch. Timelines that are not in `timelines` inherit no WAL. Returns the
- * results by timeline ID. `check` can throw before they become permanent.
+ * results by timeline ID. `check` can throw before they become permanent. A corrupt object is an error, unless the
+ * result of `abandonCorruptWal` is given.
  */
 export async function recoverWal(
   store: ObjectStore,
   timelines: readonly StoredTimeline[],
   check?: (results: ReadonlyMap<string, RecoveredWal>) => void,
+  abandoned?: WalDamage,
 ): Promise<Map<string, RecoveredWal>> {
   const epoch = store.ownerEpoch ?? 0;
-  const previous = await lastUsedEpoch(store);
-  if (previous >= epoch) {
-    const found = `${store.description} has WAL of owner ${previous}, but this recovery is owner ${epoch}`;
-    throw new StrataError('conflict', `${found}: check whether another recovery is running`);
-  }
-  const wal = new OffloadedWal(store, previous);
+  const wal = await previousWal(store);
+  const previous = wal.epoch;
   const layersLsns = new Map(timelines.map(({ timelineId, layersLsn }) => [timelineId, layersLsn]));
-  const batches = await foldBatches(wal, new StoredBatches(store, previous), layersLsns);
+  const stored = new (abandoned === undefined ? StoredBatches : IntactBatches)(store, previous);
+  // The first pass fills the places of corrupt segments, so that the second reaches the WAL after them.
+  if (abandoned?.corrupt.length) await foldBatches(wal, stored, layersLsns);
+  const batches = await foldBatches(wal, stored, layersLsns);
+  // A batch vouches for the WAL in those before it.
+  const unreadable = stored instanceof IntactBatches ? stored.corruptHeads : [];
+  const vouching = batches.filter(({ name }) => unreadable.every((other) => name < other));
   const batchedLsns = new Map<string, Lsn>();
   for (const { head } of batches.flatMap(({ pieces }) => pieces))
     batchedLsns.set(head.timelineId, Math.max(head.endLsn, batchedLsns.get(head.timelineId) ?? 0));
@@ -75,7 +84,8 @@ export async function recoverWal(
   const ends = new Map<string, WalEnd>();
   await forEachLimited(timelines, TIMELINES_AT_A_TIME, async (timeline) => {
     const { timelineId } = timeline;
-    ends.set(timelineId, await findEnd(wal, timeline, written.has(timelineId), batchedLsns.get(timelineId) ?? 0));
+    const knownLsn = Math.max(batchedLsns.get(timelineId) ?? 0, abandoned?.gaps.get(timelineId)?.lostLsn ?? 0);
+    ends.set(timelineId, await findEnd(wal, timeline, written.has(timelineId), knownLsn));
   });
 
   const byId = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
@@ -88,7 +98,7 @@ export async function recoverWal(
   for (const timeline of timelines) {
     const { timelineId } = timeline;
     const { endLsns, ...end } = ends.get(timelineId)!;
-    const marks = [earlier[timelineId]?.completeAtMs, ...completeTimes(batches, timeline)];
+    const marks = [earlier[timelineId]?.completeAtMs, ...completeTimes(vouching, timeline)];
     const times = [end.lastCommitMs, ...(end.lostLsn === undefined ? marks : [])].filter((ms) => ms !== undefined);
     const completeAtMs = times.length === 0 ? undefined : Math.max(...times);
     inheritance[timelineId] = { endLsns, completeAtMs };
@@ -97,6 +107,27 @@ export async function recoverWal(
   check?.(recovered);
   await writeInheritance(store, epoch, inheritance);
   return recovered;
+}
+
+/** Removes the corrupt objects that would hide intact WAL from the new owner, and returns all damage. */
+export async function abandonCorruptWal(store: ObjectStore, timelines: readonly CheckedTimeline[]): Promise<WalDamage> {
+  const wal = await previousWal(store);
+  let damage = await checkWal(wal, timelines);
+  if (damage.corrupt[0]?.name.startsWith(INHERITANCE_PREFIX)) {
+    await writeInheritance(store, wal.epoch, {});
+    const { corrupt, gaps } = await checkWal(wal, timelines);
+    damage = { corrupt: [...damage.corrupt, ...corrupt], gaps };
+  }
+  for (const { name } of damage.corrupt) if (name.startsWith(OFFLOADED_PREFIX)) await store.delete(name);
+  return damage;
+}
+
+/** Opens the WAL as its last owner sees it. Before the claim, `store` has no epoch. */
+export async function previousWal(store: ObjectStore): Promise<OffloadedWal> {
+  const previous = await lastUsedEpoch(store);
+  if (previous < (store.ownerEpoch ?? Infinity)) return new OffloadedWal(store, previous);
+  const found = `${store.description} has WAL of owner ${previous}, but this recovery is owner ${store.ownerEpoch}`;
+  throw new StrataError('conflict', `${found}: check whether another recovery is running`);
 }
 
 /** Returns the highest owner epoch that has inherited or uploaded WAL. */
@@ -117,17 +148,15 @@ async function findEnd(
   wal: OffloadedWal,
   timeline: StoredTimeline,
   hasSegments: boolean,
-  batchedLsn: Lsn,
+  knownLsn: Lsn,
 ): Promise<WalEnd> {
   const { layersLsn } = timeline;
   const objects = hasSegments ? await wal.list(timeline) : [];
-  let [contiguousLsn, highestLsn] = [layersLsn, batchedLsn];
-  for (const { fromLsn, endLsn } of objects) {
-    if (fromLsn <= contiguousLsn) contiguousLsn = Math.max(contiguousLsn, endLsn);
-    highestLsn = Math.max(highestLsn, endLsn);
-  }
+  const [contiguousLsn, highestLsn] = [contiguousEnd(objects, layersLsn), Math.max(knownLsn, highestEnd(objects))];
   const lost = highestLsn > contiguousLsn ? { lostLsn: highestLsn } : {};
-  const last = objects.length === 0 ? undefined : await wal.find(timeline, contiguousLsn - 1);
+  const reading = objects.length === 0 ? undefined : wal.find(timeline, contiguousLsn - 1);
+  // A branch can do without WAL that its layers have.
+  const last = await (contiguousLsn === layersLsn ? reading?.catch(ignoreCorruption) : reading);
   const end = last && (await findOffloadedEnd(wal, last, layersLsn));
   // If the layers are ahead, the log starts anew where they end. The WAL before the gap is of no use then.
   if (end === undefined || end.endLsn < layersLsn)

@@ -12,9 +12,10 @@ import { API_KEY_FILE_NAME } from '../../api/control.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
+import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
-import { readKeyFile, reportText } from './recovery-text.ts';
+import { reportText } from './recovery-text.ts';
 import { controlAddresses, dataDirOption, proxyAddressOption, readToken } from './run.ts';
 import { domainOption, encryptOption, notEmpty, refusePassword } from './start.ts';
 

@@ -5,7 +5,7 @@ import { Command } from 'commander';
 import type { RecoveryKeyStatus } from '../../api/v2/accounts.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
-import { findRecoveryKey } from '../../base/trust/recovery-key-file.ts';
+import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 
@@ -31,10 +31,10 @@ export function recoveryKeyCommand(context: CliContext): Command {
     'check your saved copy of the key; this ends the reminder and revokes all earlier keys',
     'recovery-key confirm --key-file strata.key',
   )
-    .requiredOption('--key-file <file>', 'file with your copy of the recovery key')
+    .requiredOption('--key-file <file>', 'file with your copy of the recovery key; - reads standard input')
     .action(async (options: CommonOptions & { readonly keyFile: string }) => {
       const { api, dataDirectory } = openPlatform(context, options);
-      const body = { key: readCopy(options.keyFile, dataDirectory) };
+      const body = { key: await readCopy(options.keyFile, dataDirectory) };
       const found = await api.request('POST /recovery_key/confirm', { body });
       show(context, options, found, () => describe(found));
     });
@@ -57,9 +57,9 @@ export function recoveryKeyCommand(context: CliContext): Command {
     .addCommand(change);
 }
 
-function readCopy(path: string, dataDirectory: string | undefined): string {
-  const key = findRecoveryKey(path);
-  if (dataDirectory === undefined || !statSync(path).isFile()) return key;
+async function readCopy(path: string, dataDirectory: string | undefined): Promise<string> {
+  const key = await readKeyFile(path);
+  if (dataDirectory === undefined || path === '-' || !statSync(path).isFile()) return key;
   if (!realpathSync(path).startsWith(realpathSync(dataDirectory) + sep)) return key;
   throw new CliError(`${path} would be lost with the data directory: ${SAVE}`, 2);
 }

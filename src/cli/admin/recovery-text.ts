@@ -1,12 +1,6 @@
-/** The input and output that `strata recover` and `strata cluster recover` share. */
-import { text as readAll } from 'node:stream/consumers';
+/** The output that `strata recover` and `strata cluster recover` share. */
 import type { RecoveryReport } from '../../api/recovery/report.ts';
 import { formatFields, formatTable } from '../../base/format.ts';
-import { readTextFile } from '../client/text-file.ts';
-
-export async function readKeyFile(path: string): Promise<string> {
-  return path === '-' ? readAll(process.stdin) : readTextFile(path, `the recovery key in ${path}`, 'check --key-file');
-}
 
 export function reportText(report: RecoveryReport): string {
   const extensions = report.extensions.map(({ name, pg_version: major }) => `${name} (Postgres ${major})`);

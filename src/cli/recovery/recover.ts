@@ -5,8 +5,9 @@ import type { RecoveryReport, RecoveryRequest } from '../../api/recovery/report.
 import type { DrillReport, DrillRequest, ListedBackup, UnpackRequest } from '../../api/recovery/tools.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatCount, formatTable, quoteForShell } from '../../base/format.ts';
+import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { backupLocation } from '../admin/backup-options.ts';
-import { readKeyFile, reportText } from '../admin/recovery-text.ts';
+import { reportText } from '../admin/recovery-text.ts';
 import { notEmpty } from '../admin/start.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { type CommandHelp, helpText } from '../client/help.ts';

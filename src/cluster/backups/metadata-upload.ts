@@ -9,7 +9,7 @@ import { MetadataUploader, type UploaderOptions } from '../../orchestration/uplo
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import { openBucket } from './backup-service.ts';
 
-interface UploadParts extends Pick<UploaderOptions, 'metadata' | 'dataDirectory' | 'strataVersion' | 'tls' | 'log'> {
+interface UploadParts extends Omit<UploaderOptions, 'intervalMs' | 'open' | 'software' | 'storeWal'> {
   readonly objectStore: ClusterObjectStore;
   readonly groups: SafekeeperGroups;
   readonly token: Token;

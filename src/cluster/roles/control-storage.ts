@@ -18,6 +18,7 @@ import type { Identity } from '../../base/trust/identity.ts';
 import { sealWal } from '../../compute/wal/seal.ts';
 import { db } from '../../control/metadata/query.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
+import type { StoreOwnership } from '../../control/core/store-ownership.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { WalRepairer } from '../../orchestration/quorum/wal-repairer.ts';
 import { StorageAdmin } from '../../orchestration/storage/storage.ts';
@@ -48,6 +49,7 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets' | '
   readonly certificates: CertificateSource;
   readonly domain: string;
   readonly disk: DiskMonitor;
+  readonly ownership: StoreOwnership | undefined;
   readonly log: Logger;
 }
 

@@ -16,7 +16,6 @@ import { keepFresh } from '../../base/trust/renewal.ts';
 import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
-import type { StoreOwnership } from '../../control/core/store-ownership.ts';
 import type { Gateways } from '../../control/gateways/gateways.ts';
 import { ControlRole } from '../../control/main.ts';
 import { sendHeartbeat } from '../../control/metadata/leadership.ts';
@@ -158,7 +157,6 @@ interface ServingParts extends ControlParts {
   readonly logsDir: string;
   readonly pods: ControlPods | undefined;
   readonly apiPort: ApiPort;
-  readonly ownership: StoreOwnership | undefined;
 }
 
 async function serve(options: ControlRunOptions, parts: ServingParts, context: RoleContext): Promise<void> {

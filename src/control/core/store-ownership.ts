@@ -8,6 +8,8 @@ export interface StoreOwnership {
   /** True if the store has been unreachable for some time. */
   readonly isStoreDown: boolean;
   readonly uploadIntervalMs: number;
+  /** The name of the newest metadata object in the store, which the uploader sets for the heartbeat. */
+  lastMetadata?: string;
   /** Asks the store. Throws `replaced`, or `unavailable` if the store does not respond. */
   verify(): Promise<void>;
   /** Calls `stopWork` when the platform is found to be replaced, and every few seconds from then on. */

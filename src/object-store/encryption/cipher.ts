@@ -16,9 +16,9 @@
  * Keys have 32 bytes, and are passed as hex digits.
  */
 import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from 'node:crypto';
+import { KEY_BYTES, keyIdOf } from '../../base/trust/derived-keys.ts';
 import { ObjectStoreError } from '../object-store.ts';
 
-export const KEY_BYTES = 32;
 export const HEADER_BYTES = 56;
 
 const MAGIC = Buffer.from('STRATAE\x01', 'latin1');
@@ -38,15 +38,6 @@ export function seal(key: string, name: string, bytes: Uint8Array): Buffer {
 /** Throws `damaged` unless `sealed` is exactly what `seal` returned for this key and name. */
 export function unseal(key: string, name: string, sealed: Buffer): Buffer {
   return Buffer.concat(ObjectCipher.open(key, name, sealed).decrypt(0, sealed.subarray(HEADER_BYTES), true));
-}
-
-export function deriveKey(key: string, purpose: string): string {
-  return Buffer.from(hkdfSync('sha256', Buffer.from(key, 'hex'), '', `strata ${purpose}`, KEY_BYTES)).toString('hex');
-}
-
-/** Returns 16 hex digits that identify a key, and are not secret. */
-export function keyIdOf(key: string): string {
-  return deriveKey(key, 'key id').slice(0, 16);
 }
 
 /** Positions in an object's content. */

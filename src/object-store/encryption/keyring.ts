@@ -3,16 +3,17 @@
  * master key once for each valid *recovery key*, so a change of the recovery key rewrites no data.
  *
  *   keyring/<master key's ID>-<recovery key's ID>    `Master` as JSON, encrypted under the recovery key (cipher.ts)
+ *   keyring/<the same>-copy                          the same bytes, because nothing can be recovered without them
  *
  * A name always has the same meaning, so a late put of a replaced platform overwrites nothing of value.
- *
- * A recovery key is written as `strata-recovery-1-`, the key's 64 hex digits, and the first 4 digits of its ID.
  */
 import { randomBytes } from 'node:crypto';
 import { StrataError } from '../../base/errors.ts';
-import { findRecoveryKey } from '../../base/trust/recovery-key-file.ts';
+import { deriveKey, KEY_BYTES, keyIdOf } from '../../base/trust/derived-keys.ts';
+import { parseRecoveryKey } from '../../base/trust/recovery-key-file.ts';
 import { type CallOptions, type ObjectStore } from '../object-store.ts';
-import { deriveKey, KEY_BYTES, keyIdOf, seal, unseal } from './cipher.ts';
+import { seal, unseal } from './cipher.ts';
+import { originalName, readEitherCopy } from './copies.ts';
 
 export interface Keys {
   /** Encrypts the metadata, the secrets and backups. */
@@ -33,7 +34,6 @@ export interface WrappedMaster {
 }
 
 const PREFIX = 'keyring/';
-const RECOVERY_KEY = /^strata-recovery-1-([0-9a-f]{64})([0-9a-f]{4})$/;
 
 /** Throws `not-found` if the store has no keyring, and `forbidden` if the recovery key is not one of its keys. */
 export async function openKeyring(store: ObjectStore, recoveryKey: string): Promise<Keys> {
@@ -42,7 +42,7 @@ export async function openKeyring(store: ObjectStore, recoveryKey: string): Prom
 
 export async function readMaster(store: ObjectStore, recoveryKey: string): Promise<Master> {
   const id = recoveryKeyId(recoveryKey);
-  const names = await listKeyring(store);
+  const names = [...new Set((await listKeyring(store)).map(originalName))];
   if (names.length === 0) {
     const next = 'check its location; only Strata 0.10 and later store what a recovery needs';
     throw new StrataError('not-found', `${store.description} has no keyring: ${next}`);
@@ -55,7 +55,8 @@ export async function readMaster(store: ObjectStore, recoveryKey: string): Promi
       `wrong recovery key: ${store.description} needs the key with ID ${ids}, not ${id}`,
     );
   }
-  return JSON.parse(String(unseal(parseRecoveryKey(recoveryKey), name, await store.get(name)))) as Master;
+  const key = parseRecoveryKey(recoveryKey);
+  return readEitherCopy(store, name, (bytes) => JSON.parse(String(unseal(key, name, bytes))) as Master);
 }
 
 export async function listKeyring(store: ObjectStore, options?: CallOptions): Promise<string[]> {
@@ -89,18 +90,4 @@ export function newRecoveryKey(): string {
 
 export function recoveryKeyId(recoveryKey: string): string {
   return keyIdOf(parseRecoveryKey(recoveryKey));
-}
-
-/** Throws `bad-request` unless the file can be read and contains a recovery key. */
-export function readRecoveryKey(path: string): string {
-  const text = findRecoveryKey(path);
-  parseRecoveryKey(text, `the content of ${path}`);
-  return text;
-}
-
-function parseRecoveryKey(text: string, what = 'the given text'): string {
-  const [, key, check = ''] = RECOVERY_KEY.exec(text.trim()) ?? [];
-  if (key !== undefined && keyIdOf(key).startsWith(check)) return key;
-  const why = key === undefined ? 'expected strata-recovery-1- and 68 hex digits' : 'it has a typing error';
-  throw new StrataError('bad-request', `${what} is not a valid recovery key: ${why}`);
 }

@@ -15,7 +15,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync, readdirSync, rmSync } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { ignoreOwnEntries } from '../../base/disk/git-ignore.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -23,7 +23,7 @@ import type { StoreAccess } from '../../base/store-access.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
-import { openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
+import { absoluteLocation, openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
 import type { RetryPolicy } from '../../object-store/retry.ts';
 
 export const IDENTITY_NAME = 'platform';
@@ -57,8 +57,7 @@ export async function chooseObjectStore(
   access: StoreAccess = {},
 ): Promise<string> {
   const recorded = settings.get('object-store-url');
-  const isUrl = given !== undefined && /^[a-z][a-z0-9+.-]*:/i.test(given);
-  const chosen = given === undefined ? (recorded ?? DEFAULT) : isUrl ? given : resolve(given);
+  const chosen = given === undefined ? (recorded ?? DEFAULT) : absoluteLocation(given);
   const url = chosen === DEFAULT ? join(dataDirectory, 'object-store') : chosen;
   const foundId = await openObjectStore(url, { retry: START_RETRY })
     .then((store) => readIdentity(store, url))
@@ -207,7 +206,7 @@ async function readIdentity(store: ObjectStore, url: string): Promise<string | u
   }
 }
 
-async function writeIdentity(store: ObjectStore, id: string, { dataKey }: StoreAccess): Promise<void> {
+export async function writeIdentity(store: ObjectStore, id: string, { dataKey }: StoreAccess): Promise<void> {
   // The suffix makes earlier releases reject the store, to which they would add unencrypted objects.
   await store.put(
     IDENTITY_NAME,
@@ -245,6 +244,8 @@ export function explained(url: string, error: unknown): StrataError {
         'unavailable',
         isS3(url) ? 'check endpoint=… in the URL, and that the server is running' : 'check the disk',
       );
+    case 'damaged':
+      return say('conflict', 'restore that object, or start from a backup');
     default:
       return say(
         'bad-request',

@@ -49,6 +49,7 @@ export async function watchOwnership(options: OwnershipOptions, cleanup: Cleanup
 class OwnershipWatch implements StoreOwnership {
   replaced: StrataError | undefined;
   isStoreDown = false;
+  lastMetadata?: string;
   readonly epoch: number;
   readonly uploadIntervalMs: number;
   readonly #options: OwnershipOptions;
@@ -79,8 +80,8 @@ class OwnershipWatch implements StoreOwnership {
     this.#loops = Promise.all([
       this.#repeat(CHECK_INTERVAL_MS, async () => (this.replaced ? this.#stopWork() : this.#check())),
       this.#repeat(HEARTBEAT_INTERVAL_MS, async () => {
-        const limits = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal };
-        if (this.replaced === undefined) await writeHeartbeat(this.#store, this.epoch, 'running', limits);
+        const call = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal, lastMetadata: this.lastMetadata };
+        if (this.replaced === undefined) await writeHeartbeat(this.#store, this.epoch, 'running', call);
       }),
     ]);
   }
@@ -99,7 +100,8 @@ class OwnershipWatch implements StoreOwnership {
     this.#closing.abort();
     await this.#loops;
     if (this.replaced !== undefined || this.#options.isCluster) return;
-    await writeHeartbeat(this.#store, this.epoch, 'stopped', { timeoutMs: BRIEF_TIMEOUT_MS }).catch(() => {});
+    const call = { timeoutMs: BRIEF_TIMEOUT_MS, lastMetadata: this.lastMetadata };
+    await writeHeartbeat(this.#store, this.epoch, 'stopped', call).catch(() => {});
   }
 
   async #check(timeoutMs = TIMEOUT_MS): Promise<void> {

@@ -9,9 +9,11 @@ import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
+import { keyIdOf } from '../../base/trust/derived-keys.ts';
+import { readRecoveryKey } from '../../base/trust/recovery-key-file.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from '../../control/core/secrets.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
-import { keyIdOf } from '../../object-store/encryption/cipher.ts';
+import { bothNames } from '../../object-store/encryption/copies.ts';
 import {
   idsOf,
   type Keys,
@@ -21,7 +23,6 @@ import {
   newMaster,
   newRecoveryKey,
   readMaster,
-  readRecoveryKey,
   recoveryKeyId,
   wrapMaster,
   type WrappedMaster,
@@ -99,7 +100,10 @@ export class PlatformKeys {
     }
     for (const { name, base64 } of valid) {
       const bytes = Buffer.from(base64, 'base64');
-      if (!names.includes(name) || !bytes.equals(await store.get(name, options))) await store.put(name, bytes, options);
+      for (const each of bothNames(name)) {
+        const isIntact = names.includes(each) && bytes.equals(await store.get(each, options));
+        if (!isIntact) await store.put(each, bytes, options);
+      }
     }
     for (const name of names) if (revoked.includes(idsOf(name).recovery)) await store.delete(name, options);
   }

@@ -97,7 +97,10 @@ test('a lost master key is replaced only in an unencrypted store of the same pla
 test('a corrupt keyring is written again, without the key file', async (context) => {
   const { keys, store, admin, first } = await start(context);
   rmSync(keys.file);
-  await store.put((await listKeyring(store))[0]!, Buffer.from('corrupt'));
+  for (const name of await listKeyring(store)) {
+    await openKeyring(store, first);
+    await store.put(name, Buffer.from('corrupt'));
+  }
   await assert.rejects(openKeyring(store, first), /altered/);
   await admin.publish();
   await openKeyring(store, first);

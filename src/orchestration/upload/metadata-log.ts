@@ -3,6 +3,8 @@
  *
  *   metadata/<owner epoch>-<log number>-<sequence>     each number has 8 hex digits; the sequence counts from 0
  *
+ * An entry of a scan has a copy (object-store/encryption/copies.ts).
+ *
  * An object is sealed under the metadata key, which authenticates its content and its name. The content is:
  *
  *   offset  size
@@ -15,6 +17,7 @@ import { gunzipSync, gzip } from 'node:zlib';
 import { StrataError } from '../../base/errors.ts';
 import type { RowChanges } from '../../control/metadata/changes/change-feed.ts';
 import { seal, unseal } from '../../object-store/encryption/cipher.ts';
+import { originalName } from '../../object-store/encryption/copies.ts';
 import { type CallOptions, listAll, type ObjectStore } from '../../object-store/object-store.ts';
 import { epochToHex } from '../../object-store/ownership.ts';
 import type { HostState } from './host-state.ts';
@@ -44,10 +47,15 @@ export function entryName({ ownerEpoch, logNumber, sequence }: EntryId): string 
   return PREFIX + [ownerEpoch, logNumber, sequence].map(epochToHex).join('-');
 }
 
+/** Lists the names of all entries and their copies. */
+export function listLogObjects(store: ObjectStore, options?: CallOptions): Promise<string[]> {
+  return Array.fromAsync(listAll(store, PREFIX, options), ({ name }) => name);
+}
+
 /** Lists the entries of all logs, oldest first. */
 export async function listEntries(store: ObjectStore, options?: CallOptions): Promise<EntryId[]> {
   const ids: EntryId[] = [];
-  for await (const { name } of listAll(store, PREFIX, options)) {
+  for (const name of new Set((await listLogObjects(store, options)).map(originalName))) {
     const parts = name.slice(PREFIX.length).split('-');
     const [ownerEpoch = 0, logNumber = 0, sequence = 0] = parts.map((part) => Number.parseInt(part, 16));
     const id = { ownerEpoch, logNumber, sequence };

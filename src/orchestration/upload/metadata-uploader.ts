@@ -13,13 +13,15 @@ import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { within } from '../../base/time-limit.ts';
+import type { StoreOwnership } from '../../control/core/store-ownership.ts';
 import type { ChangeFeed } from '../../control/metadata/changes/change-feed.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { Settings } from '../../control/metadata/settings.ts';
+import { bothNames } from '../../object-store/encryption/copies.ts';
 import type { CallOptions, ObjectStore } from '../../object-store/object-store.ts';
 import type { MetadataUploads } from '../storage/continuous-upload.ts';
 import { type HostOptions, type HostState, readHostState } from './host-state.ts';
-import { encodeEntry, type EntryId, entryName, listEntries, type LogEntry } from './metadata-log.ts';
+import { encodeEntry, type EntryId, entryName, listEntries, listLogObjects, type LogEntry } from './metadata-log.ts';
 
 export interface UploadTarget {
   readonly store: ObjectStore;
@@ -34,6 +36,7 @@ export interface UploaderOptions extends HostOptions {
   readonly storeWal: (timeoutMs: number) => Promise<void>;
   /** The time within which a change must be in the object store. */
   readonly intervalMs: number;
+  readonly ownership: Pick<StoreOwnership, 'lastMetadata'> | undefined;
   readonly log: Logger;
 }
 
@@ -51,7 +54,7 @@ const CLOSE_TIMEOUT_MS = 4_000;
 const ENTRY_BYTES_MIN = 4 * 1024;
 /** A new scan starts when the entries after the last one are larger than it, and than this. */
 const RESCAN_BYTES_MIN = 2 * 1024 * 1024;
-/** Routine writes wait at most this long, and deleted rows stay at most this long. */
+/** Deleted rows stay at most this long. */
 const DAY_MS = 24 * 3_600_000;
 
 export class MetadataUploader implements MetadataUploads {
@@ -75,6 +78,8 @@ export class MetadataUploader implements MetadataUploads {
   #failure: string | undefined;
   #scan = { sequence: 0, atMs: Date.now(), bytes: 0, laterBytes: 0 };
   #isUnstoredInScan = false;
+  /** True if the metadata has changed since the first entry of the last scan. */
+  #hasOutdatedRows = false;
   /** The start of the last scan that is stored completely. */
   #firstSequence: number | undefined;
   #prunedSequence: number | undefined;
@@ -186,6 +191,8 @@ export class MetadataUploader implements MetadataUploads {
     if (!hasHost && !hasRows) return undefined;
     this.#behindSinceMs ??= feed.changedAtMs ?? performance.now();
     this.#isUnstoredInScan = feed.isScanning;
+    this.#hasOutdatedRows =
+      sequence > this.#scan.sequence && (this.#hasOutdatedRows || hasHost || feed.changedAtMs !== undefined);
     const changes = feed.take();
     this.#host = host;
     const firstSequence = feed.isScanning ? this.#firstSequence : this.#scan.sequence;
@@ -195,7 +202,7 @@ export class MetadataUploader implements MetadataUploads {
   #isScanDue(): boolean {
     const { atMs, bytes, laterBytes } = this.#scan;
     if (laterBytes > Math.max(bytes, RESCAN_BYTES_MIN)) return true;
-    return Date.now() - atMs > DAY_MS && (laterBytes > 0 || !this.#feed.isEmpty);
+    return Date.now() - atMs > DAY_MS && this.#hasOutdatedRows;
   }
 
   async #store(log: OpenLog): Promise<void> {
@@ -205,17 +212,20 @@ export class MetadataUploader implements MetadataUploads {
     const bytes = await encodeEntry(log.metadataKey, name, entry);
     // No recovery ends within the first scan.
     if (entry.firstSequence !== undefined) await this.#options.storeWal(WAL_WAIT_MS);
-    await log.store.put(name, bytes, this.#call);
+    const names = this.#isUnstoredInScan ? bothNames(name) : [name];
+    await Promise.all(names.map((each) => log.store.put(each, bytes, this.#call)));
     log.sequence++;
     this.#unstored = undefined;
     this.#scan[this.#isUnstoredInScan ? 'bytes' : 'laterBytes'] += Math.max(bytes.length, ENTRY_BYTES_MIN);
     this.#firstSequence = entry.firstSequence;
-    if (entry.firstSequence !== undefined) this.#behindSinceMs = undefined;
+    if (entry.firstSequence === undefined) return;
+    this.#behindSinceMs = undefined;
+    if (this.#options.ownership !== undefined) this.#options.ownership.lastMetadata = name;
   }
 
   async #prune(log: OpenLog, sequence: number): Promise<void> {
     const first = entryName({ ...log, sequence });
-    const names = (await listEntries(log.store, this.#call)).map(entryName).filter((name) => name < first);
+    const names = (await listLogObjects(log.store, this.#call)).filter((name) => name < first);
     if (names.length > 0) await log.store.deleteMany(names, { signal: this.#stop.signal });
     this.#prunedSequence = sequence;
   }

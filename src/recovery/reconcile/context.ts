@@ -10,6 +10,8 @@ export interface RecoveredTimeline extends Pick<
   'tenantId' | 'timelineId' | 'pgVersion' | 'ancestor' | 'startLsn'
 > {
   readonly endLsn: Lsn;
+  /** Set if the WAL up to this LSN was abandoned, because an object is corrupt or missing. */
+  readonly lostLsn?: Lsn | undefined;
   readonly lastCommitMs?: number | undefined;
   /** The timeline has every commit that the safekeepers had at this time. */
   readonly completeAtMs: number | undefined;

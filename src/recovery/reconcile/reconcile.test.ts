@@ -155,3 +155,32 @@ test('a branch that was restored to a lost point gets its previous data back', a
   assert.match(await recover(world), /branch main .* has lost a restore/);
   assert.equal(world.metadata.byId('branches', main.id)!.timeline_id, main.timeline_id);
 });
+
+test('an unfinished import is finished from its timeline, or else kept under another name', async () => {
+  await using world = new World();
+  const { row, project } = await world.control.imports.begin({ data_directory: '/data' });
+  const { project: restored } = await world.control.projects.create({ name: 'shop', incomplete: true });
+  await world.control.operations.idle();
+  world.metadata.run(db.updateTable('imports').set({ state: 'importing' }));
+  world.metadata.run(db.updateTable('operations').set({ status: 'running' }).where('action', '=', 'import_data'));
+  world.metadata.update('branches', row.branch_id, { state: 'init', ancestor_lsn: 0, catalog_is_seen: 0 });
+  assert.match(await recover(world), /the import of project shop may be incomplete/);
+  assert.equal(world.control.imports.get(row.id).state, 'finished');
+  assert.equal(world.control.branches.defaultBranch(project.id).state, 'ready');
+  assert.equal(world.control.projects.get(restored.id).name, `unfinished-${restored.id}`);
+});
+
+test('a sharded branch returns to before a merge whose outcome is not recorded', async () => {
+  await using world = new World();
+  const shop = await shardedShop(world, 's1');
+  const { metadata, storage, control } = world;
+  const home = metadata.byId('branches', metadata.byId('endpoints', shop.homeId)!.branch_id)!;
+  const lsn = storage.commit(home.timeline_id, (world.nowMs += 1000) * 1000);
+  const id = control.operations.begin('merge', { projectId: home.project_id, branchId: home.id });
+  metadata.update('operations', id, { committed_at: (world.nowMs += 1000) });
+  const pair = { from_timeline_id: 'source', from_lsn: 0, into_timeline_id: home.timeline_id };
+  noteStarted(metadata, '8', { ...pair, merged_at: world.nowMs, databases: [], isPartial: false, commitsLsn: lsn });
+  storage.commit(home.timeline_id, ++world.nowMs * 1000);
+  await recover(world);
+  assert.equal(world.metadata.byId('branches', home.id)!.ancestor_lsn, lsn);
+});

@@ -1,6 +1,7 @@
 /** Matches the recovered metadata to the recovered timelines, which may end earlier or later. */
 import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { RecoveredBranch } from '../../api/recovery/report.ts';
+import { type MergeRecord, startedMerges } from '../../control/branches/merge-records.ts';
 import { hasLayoutAfter, setUnalignedBranches, unalignedBranches } from '../../control/history/recovered-shards.ts';
 import { IS_UNFINISHED, IS_VISIBLE } from '../../control/metadata/conditions.ts';
 import type { BranchRow } from '../../control/metadata/metadata.ts';
@@ -30,7 +31,10 @@ export function reconcile(context: ReconcileContext): RecoveredBranch[] {
     const branches = metadata.all(visible.orderBy('project_id').orderBy('created_at'));
     const mergingIds = branchesWithJobs(context, ['merge', 'merge_script']);
     for (const row of branches.filter(({ id }) => mergingIds.has(id))) {
-      context.warn(`a merge into ${describe(metadata, row)} may have been applied without a record: check its rows`);
+      context.warn(
+        `a merge into ${describe(metadata, row)} was interrupted: if it had --max-wait or the object store was slow, ` +
+          'it may have been applied without a record, so check the rows before you merge again',
+      );
     }
     const alignedAtMs = closeShardedBranches(context, branches);
     return branches.map((row) => {
@@ -57,9 +61,21 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
   const switchingIds = branchesWithJobs(context, ['shard_split', 'shard_undo']);
   for (const home of branches) {
     if (lastLayout(metadata, home.timeline_id) === undefined || pending.has(home.id)) continue;
-    const timesMs = [home, ...retainedShards(metadata, home)].map((row) => completeAtMs(context, row) ?? metadataAtMs);
+    const shards = [home, ...retainedShards(metadata, home)];
+    const isUndated = (row: BranchRow) =>
+      context.timelines.get(row.timeline_id)?.lostLsn !== undefined && completeAtMs(context, row) === undefined;
+    if (shards.length > 1 && shards.some(isUndated)) {
+      disableEndpoints(metadata, home);
+      context.warn(
+        `a shard of ${describe(metadata, home)} has lost its commits since an unknown time, so the branch's ` +
+          'endpoints are disabled: restore the branch to an earlier time, and enable them',
+      );
+      continue;
+    }
+    const timesMs = shards.map((row) => completeAtMs(context, row) ?? metadataAtMs);
     const isSwitching = switchingIds.has(home.id);
     if (isSwitching) timesMs.push(Math.max(metadataAtMs, Math.min(...timesMs) - LAYOUT_DELAY_MS));
+    timesMs.push(beforeUnfinishedMergeMs(context, home));
     const atMs = Math.max(Math.min(...timesMs), metadata.byId('projects', home.project_id)!.created_at);
     const isSingle = servingShards(metadata, home).length === 0 && !isSwitching;
     if (isSingle && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
@@ -67,6 +83,14 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
   }
   setUnalignedBranches(metadata, [...pending.values()]);
   return new Map(Array.from(pending, ([id, each]) => [id, each.completeAtMs]));
+}
+
+/** The restore of the shards must undo such a merge, because its outcome is looked up only on its own timeline. */
+function beforeUnfinishedMergeMs({ metadata }: ReconcileContext, home: BranchRow): number {
+  const jobs = db.selectFrom('operations').select('id').where(IS_UNFINISHED).where('committed_at', 'is not', null);
+  if (!metadata.has(jobs.where('kind', '=', 'merge').where('branch_id', '=', home.id))) return Infinity;
+  const records = startedMerges(metadata, home).map(({ record }) => JSON.parse(record) as MergeRecord);
+  return Math.min(...records.map(({ merged_at: atMs }) => atMs - 1));
 }
 
 function completeAtMs({ timelines }: ReconcileContext, row: BranchRow): number | undefined {

@@ -5,6 +5,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { ListedBackup } from '../../../src/api/recovery/tools.ts';
+import type { Branch } from '../../../src/api/v2/branches.ts';
+import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { TestCluster } from '../../harness/cluster.ts';
@@ -17,6 +19,7 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
   let lost: TestCluster;
   let cluster: TestCluster;
   let password: string;
+  let doomedId: string;
   const keyArgs = () => ['--key-file', join(root, 'key')];
   const backupUrl = () => lost.objectStoreUrl().replace('/cluster', '/backups');
   const recover = (...args: string[]) =>
@@ -33,6 +36,11 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
     await lost.cli(['branches', 'create', 'dev']);
     await lost.sql(await lost.connectionString('dev'), `INSERT INTO notes VALUES ('dev')`);
     await lost.sql(main, `INSERT INTO notes VALUES ('b')`);
+    await lost.cli(['branches', 'create', 'doomed']);
+    const branches = JSON.parse((await lost.cli(['branches', 'list', '-o', 'json'])).stdout) as Branch[];
+    const { id, project_id: project } = branches.find(({ name }) => name === 'doomed')!;
+    doomedId = (await lost.api<{ timeline_id: string }>('GET', `/projects/${project}/branches/${id}/point`))
+      .timeline_id;
     const writtenMs = Date.now();
     const isUploaded = async (): Promise<boolean> => {
       const ageMs = Date.now() - writtenMs;
@@ -53,7 +61,15 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
 
   async function setUp(empty: TestCluster): Promise<void> {
     const run = async (state: string, expected: RegExp): Promise<void> => {
-      const args = ['cluster', 'recover', '--yes', '--object-store', lost.objectStoreUrl(), ...keyArgs()];
+      const args = [
+        'cluster',
+        'recover',
+        '--yes',
+        '--accept-loss',
+        '--object-store',
+        lost.objectStoreUrl(),
+        ...keyArgs(),
+      ];
       const command = empty.spawn('control', args, { STRATA_STATE: state });
       await command.exited;
       assert.match(command.output, expected);
@@ -71,7 +87,11 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
     assert.match(stdout, /first +dev .* ok, 1 table[^]*the drill has passed/);
   });
 
-  test('new hosts have the commits, passwords and keys', async () => {
+  test('new hosts have the commits, passwords and keys, although the index of one branch is corrupt', async () => {
+    Object.assign(process.env, lost.objectStoreCredentials);
+    const store = await openObjectStore(lost.objectStoreUrl());
+    const index = (await store.list('indexes/')).objects.findLast(({ name }) => name.includes(doomedId))!;
+    await store.put(index.name, Buffer.from('corrupt'));
     const env = { ...(lost.objectStoreCredentials as Record<string, string>), STRATA_BACKUP_TO: backupUrl() };
     cluster = await TestCluster.start({ setUp, env });
     const main = await cluster.connectionString();
@@ -84,6 +104,7 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
       await cluster.sql(await cluster.connectionString('dev'), `INSERT INTO notes VALUES ('e'); ${NOTES}`),
       'a,dev,e',
     );
+    await cluster.cli(['branches', 'delete', 'doomed', '--now', '--yes']);
     await cluster.cli(['projects', 'create', '--name', 'second']);
     await cluster.cli(['scrub']);
   });

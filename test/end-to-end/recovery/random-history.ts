@@ -43,6 +43,10 @@ export class RandomHistory {
     return history;
   }
 
+  get storedAtMs(): number {
+    return this.#storedAtMs;
+  }
+
   /** Without `index`, the kind of the step is random too. */
   async step(index = this.#random(STEPS.length)): Promise<void> {
     const kind = STEPS[index % STEPS.length]!;

@@ -1,6 +1,7 @@
 /**
  * The seeded test of recovery. Clients write, branch, merge, restore, split, delete and collect garbage, until the
- * machine is destroyed or paused at a random moment. The first attempt to recover it is killed too.
+ * machine is destroyed or paused at a random moment. The first attempt to recover it is killed too, and sometimes the
+ * recovered machine is lost as soon as it has started.
  */
 import { rmSync } from 'node:fs';
 import type { TestContext } from 'node:test';
@@ -15,6 +16,8 @@ import { RandomHistory } from './random-history.ts';
 const IN_LEDGER = ['--project', 'ledger'];
 const FIRST_STEPS = 5;
 const SPLIT_ROUNDS = 3;
+/** The shards' common point is estimated, and goes back by two seconds during a split. */
+const ALIGNMENT_MS = 3_000;
 
 /** Returns the last recovered platform. */
 export async function loseAtRandom(
@@ -38,15 +41,23 @@ export async function loseAtRandom(
     const resume = pause(old);
     const lostAtMs = Date.now();
     if (fate === 'destroyed') await old.killEverything().then(() => machines.remove(old));
-    await machines.killRecoveryAt(RECOVERY_STEPS[random(RECOVERY_STEPS.length)]!);
+    await machines.killRecoveryAt(RECOVERY_STEPS[random(RECOVERY_STEPS.length)]!, random(200));
     if (random(2) === 0) rmSync(machines.dataDir, { recursive: true });
     const report = await machines.recover('--yes');
     platform = await machines.start();
+    if (round % 2 === 1) {
+      await platform.killEverything();
+      await machines.remove(platform);
+      await machines.recover('--yes');
+      platform = await machines.start();
+    }
+    const boundMs = history.storedAtMs - ALIGNMENT_MS;
     history = await history.continueOn(platform, report);
     const ledger = report.branches.find((each) => each.project_name === 'ledger' && each.name === 'main')!;
     const recoveredToMs = Date.parse(ledger.recovered_to!);
     t.diagnostic([`lost ${lostAtMs - recoveredToMs} ms`, ...report.warnings].join('; '));
-    await assertWhole(await platform.connect(await ledgerUrl(platform)), load.acknowledgedBefore(recoveredToMs));
+    const promised = load.acknowledgedBefore(Math.max(recoveredToMs, boundMs));
+    await assertWhole(await platform.connect(await ledgerUrl(platform)), promised);
     await assertWritable(await platform.connect(await ledgerUrl(platform)));
     if (fate === 'paused') {
       await history.step();

@@ -1,10 +1,11 @@
 /** Tests `strata recover` as an operator uses it. */
 import assert from 'node:assert/strict';
-import { cpSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { spawnSync } from 'node:child_process';
+import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { newRecoveryKey } from '../../../src/object-store/encryption/keyring.ts';
-import { runCommand } from '../../harness/cli.ts';
+import { executable, runCommand } from '../../harness/cli.ts';
 import type { TestPlatform } from '../../harness/platform.ts';
 import { assertScrubIsClean, LostMachines } from './lost-machines.ts';
 
@@ -30,6 +31,14 @@ test('a recovery that is rejected leaves the store to its platform', async () =>
   await assert.rejects(recover('--yes', '--data-dir', platform.dataDir), /has the data of a platform/);
   await assert.rejects(recover('--object-store', join(machines.directory, 'nothing')), /check --object-store/);
   assert.deepEqual(readdirSync(join(machines.store, 'owners')), ['00000000.heartbeat']);
+});
+
+test('commands read a key with comments from a file or from standard input', () => {
+  const input = Buffer.from(`\uFEFF# production\r\n${readFileSync(machines.keyFile, 'utf8').trim()}\r\n`, 'utf16le');
+  const run = (...args: string[]) => spawnSync(executable, [...args, '--key-file', '-'], { input }).output.join('');
+  assert.match(run('recovery-key', 'confirm', '--data-dir', platform.dataDir), /confirmed\W+yes/);
+  assert.match(run(...machines.command()), /is in use/);
+  writeFileSync(machines.keyFile, input); // The following tests recover with this file.
 });
 
 test('branches, history, passwords, keys and the certificate come back', async () => {
@@ -60,17 +69,15 @@ test('branches, history, passwords, keys and the certificate come back', async (
 });
 
 test('a branch and a project of which the metadata does not know are kept', async () => {
-  const [stored, earlier] = [join(machines.store, 'metadata'), join(machines.directory, 'earlier-metadata')];
   await platform.stop();
-  cpSync(stored, earlier, { recursive: true });
+  const revert = machines.snapshot('owners', 'metadata');
   await platform.start();
   await platform.cli(['branches', 'create', 'late']);
   await platform.psql('TRUNCATE t; INSERT INTO t VALUES (4)', await urlOf('late'));
   await platform.cli(['projects', 'create', '--name', 'late']);
   await platform.psql('CREATE TABLE t AS SELECT 5 AS n', await urlOf('--project', 'late'));
   await machines.remove(platform);
-  rmSync(stored, { recursive: true });
-  cpSync(earlier, stored, { recursive: true });
+  revert();
 
   const { branches, warnings } = await machines.recover();
   assert.equal(warnings.filter((text) => text.includes('is newer than the metadata')).length, 2);
