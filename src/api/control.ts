@@ -353,6 +353,8 @@ export interface ComputeSpec {
    * subscriptions must be disabled before anything can connect, because the original cluster still uses them.
    */
   readonly disableSubscriptions?: true;
+  /** Where the WAL ended in the last recovery from the object store. Earlier logical slots must be invalidated. */
+  readonly recoveredLsn?: Lsn;
   /**
    * The replication method by which this branch's data may have been followed. Present at the first start of each
    * branch in a project that has followed a source by this method, and at the first start of a followed branch after

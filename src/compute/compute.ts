@@ -698,7 +698,8 @@ async function startInstance(
     if (walSocket !== undefined) {
       const { instanceDir, lsn: endLsn } = directory;
       const log = { timeline: await timeline, safekeepers, token: access.read, log: options.log };
-      const opening = EarlierWal.open({ ...log, instanceDir, socketPath: walSocket, user }, endLsn, signal);
+      const decoding = { instanceDir, socketPath: walSocket, user, recoveredLsn: options.spec.recoveredLsn };
+      const opening = EarlierWal.open({ ...log, ...decoding }, endLsn, signal);
       earlierWal = await times.lap('earlierWal', opening);
     }
     if (options.spec.adoption !== undefined) {

@@ -3,6 +3,7 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { PackageName } from '../compute/packages/catalog.ts';
 import { packagePath } from '../compute/packages/directories.ts';
+import { hasLogicalReplication } from '../control/endpoints/logical-replication.ts';
 import { IS_LIVE_ENDPOINT } from '../control/metadata/conditions.ts';
 import {
   disableSubscriptions,
@@ -11,10 +12,12 @@ import {
   skipEndpointAddresses,
 } from '../control/metadata/metadata-copy.ts';
 import { db } from '../control/metadata/query.ts';
+import { Settings } from '../control/metadata/settings.ts';
 import type { Software } from '../orchestration/upload/host-state.ts';
 import { describe, type ReconcileContext } from './reconcile/context.ts';
 
-export function moveToNewHost({ metadata, warn }: ReconcileContext): void {
+export function moveToNewHost(context: ReconcileContext): void {
+  const { metadata, warn } = context;
   const subscribers = db.selectFrom('endpoints').selectAll().where('subscriptions', '<>', '[]').where(IS_LIVE_ENDPOINT);
   for (const { branch_id: branchId, subscriptions } of metadata.all(subscribers)) {
     const names = (JSON.parse(subscriptions) as string[]).join(', ');
@@ -25,10 +28,26 @@ export function moveToNewHost({ metadata, warn }: ReconcileContext): void {
   }
   metadata.transaction(() => {
     disableSubscriptions(metadata);
+    invalidateSlots(context);
     forgetCluster(metadata);
     renewSafekeepers(metadata);
     skipEndpointAddresses(metadata);
   });
+}
+
+/** Each later start of a compute invalidates the slots from before the recorded LSN (compute/wal/earlier-wal.ts). */
+function invalidateSlots({ metadata, timelines, warn }: ReconcileContext): void {
+  const publishers = metadata.all(db.selectFrom('projects').selectAll()).filter(hasLogicalReplication);
+  const tenantIds = new Set(publishers.map((row) => row.tenant_id));
+  for (const { tenantId, timelineId, endLsn } of timelines.values()) {
+    if (tenantIds.has(tenantId)) new Settings(metadata).set(`recovered-lsn-${timelineId}`, String(endLsn));
+  }
+  for (const { name } of publishers.filter((row) => row.deleted_at === null)) {
+    warn(
+      `any logical replication slots of project ${name} are invalidated, because their readers may have received ` +
+        'lost commits: drop the slots, and resynchronise the subscribers',
+    );
+  }
 }
 
 export function softwareWarnings(

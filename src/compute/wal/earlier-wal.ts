@@ -7,7 +7,8 @@
  * slow down a start.
  *
  * A slot whose WAL no longer exists, as on a platform that was restored from a backup, is invalidated before Postgres
- * starts. Postgres then reports it as lost.
+ * starts. Postgres then reports it as lost. So is a slot from before a recovery from the object store: its reader may
+ * have received lost commits, and would skip the new ones that reuse their LSNs.
  */
 import {
   chownSync,
@@ -49,6 +50,7 @@ import { listenFor } from '../process/user-socket.ts';
 
 export interface EarlierWalOptions {
   readonly timeline: TimelineIdentity;
+  readonly recoveredLsn?: Lsn | undefined;
   readonly instanceDir: string;
   /** The socket's path. It must be short enough for a Unix socket, and in a directory that belongs to `user`. */
   readonly socketPath: string;
@@ -102,14 +104,15 @@ export class EarlierWal {
    * are still valid.
    */
   async #checkSlots(endLsn: Lsn, signal: AbortSignal): Promise<Lsn[]> {
-    const { instanceDir, timeline, log } = this.#options;
+    const { instanceDir, timeline, recoveredLsn = 0, log } = this.#options;
     const dataDir = join(instanceDir, 'data');
     const slots = slotsOf(dataDir)
       .map((slot) => ({ ...slot, lsn: restartLsnOf(slot.bytes) ?? 0 }))
       .filter(({ lsn }) => lsn > 0);
     if (slots.length === 0) return [];
     const { localStartLsn } = await this.#findSafekeeper(endLsn, withReadTimeout(signal));
-    const oldestLsn = slots.every(({ lsn }) => lsn >= localStartLsn) ? localStartLsn : await this.#oldestWalLsn();
+    const keptLsn = slots.every(({ lsn }) => lsn >= localStartLsn) ? localStartLsn : await this.#oldestWalLsn();
+    const oldestLsn = Math.max(keptLsn, recoveredLsn);
     for (const { path, bytes, lsn } of slots) {
       if (lsn >= oldestLsn) continue;
       writeFileSync(join(dataDir, path), invalidatedSlot(bytes, timeline.pgVersion));

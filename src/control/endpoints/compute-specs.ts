@@ -6,6 +6,7 @@ import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../metadata/query.ts';
+import { Settings } from '../metadata/settings.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
 import { type BranchRow, type EndpointRow, type ProjectRow } from '../metadata/metadata.ts';
 import { adoptingOwnerOf, hasOutsidePages, sourceRecordOf, sourceStateOf } from './adoption-notes.ts';
@@ -118,9 +119,12 @@ export class ComputeSpecs {
       isLogicalCopy ? lastFollowOf(metadata, project.id) : undefined,
     );
     const isIsolated = this.#isolated.has((homeOf(metadata, branch) ?? branch).id);
+    const recovered =
+      hasLogicalReplication(project) && new Settings(metadata).get(`recovered-lsn-${branch.timeline_id}`);
     return {
       ...commonSpecOf(project, branch, endpointId),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
+      ...(recovered && { recoveredLsn: Number(recovered) }),
       ...(leavesFollow && { leavesFollow }),
       ...(xidEpochMin && { xidEpochMin }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),

@@ -34,6 +34,7 @@ export type SettingName =
   | 'replaced-at'
   | 'loaded-backup'
   | 'recovered-generation'
+  | `recovered-lsn-${string}`
   | 'unaligned-branches'
   | 'last-safekeeper-id'
   | 'rights-revision';
