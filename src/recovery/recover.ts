@@ -14,6 +14,7 @@ import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
 import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
 import { absoluteLocation, openObjectStore } from '../object-store/open-object-store.ts';
 import { claimOwnership, IN_USE_MS, lastHeartbeat } from '../object-store/ownership.ts';
+import { renewMetadataSecret } from '../orchestration/host/platform-directory.ts';
 import { markRecovery } from '../orchestration/host/recovery-marker.ts';
 import { explained, START_RETRY, writeIdentity } from '../orchestration/storage/object-store.ts';
 import { writeRecoveryKey } from '../orchestration/storage/platform-keys.ts';
@@ -58,6 +59,7 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
     dataDirectory: target.path,
   });
   writeRecoveryKey(target.path, request.recoveryKey.trim());
+  renewMetadataSecret(target.path);
   await pauseForTest('recovery-reconciled');
   markRecovery(target.path, 'finished');
   return report;
@@ -109,7 +111,7 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
     if (request.overlayDirectory === undefined)
       warnings.push(...(await takeOverSlots(metadata, dataDirectory, store.ownerEpoch!)));
     progress('finding the end of each branch');
-    const stored = await recoverTimelines(store, metadata, acceptsDamage, warn);
+    const stored = await recoverTimelines(store, metadata, state.atMs, acceptsDamage, warn);
     const damage = [...state.damage, ...stored.damage];
     const context = { ...stored, metadata, metadataAtMs: state.atMs, nowMs: Date.now(), warn };
     const branches = reconcile(context);

@@ -29,6 +29,7 @@ export async function checkTimelines(store: ObjectStore, metadata: Metadata): Pr
 export async function recoverTimelines(
   store: ObjectStore,
   metadata: Metadata,
+  metadataAtMs: number,
   acceptsDamage: boolean,
   warn: ReconcileContext['warn'],
 ): Promise<Pick<ReconcileContext, 'timelines' | 'deletedIds'> & { readonly damage: readonly string[] }> {
@@ -50,7 +51,8 @@ export async function recoverTimelines(
     damage.push(...describeWal(abandoned?.corrupt ?? [], found, nameOf));
     if (!acceptsDamage) rejectDamage(damage, 'after-claim');
   };
-  const ends = await recoverWal(store, stored, check, abandoned);
+  const timed = stored.map((timeline) => ({ ...timeline, metadataAtMs }));
+  const ends = await recoverWal(store, timed, check, abandoned);
   await pauseForTest('recovery-wal');
   const timelines = new Map<string, RecoveredTimeline>();
   for (const { timeline } of indexes) {

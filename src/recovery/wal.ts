@@ -34,6 +34,8 @@ import {
 export interface StoredTimeline extends CheckedTimeline {
   /** The node IDs of the timeline's safekeepers. Required if there were several groups. */
   readonly safekeepers?: readonly number[] | undefined;
+  /** The time of the last upload of the metadata, which has waited for the WAL. */
+  readonly metadataAtMs?: number;
   readonly ancestor?: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
 }
 
@@ -99,6 +101,8 @@ export async function recoverWal(
     const { timelineId } = timeline;
     const { endLsns, ...end } = ends.get(timelineId)!;
     const marks = [earlier[timelineId]?.completeAtMs, ...completeTimes(vouching, timeline)];
+    // Safekeepers write no batch until the first commit after continuous upload is turned on.
+    if (unreadable.length === 0 && !marks.some((ms) => ms !== undefined)) marks.push(timeline.metadataAtMs);
     const times = [end.lastCommitMs, ...(end.lostLsn === undefined ? marks : [])].filter((ms) => ms !== undefined);
     const completeAtMs = times.length === 0 ? undefined : Math.max(...times);
     inheritance[timelineId] = { endLsns, completeAtMs };

@@ -47,6 +47,8 @@ export interface Secrets {
   readonly kind: PlatformKind;
   /** The 32-byte secret for signing the tokens that the platform's processes exchange. */
   readonly platformSecret: Buffer;
+  /** Set by a recovery. It then identifies the platform to its metadata database, instead of `platformSecret`. */
+  readonly metadataSecret?: Buffer;
   /** Password of the platform's superuser in every cluster. */
   readonly adminPassword: string;
 }
@@ -171,16 +173,25 @@ export function assertKind(dataDir: string, kind: PlatformKind = 'standard'): vo
 export function readSecrets(dataDirectory: string): Secrets {
   const file = join(dataDirectory, SECRETS_FILE_NAME);
   const text = readFileSync(file, 'utf8');
-  let found: { kind?: unknown; platformSecret?: unknown; adminPassword?: unknown };
+  let found: { kind?: unknown; platformSecret?: unknown; metadataSecret?: unknown; adminPassword?: unknown };
   try {
     found = JSON.parse(text) as typeof found;
   } catch (error) {
     throw secretsError(file, 'is corrupt', error);
   }
-  const { platformSecret, adminPassword } = found;
+  const { platformSecret, metadataSecret, adminPassword } = found;
   if (typeof platformSecret !== 'string' || typeof adminPassword !== 'string') throw secretsError(file, 'is corrupt');
   const kind = found.kind === 'test' ? 'test' : 'standard';
-  return { kind, platformSecret: Buffer.from(platformSecret, 'hex'), adminPassword };
+  const ofRecovery = typeof metadataSecret === 'string' && { metadataSecret: Buffer.from(metadataSecret, 'hex') };
+  return { kind, platformSecret: Buffer.from(platformSecret, 'hex'), adminPassword, ...ofRecovery };
+}
+
+/** Keeps a replaced platform out of its successor's metadata database, where it would find the new owner epoch. */
+export function renewMetadataSecret(dataDirectory: string): void {
+  const file = join(dataDirectory, SECRETS_FILE_NAME);
+  const found = JSON.parse(readFileSync(file, 'utf8')) as object;
+  const renewed = { ...found, metadataSecret: randomBytes(SECRET_BYTES).toString('hex') };
+  writeFileDurably(file, `${JSON.stringify(renewed, undefined, 2)}\n`, 0o600);
 }
 
 function secretsError(file: string, what: string, cause?: unknown): StrataError {

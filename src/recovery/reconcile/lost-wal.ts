@@ -57,8 +57,9 @@ function forgetRefreshes({ metadata }: ReconcileContext, row: BranchRow, endLsn:
   metadata.run(db.deleteFrom('rule_versions').where('timeline_id', '=', id).where('lsn', '>', endLsn));
 }
 
-/** A branch's first start replaces inherited credentials, and moves disjoint sequences. */
-function repeatFirstStart({ metadata }: ReconcileContext, row: BranchRow, endLsn: Lsn): void {
+/** A branch's first start sets up the owner, replaces inherited credentials, and moves disjoint sequences. */
+function repeatFirstStart({ metadata, timelines }: ReconcileContext, row: BranchRow, endLsn: Lsn): void {
+  if (endLsn === timelines.get(row.timeline_id)!.startLsn) metadata.update('branches', row.id, { catalog_is_seen: 0 });
   if (row.isolated_lsn > endLsn) {
     metadata.update('branches', row.id, { inherited_secrets: 'all', isolated_lsn: 0, catalog_is_seen: 0 });
     const roles = db.updateTable('roles').where('branch_id', '=', row.id).where('scram_verifier', '<>', '');
