@@ -52,6 +52,8 @@ export interface StartOptions {
    * replacement.
    */
   readonly refillObjectStore: boolean;
+  /** Lets an older copy of the data directory replace the metadata in the object store. */
+  readonly acceptsOlderMetadata?: true;
   /** Encrypts a new object store. An encrypted store stays encrypted without this option. */
   readonly encrypts?: true;
   /** The time within which a commit must reach the object store. Undefined selects the default. */

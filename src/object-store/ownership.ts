@@ -50,6 +50,14 @@ export async function claimOwnership(store: ObjectStore): Promise<number> {
   );
 }
 
+/** Writes the claims up to `epoch` that a refilled or restored store lacks, so that earlier owners stay replaced. */
+export async function restoreClaims(store: ObjectStore, epoch: number, options?: CallOptions): Promise<void> {
+  for (let earlier = 0; earlier < epoch; earlier++) {
+    const isEnded = (await replacedAtMs(store, earlier, options)) !== undefined;
+    if (!isEnded) await store.put(claimName(earlier + 1), CONTENT, options);
+  }
+}
+
 export async function latestEpoch(store: Pick<ObjectStore, 'list'>): Promise<number> {
   return Math.max(0, ...(await listOwners(store)).map(({ epoch }) => epoch));
 }

@@ -50,10 +50,11 @@ import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
 import { importTemplate, provideTemplate } from '../orchestration/storage/template.ts';
 import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
-import { openMetadata } from '../orchestration/host/metadata-location.ts';
+import { isInPostgres, openMetadata } from '../orchestration/host/metadata-location.ts';
 import { publishPlatformFile } from './platform-file.ts';
 import { proxySocketPath, type Services, startProxy, startStorageServices } from './services.ts';
 import { LocalUpgrades } from '../orchestration/upgrade/timeline-upgrades.ts';
+import { rejectOutdatedMetadata } from '../orchestration/upload/outdated-metadata.ts';
 import { startWalRepair } from './wal-repair.ts';
 
 export interface Platform {
@@ -211,7 +212,7 @@ async function openPlatformMetadata(
     dataDirectory: directory.path,
     place: options.state,
     postgresCheck: oneSafekeeperCheck(directory.path, options.safekeeperCount),
-    platformSecret: secrets.platformSecret,
+    platformSecret: secrets.metadataSecret ?? secrets.platformSecret,
     progress,
     onLost: lost.resolve,
   });
@@ -229,6 +230,12 @@ async function openPlatformMetadata(
   );
   await keys.adopt(await openObjectStore(objectStoreUrl));
   const storeAccess = storeAccessOf(objectStoreUrl, settings, options);
+  // Postgres has its own check for outdated metadata.
+  const isInFile = options.state === undefined && !isInPostgres(directory.path);
+  if (isInFile && keys.status !== undefined && !options.acceptsOlderMetadata) {
+    const store = await openObjectStore(objectStoreUrl, { access: storeAccess });
+    await rejectOutdatedMetadata(metadata, { store, metadataKey: keys.ensure().metadataKey });
+  }
   const watched = { url: objectStoreUrl, access: storeAccess, metadata, progress, log };
   const ownership = await watchOwnership(watched, cleanup);
   return { metadata, settings, objectStoreUrl, storeAccess, ownership, keys, lost: lost.promise };

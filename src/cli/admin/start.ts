@@ -34,6 +34,7 @@ interface GivenOptions extends CommonOptions {
   readonly suspendTimeout: number;
   readonly objectStore?: string;
   readonly refillObjectStore: boolean;
+  readonly acceptOlderMetadata?: true;
   readonly uploadInterval?: number;
   readonly encrypt?: true;
   readonly state?: string;
@@ -105,6 +106,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         'and refill it with the data that remains on the local disk',
       false,
     )
+    .option('--accept-older-metadata', 'start from an older copy of the data directory, and discard newer metadata')
     .addOption(encryptOption())
     .addOption(uploadIntervalOption('5s, unless the object store is inside the data directory'))
     .option(
@@ -170,6 +172,7 @@ export function startCommand(environment: NodeJS.ProcessEnv, start: (options: St
         suspendTimeoutSeconds: given.suspendTimeout,
         ...(given.objectStore === undefined ? {} : { objectStore: given.objectStore }),
         refillObjectStore: given.refillObjectStore,
+        ...(given.acceptOlderMetadata && { acceptsOlderMetadata: true }),
         ...(given.encrypt && { encrypts: true }),
         ...(given.uploadInterval === undefined ? {} : { uploadIntervalMs: given.uploadInterval }),
         ...(state === undefined || state === '' ? {} : { state }),

@@ -32,7 +32,8 @@ export const COMMIT_COUNT_FILE_NAME = 'state-commits';
 const IN_FILE = 'file';
 
 const OF_ANOTHER =
-  'holds the metadata of another platform: choose another database, or restore the secrets.json of that platform';
+  'holds the metadata of another platform: choose another database (a recovered platform needs an empty one), ' +
+  'or restore secrets.json if that file was lost';
 
 /**
  * Checks whether the platform is allowed to store its metadata in Postgres. Each method throws if the platform's

@@ -14,7 +14,7 @@ import { db } from '../../control/metadata/query.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { HEARTBEAT_INTERVAL_MS, replacedAtMs, writeHeartbeat } from '../../object-store/ownership.ts';
+import { HEARTBEAT_INTERVAL_MS, replacedAtMs, restoreClaims, writeHeartbeat } from '../../object-store/ownership.ts';
 
 export interface OwnershipOptions {
   readonly url: string;
@@ -27,6 +27,7 @@ export interface OwnershipOptions {
 }
 
 const CHECK_INTERVAL_MS = 2_000;
+const CLAIMS_INTERVAL_MS = 600_000;
 const TIMEOUT_MS = 5_000;
 /** How long an unreachable store may delay a shutdown, or the failover of a cluster's control plane. */
 const BRIEF_TIMEOUT_MS = 1_000;
@@ -56,6 +57,7 @@ class OwnershipWatch implements StoreOwnership {
   readonly #store: ObjectStore;
   readonly #settings: Settings;
   readonly #closing = new AbortController();
+  #claimsCheckedAtMs = -Infinity;
   #loops: Promise<unknown> | undefined;
   #stopWork = (): void => {};
 
@@ -80,8 +82,12 @@ class OwnershipWatch implements StoreOwnership {
     this.#loops = Promise.all([
       this.#repeat(CHECK_INTERVAL_MS, async () => (this.replaced ? this.#stopWork() : this.#check())),
       this.#repeat(HEARTBEAT_INTERVAL_MS, async () => {
-        const call = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal, lastMetadata: this.lastMetadata };
-        if (this.replaced === undefined) await writeHeartbeat(this.#store, this.epoch, 'running', call);
+        const limits = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal };
+        if (this.replaced !== undefined) return;
+        await writeHeartbeat(this.#store, this.epoch, 'running', { ...limits, lastMetadata: this.lastMetadata });
+        if (performance.now() - this.#claimsCheckedAtMs < CLAIMS_INTERVAL_MS) return;
+        await restoreClaims(this.#store, this.epoch, limits);
+        this.#claimsCheckedAtMs = performance.now();
       }),
     ]);
   }
