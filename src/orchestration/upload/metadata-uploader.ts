@@ -18,8 +18,9 @@ import type { ChangeFeed } from '../../control/metadata/changes/change-feed.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import { bothNames } from '../../object-store/encryption/copies.ts';
-import type { CallOptions, ObjectStore } from '../../object-store/object-store.ts';
+import { type CallOptions, isObjectError, type ObjectStore } from '../../object-store/object-store.ts';
 import type { MetadataUploads } from '../storage/continuous-upload.ts';
+import { IDENTITY_NAME } from '../storage/object-store.ts';
 import { type HostOptions, type HostState, readHostState } from './host-state.ts';
 import { encodeEntry, type EntryId, entryName, listEntries, listLogObjects, type LogEntry } from './metadata-log.ts';
 
@@ -56,6 +57,10 @@ const ENTRY_BYTES_MIN = 4 * 1024;
 const RESCAN_BYTES_MIN = 2 * 1024 * 1024;
 /** Deleted rows stay at most this long. */
 const DAY_MS = 24 * 3_600_000;
+const INTERVALS_PER_CHECK = 4;
+const EMPTIED =
+  `the object store has lost its object "${IDENTITY_NAME}", and probably more: stop the platform, ` +
+  'and restore the contents or start with --refill-object-store';
 
 export class MetadataUploader implements MetadataUploads {
   readonly intervalMs: number;
@@ -70,6 +75,8 @@ export class MetadataUploader implements MetadataUploads {
   readonly #flushes: PromiseWithResolvers<void>[] = [];
   readonly #afterUpload: (() => void)[] = [];
   #timer: NodeJS.Timeout | undefined;
+  #checkTimer: NodeJS.Timeout | undefined;
+  #emptiedAtMs: number | undefined;
   #log: OpenLog | undefined;
   #host: HostState | undefined;
   #unstored: LogEntry | undefined;
@@ -94,12 +101,12 @@ export class MetadataUploader implements MetadataUploads {
   }
 
   get delayMs(): number {
-    const sinceMs = this.#behindSinceMs ?? this.#feed.changedAtMs;
+    const sinceMs = this.#emptiedAtMs ?? this.#behindSinceMs ?? this.#feed.changedAtMs;
     return sinceMs === undefined ? 0 : performance.now() - sinceMs;
   }
 
   get failure(): string | undefined {
-    return this.#failure;
+    return this.#emptiedAtMs === undefined ? this.#failure : EMPTIED;
   }
 
   /** Call it once the control plane has accepted the metadata and the keys, which then replace the stored ones. */
@@ -107,6 +114,7 @@ export class MetadataUploader implements MetadataUploads {
     if (this.#isClosing) return;
     // The other half of the interval is for the request.
     this.#timer = setInterval(() => this.#uploads.start(), this.intervalMs / 2).unref();
+    this.#checkTimer = setInterval(() => void this.#checkContents(), this.intervalMs * INTERVALS_PER_CHECK).unref();
     this.#uploads.start();
   }
 
@@ -124,6 +132,7 @@ export class MetadataUploader implements MetadataUploads {
   /** Uploads the last changes if the object store responds. The metadata database must still be open. */
   async close(): Promise<void> {
     clearInterval(this.#timer);
+    clearInterval(this.#checkTimer);
     this.#isClosing = true;
     if (this.#timer !== undefined) {
       const finished = this.flush(CLOSE_TIMEOUT_MS).then(() => this.#pruning);
@@ -132,6 +141,16 @@ export class MetadataUploader implements MetadataUploads {
       );
     }
     this.#stop.abort(new StrataError('unavailable', 'the control plane is stopping'));
+  }
+
+  /** Puts to an emptied bucket succeed. The identity is its oldest object, so a lifecycle rule deletes that first. */
+  async #checkContents(): Promise<void> {
+    try {
+      await this.#log?.store.head(IDENTITY_NAME, this.#call);
+      this.#emptiedAtMs = undefined;
+    } catch (error) {
+      if (isObjectError(error, 'not-found')) this.#emptiedAtMs ??= performance.now() - this.delayMs;
+    }
   }
 
   async #attempt(): Promise<void> {

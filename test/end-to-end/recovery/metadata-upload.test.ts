@@ -64,6 +64,13 @@ test('the metadata is uploaded at the start, after changes, before deletions and
   await waitUntil(hasTombstone, 'the timeline is deleted');
   assert.equal(await storedBranches(), 'main');
 
+  const identity = await store.get('platform');
+  await store.delete('platform');
+  await waitUntil(async () => /has lost its object/.test(JSON.stringify(await get('/doctor'))), 'doctor reports it');
+  assert((await delay())! > 1);
+  await store.put('platform', identity);
+  await waitUntil(async () => (await delay()) === 0, 'the delay ends');
+
   await platform.api('POST', path, { branch: { name: 'last' } });
   assert.equal(await platform.stop(), 0);
   assert.equal(await storedBranches(), 'last,main');
