@@ -10,8 +10,9 @@ export type PlatformKind = 'standard' | 'test';
 export interface BackupSchedule {
   /** An absolute path, or the URL of a bucket. */
   readonly location: string;
-  readonly intervalMs: number;
-  readonly keptCount: number;
+  /** An omitted value stays as it was. */
+  readonly intervalMs?: number;
+  readonly keptCount?: number;
 }
 
 export interface StartOptions {

@@ -5,9 +5,6 @@ import type { BackupSchedule } from '../../api/start-options.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { interval, wholeNumber } from '../client/numbers.ts';
 
-const DEFAULT_INTERVAL_MS = 86_400_000;
-const DEFAULT_KEPT_COUNT = 7;
-
 export function backupOptions(locations: string): Option[] {
   return [
     new Option(
@@ -19,7 +16,7 @@ export function backupOptions(locations: string): Option[] {
     new Option('--backup-interval <time>', 'time between scheduled backups, such as 6h (default: 1d, at midnight UTC)')
       .env('STRATA_BACKUP_INTERVAL')
       .argParser(interval('365d')),
-    new Option('--backup-keep <count>', `number of scheduled backups to keep (default: ${DEFAULT_KEPT_COUNT})`)
+    new Option('--backup-keep <count>', 'number of scheduled backups to keep (default: 7)')
       .env('STRATA_BACKUP_KEEP')
       .argParser(wholeNumber(1, 1000)),
   ];
@@ -27,11 +24,7 @@ export function backupOptions(locations: string): Option[] {
 
 export function backupSchedule(command: Command): { readonly backups?: BackupSchedule } {
   const given = command.opts<{ backupTo?: string; backupInterval?: number; backupKeep?: number }>();
-  const {
-    backupTo: location,
-    backupInterval: intervalMs = DEFAULT_INTERVAL_MS,
-    backupKeep: keptCount = DEFAULT_KEPT_COUNT,
-  } = given;
+  const { backupTo: location, backupInterval: intervalMs, backupKeep: keptCount } = given;
   if (location !== undefined) return { backups: { location, intervalMs, keptCount } };
   if (given.backupInterval === undefined && given.backupKeep === undefined) return {};
   throw new CliError('--backup-interval and --backup-keep need --backup-to', 2);

@@ -16,6 +16,15 @@ test('a schedule is remembered until it is replaced', () => {
   }
 });
 
+test('an omitted value stays as it was, so that resuming the backups deletes none', () => {
+  const settings = new Map<string, string>();
+  assert.equal(chooseBackups({ location: '/backups' }, settings, '/store')!.keptCount, 7);
+  const hourly = { ...DAILY, intervalMs: 3_600_000 };
+  chooseBackups(hourly, settings, '/store');
+  chooseBackups({ location: 'none' }, settings, '/store');
+  assert.partialDeepStrictEqual(chooseBackups({ location: '/backups' }, settings, '/copy'), hourly);
+});
+
 test('a platform with another object store pauses its backups until the schedule is given again', () => {
   const settings = new Map<string, string>();
   chooseBackups(DAILY, settings, '/store');

@@ -2,13 +2,15 @@
 import type { BackupSchedule } from '../../api/start-options.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
 
-interface Stored extends BackupSchedule {
+const DEFAULTS = { intervalMs: 86_400_000, keptCount: 7 };
+
+interface Stored extends Required<BackupSchedule> {
   /** The platform's object store when the operator last gave the schedule. */
   readonly objectStoreUrl: string;
   readonly hasBackups: boolean;
 }
 
-export interface BackupSetting extends BackupSchedule {
+export interface BackupSetting extends Required<BackupSchedule> {
   /**
    * True if the object store has changed since the operator gave the schedule. This platform may then be a copy, whose
    * backups would displace those of the original.
@@ -29,7 +31,10 @@ export function chooseBackups(
   const write = (stored: Stored) => settings.set('backup-schedule', JSON.stringify(stored));
   if (given !== undefined) {
     const before = read();
-    write({ ...given, objectStoreUrl, hasBackups: before?.location === given.location && before.hasBackups });
+    const previous = before ?? DEFAULTS;
+    const { location, intervalMs = previous.intervalMs, keptCount = previous.keptCount } = given;
+    const hasBackups = before?.location === location && before.hasBackups;
+    write({ location, intervalMs, keptCount, objectStoreUrl, hasBackups });
   }
   const stored = read();
   if (stored === null || stored.location === 'none') return undefined;
