@@ -54,7 +54,7 @@ import { isInPostgres, openMetadata } from '../orchestration/host/metadata-locat
 import { publishPlatformFile } from './platform-file.ts';
 import { proxySocketPath, type Services, startProxy, startStorageServices } from './services.ts';
 import { LocalUpgrades } from '../orchestration/upgrade/timeline-upgrades.ts';
-import { rejectOutdatedMetadata } from '../orchestration/upload/outdated-metadata.ts';
+import { rejectMetadataFromBeforeUploads, rejectOutdatedMetadata } from '../orchestration/upload/outdated-metadata.ts';
 import { startWalRepair } from './wal-repair.ts';
 
 export interface Platform {
@@ -232,9 +232,10 @@ async function openPlatformMetadata(
   const storeAccess = storeAccessOf(objectStoreUrl, settings, options);
   // Postgres has its own check for outdated metadata.
   const isInFile = options.state === undefined && !isInPostgres(directory.path);
-  if (isInFile && keys.status !== undefined && !options.acceptsOlderMetadata) {
+  if (storeAccess.ownerEpoch !== undefined && !options.acceptsOlderMetadata) {
     const store = await openObjectStore(objectStoreUrl, { access: storeAccess });
-    await rejectOutdatedMetadata(metadata, { store, metadataKey: keys.ensure().metadataKey });
+    if (keys.status === undefined) await rejectMetadataFromBeforeUploads(store);
+    else if (isInFile) await rejectOutdatedMetadata(metadata, { store, metadataKey: keys.ensure().metadataKey });
   }
   const watched = { url: objectStoreUrl, access: storeAccess, metadata, progress, log };
   const ownership = await watchOwnership(watched, cleanup);

@@ -183,7 +183,8 @@ function outdatedMetadataReason(
   return (
     `has ${found.commits} of the ${seen} commits that this platform has made: it is an outdated copy, ` +
     'or was restored to an earlier time. Use the Postgres server that has all commits, ' +
-    `or remove ${commitCountPath} to continue without the missing changes`
+    'recover from the object store if it is external ("strata recover" or "strata cluster recover"), ' +
+    `or remove ${commitCountPath} to discard the missing changes permanently`
   );
 }
 

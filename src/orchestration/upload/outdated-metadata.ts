@@ -3,7 +3,7 @@ import { CompiledQuery } from 'kysely';
 import { StrataError } from '../../base/errors.ts';
 import type { RowChanges } from '../../control/metadata/changes/change-feed.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
-import { ObjectStoreError } from '../../object-store/object-store.ts';
+import { type ObjectStore, ObjectStoreError } from '../../object-store/object-store.ts';
 import { decodeEntry, entryName, listEntries, type LogEntry } from './metadata-log.ts';
 import type { UploadTarget } from './metadata-uploader.ts';
 
@@ -24,6 +24,20 @@ export async function rejectOutdatedMetadata(metadata: Metadata, target: UploadT
     `this data directory is an older copy, because the object store ${target.store.description} has newer metadata ` +
       `(from ${new Date(entry.atMs).toISOString()}): run "strata recover" with an empty data directory, ` +
       'or discard the newer metadata permanently with --accept-older-metadata',
+  );
+}
+
+/** For metadata without keys, which has never been uploaded. Throws `conflict` if the store has uploaded metadata. */
+export async function rejectMetadataFromBeforeUploads(store: ObjectStore): Promise<void> {
+  const last = (await listEntries(store)).at(-1);
+  if (last === undefined || last.ownerEpoch !== store.ownerEpoch) return;
+  const { modifiedMs } = (await store.list(entryName(last))).objects[0]!;
+  throw new StrataError(
+    'conflict',
+    `this data directory is an older copy, from before its platform uploaded metadata to ${store.description} ` +
+      `(last at ${new Date(modifiedMs).toISOString()}): run "strata recover" with an empty data directory; ` +
+      'if an earlier release has used this directory since then, start with --accept-older-metadata instead, ' +
+      'which discards the uploaded metadata and replaces the recovery key',
   );
 }
 

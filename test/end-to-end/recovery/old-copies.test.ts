@@ -28,6 +28,18 @@ test('older metadata replaces that of the store only on request', async () => {
   await platform.stop();
 });
 
+test('a copy from before the platform had keys does not replace the keyring', async () => {
+  const paths = ['state.db', 'recovery-key'].map((name) => join(platform.dataDir, name));
+  for (const path of paths) cpSync(path, `${path}.saved`);
+  {
+    using database = new DatabaseSync(paths[0]!);
+    database.exec(`DELETE FROM settings WHERE name = 'keyring'`);
+  }
+  rmSync(paths[1]!);
+  await assert.rejects(platform.start([]), /is an older copy, from before.*strata recover/);
+  for (const path of paths) cpSync(`${path}.saved`, path);
+});
+
 test('a replaced platform stays replaced after the store has lost the claim', async () => {
   await machines.recover();
   rmSync(join(machines.store, 'owners'), { recursive: true });
