@@ -152,6 +152,16 @@ test('another safekeeper uploads while the first is down, and marks the end of t
   assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(9));
 });
 
+test('a start marks the end of the commits, because a crash may have prevented that', async (context) => {
+  const [bucket, timeline] = [new Bucket(), newTimeline()];
+  const cluster = await bucket.start(context, { uploadIntervalMs: 500 });
+  await commit(cluster, timeline, 0, 5);
+  await cluster.stopOne(0);
+  const stoppedAtMs = Date.now();
+  await cluster.startOne(0);
+  await eventually(async () => (await bucket.batches()).some(({ completeAtMs }) => completeAtMs > stoppedAtMs + 5));
+});
+
 test('the time of an idle timeline advances while another is too far behind for batches', async (context) => {
   const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];
   const cluster = await bucket.start(context, { uploadIntervalMs: 500 });

@@ -90,6 +90,9 @@ export class BatchUploader implements ContinuousUpload {
   /** Call when all timelines are loaded. */
   start(): void {
     this.#isStarted = true;
+    // A crash may have prevented the mark after the last commits. In a cluster, the peers have written it.
+    const nowMs = performance.now();
+    if (this.#timelines.size > 0 && !this.#options.isInCluster) this.#unmarked = { sinceMs: nowMs, lastMs: nowMs };
     this.#uploading = this.#keepUploading();
     this.#sweeping = this.#keepSweeping();
   }

@@ -1,0 +1,43 @@
+/** Tests the loss of a whole cluster during the two-phase commits of a sharded branch. */
+import assert from 'node:assert/strict';
+import { cpSync, mkdtempDisposableSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { noMinio } from '../../clients/programs.ts';
+import { TestCluster } from '../../harness/cluster.ts';
+import { waitUntil } from '../../harness/platform.ts';
+import { assertWhole, assertWritable, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
+
+const connect = async (to: TestCluster) => to.connect(await to.connectionString());
+
+test('the shards of a lost cluster return at one point', { skip: noMinio }, async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const keyFile = join(cleanup.use(mkdtempDisposableSync(join(tmpdir(), 'strata-test-recovery-'))).path, 'key');
+  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
+  cpSync(join(lost.hosts.get('control').realDataDir, 'recovery-key'), keyFile);
+  await lost.sql(await lost.connectionString(), LEDGER);
+  await lost.cli(LEDGER_INIT);
+  await lost.cli(['shards', 'split']);
+  const writers = new LedgerWriters(async () => (await connect(lost)).on('error', () => {}));
+  const counts = await writers.progress();
+  const writtenMs = Date.now();
+  const isUploaded = async (): Promise<boolean> => {
+    const ageMs = Date.now() - writtenMs;
+    const status = await lost.api<{ object_store: { upload_delay_seconds: number } }>('GET', '/object_store');
+    return (status.object_store.upload_delay_seconds + 5) * 1000 < ageMs;
+  };
+  await waitUntil(isUploaded, 'the bucket has the first commits', 60_000);
+  await Promise.all(Array.from(lost.processes.keys(), (name) => lost.kill(name)));
+
+  const setUp = async (empty: TestCluster): Promise<void> => {
+    const args = ['cluster', 'recover', '--yes', '--object-store', lost.objectStoreUrl(), '--key-file', keyFile];
+    const command = empty.spawn('control', args, { STRATA_STATE: empty.metadataUrl });
+    assert.equal(await command.exited, 0, command.output);
+  };
+  const env = lost.objectStoreCredentials as Record<string, string>;
+  const cluster = cleanup.adopt(await TestCluster.start({ setUp, env }), (each) => each.destroy());
+  await assertWhole(await connect(cluster), counts);
+  await assertWritable(await connect(cluster));
+  await cluster.cli(['scrub']);
+});
