@@ -11,7 +11,12 @@ import { load, tps } from '../harness/pgbench.ts';
 import { BenchedPlatform } from '../harness/strata.ts';
 
 const LATENCY_MS = 20;
-const BYTES_PER_ROW = 150;
+/** Rows like pgbench's, and wide ones that load faster. In both, about a fifth of the bytes are random hex digits. */
+const NARROW = { rowBytes: 150, filler: 'md5(n::text)::char(84)' };
+const WIDE = {
+  rowBytes: 2048,
+  filler: `encode(sha512(int4send(n)) || sha512(int4send(-n)) || sha512(int8send(n)), 'hex')::char(1900)`,
+};
 /** Long enough for several batches of WAL. */
 const TURN_SECONDS = 8;
 const RUN_MS = 10_000;
@@ -27,7 +32,7 @@ interface Options {
 
 export async function recovery(options: Options): Promise<Row[]> {
   const gigabytes = gigabytesOf(options);
-  const { firstRowMs } = await withBucket((bucket) => loseAndRecover(bucket, gigabytes, []));
+  const { firstRowMs } = await withBucket((bucket) => loseAndRecover(bucket, gigabytes, [], WIDE));
   const question = `from "strata recover" to the first row of ${gigabytes} GB`;
   return [{ question, unit: 'ms', vanilla: undefined, strata: firstRowMs, isRate: false }];
 }
@@ -75,9 +80,9 @@ async function withBucket<T>(work: (bucket: Bucket) => Promise<T>): Promise<T> {
   });
 }
 
-async function loseAndRecover({ urlOf, env }: Bucket, gigabytes: number, args: readonly string[]) {
+async function loseAndRecover({ urlOf, env }: Bucket, gigabytes: number, args: readonly string[], shape = NARROW) {
   await using stack = new AsyncDisposableStack();
-  const rowCount = Math.ceil((gigabytes * 1e9) / BYTES_PER_ROW);
+  const rowCount = Math.ceil((gigabytes * 1e9) / shape.rowBytes);
   const url = urlOf('platform');
   const platform = await BenchedPlatform.start(['--object-store', url, ...args], env);
   stack.defer(() => platform.destroy());
@@ -86,7 +91,7 @@ async function loseAndRecover({ urlOf, env }: Bucket, gigabytes: number, args: r
     assert.equal(Number(await platform.value(connectionString, sql)), expected);
   const loadMs = await elapsedMs(() =>
     platform.timedQueries(connectionString, [
-      `CREATE TABLE accounts AS SELECT n AS aid, 1 AS bid, 0 AS abalance, md5(n::text)::char(84) AS filler
+      `CREATE TABLE accounts AS SELECT n AS aid, 1 AS bid, 0 AS abalance, ${shape.filler} AS filler
         FROM generate_series(1, ${rowCount}) n`,
       'ALTER TABLE accounts ADD PRIMARY KEY (aid)',
       'VACUUM ANALYZE accounts',
