@@ -19,7 +19,7 @@ import { markRecovery } from '../orchestration/host/recovery-marker.ts';
 import { explained, START_RETRY, writeIdentity } from '../orchestration/storage/object-store.ts';
 import { writeRecoveryKey } from '../orchestration/storage/platform-keys.ts';
 import { rejectDamage } from './damage.ts';
-import { takeOverSlots } from './followed-sources.ts';
+import { rejectSlotsInUse, takeOverSlots } from './followed-sources.ts';
 import { downloadState } from './metadata.ts';
 import { moveToNewHost, softwareWarnings } from './new-host.ts';
 import { reconcile } from './reconcile/reconcile.ts';
@@ -91,6 +91,7 @@ async function checkStore(
   const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
   try {
     if (!acceptsDamage) rejectDamage([...damage, ...(await checkTimelines(store, metadata))], 'before-claim');
+    if (!isConfirmed) await rejectSlotsInUse(metadata, scratch.path);
   } finally {
     metadata.close();
   }

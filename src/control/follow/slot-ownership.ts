@@ -27,7 +27,9 @@ export interface SlotOwner {
   readonly isInherited: boolean;
 }
 
-export const TAKEN_OVER = 'a platform that was recovered from the object store has taken over the slot';
+export const TAKEN_OVER =
+  'a platform that was recovered from the object store has taken over the slot: if that platform no longer exists, ' +
+  'drop its marker in the source, which is the slot of the same name with the suffix _owner_N';
 
 /** Longer than the delay between two attempts of another platform's engine (retries.ts). */
 const UNUSED_MS = 20_000;

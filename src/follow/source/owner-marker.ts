@@ -24,6 +24,13 @@ export async function readOwner(client: Client, name: string): Promise<number> {
 export async function markOwner(client: Client, name: string, epoch: number): Promise<void> {
   if ((await readOwner(client, name)) >= epoch) return;
   const marker = `${name}_owner_${epoch}`;
+  const dropEarlier = `SELECT pg_drop_replication_slot(slot_name) ${SLOTS} AND ${MARKED_EPOCH} < $2`;
+  if (!(await hasFreeSlot(client))) await client.query(dropEarlier, [name, epoch]);
   await client.query(`SELECT pg_create_physical_replication_slot($2) ${SLOTS} LIMIT 1`, [name, marker]);
-  await client.query(`SELECT pg_drop_replication_slot(slot_name) ${SLOTS} AND ${MARKED_EPOCH} < $2`, [name, epoch]);
+  await client.query(dropEarlier, [name, epoch]);
+}
+
+export async function hasFreeSlot(client: Client): Promise<boolean> {
+  const query = `SELECT FROM pg_replication_slots HAVING count(*) < current_setting('max_replication_slots')::int`;
+  return (await client.query(query)).rowCount === 1;
 }

@@ -9,6 +9,8 @@ import { startMinio } from '../../../test/object-store/s3-servers.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
+import { openObjectStore } from '../../object-store/open-object-store.ts';
+import { claimOwnership, writeHeartbeat } from '../../object-store/ownership.ts';
 import { chooseObjectStore } from './object-store.ts';
 
 let directory: string;
@@ -66,6 +68,22 @@ test('the object store can be moved to a new location only if its contents were 
   cpSync(first, second, { recursive: true });
   assert.equal(await chooseObjectStore(second, directory, settings), second);
   assert.equal(await chooseObjectStore(undefined, directory, settings), second);
+});
+
+test('a platform that was recovered from a copy of a store cannot move to the original', async () => {
+  const [original, copy, moved] = [join(directory, 'original'), join(directory, 'copy'), join(directory, 'moved')];
+  await chooseObjectStore(original, directory, settings);
+  await writeHeartbeat(await openObjectStore(original), 0, 'stopped');
+  cpSync(original, copy, { recursive: true });
+  settings.set('owner-epoch', String(await claimOwnership(await openObjectStore(copy))));
+  settings.set('object-store-url', copy);
+  const message = new RegExp(`belongs to the previous platform.*start with --object-store ${copy}`);
+  for (const isRefill of [false, true]) {
+    await assert.rejects(chooseObjectStore(original, directory, settings, isRefill), { code: 'conflict', message });
+  }
+  assert.equal(await chooseObjectStore(undefined, directory, settings), copy);
+  cpSync(copy, moved, { recursive: true });
+  assert.equal(await chooseObjectStore(moved, directory, settings), moved);
 });
 
 test('an object store whose contents have disappeared is rejected', async () => {

@@ -24,6 +24,7 @@ import type { Settings } from '../../control/metadata/settings.ts';
 import { isObjectError, ObjectStoreError } from '../../object-store/object-store.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { absoluteLocation, openObjectStore, withDetectedFeatures } from '../../object-store/open-object-store.ts';
+import { lastHeartbeat, latestEpoch } from '../../object-store/ownership.ts';
 import type { RetryPolicy } from '../../object-store/retry.ts';
 
 export const IDENTITY_NAME = 'platform';
@@ -93,6 +94,7 @@ export async function chooseObjectStore(
   }
   let found: string;
   try {
+    if (foundId !== undefined && recorded !== chosen) await rejectEarlierOwner(url, dataDirectory, settings);
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true, access });
     // Check that the object store or the pageserver's disk has the branches' data. Do this even if the settings name no
     // object store yet, because the data directory may be a restored backup. The branches must then be in the backup's
@@ -155,6 +157,20 @@ export async function verifyObjectStore(url: string, id: string): Promise<void> 
   throw new StrataError(
     'conflict',
     `the object store ${url} ${what}: check that this host reaches the same bucket as "strata cluster init" did`,
+  );
+}
+
+/** A recovery from a copy of a store has not read or claimed the original, whose data this platform would destroy. */
+async function rejectEarlierOwner(url: string, dataDirectory: string, settings: Settings): Promise<void> {
+  const epoch = Number(settings.get('owner-epoch') ?? 0);
+  if (epoch === 0) return;
+  const store = await openObjectStore(url, { retry: START_RETRY });
+  if ((await latestEpoch(store)) >= epoch || (await lastHeartbeat(store)) === undefined) return;
+  throw new StrataError(
+    'conflict',
+    `the object store ${url} belongs to the previous platform, because this one was recovered from another copy: ` +
+      `start with --object-store ${shown(settings.get('object-store-url'), dataDirectory)}, ` +
+      `or run "strata recover" for ${url} with an empty data directory`,
   );
 }
 

@@ -1,6 +1,6 @@
 /** Replaces a platform that follows a source, while that platform keeps running without its object store. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { mkdtempSync, renameSync, rmSync, utimesSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
@@ -55,6 +55,16 @@ test('without its store, the owner still confirms and drops slots', async () => 
   await insertAndConfirm();
   await stop(unwanted);
   await untilNoSlot(`slot_name = '${unwanted.slot_name}'`);
+});
+
+test('taking a slot that has a reader needs a confirmation, even if the store looks unused', async () => {
+  utimesSync(join(movedStore, 'owners', '00000000.heartbeat'), 0, 0);
+  const keyFile = join(old.dataDir, 'recovery-key');
+  await assert.rejects(
+    runCommand(['recover', '--data-dir', dataDir, '--object-store', movedStore, '--key-file', keyFile], process.env),
+    /a platform still reads the slot strata_/,
+  );
+  assert.equal(await source.sql(`SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '_owner_'`), '0');
 });
 
 test('a replaced platform neither reads nor drops slots, even before its successor starts', async () => {
