@@ -43,6 +43,7 @@ import { ScheduledBackups } from '../orchestration/admin/scheduled-backups.ts';
 import { DatabaseImports } from '../orchestration/admin/database-imports.ts';
 import { LOCAL_DOMAIN, rootCertificateFile } from '../orchestration/host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
+import { uploadCrashedCommits } from './crashed-commits.ts';
 import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
@@ -149,6 +150,7 @@ async function bringUp(
   // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
   const startUploads = prepareMetadataUpload({ ...foundation, store, storage, agent }, cleanup);
+  if (storage.uploads !== undefined) await uploadCrashedCommits(opened.metadata, storage, host.log);
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort the computes that are still starting before stopping the control plane. The control plane would
   // otherwise wait for those starts to finish.

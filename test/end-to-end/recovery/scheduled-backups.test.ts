@@ -93,7 +93,7 @@ test('a start without the options keeps the schedule, and does not replace an un
 test('a restart repeats no backup, and a manual backup replaces only a manual one', async () => {
   await platform.stop();
   const scheduled = await ids();
-  await platform.start(['--backup-to', location, '--backup-interval', '99999d']);
+  await platform.start(['--backup-to', location, '--backup-interval', '365d']);
   await platform.cli(['backup', '--encrypt', location]);
   await platform.psql(`INSERT INTO notes VALUES ('b')`);
   await platform.cli(['backup', '--encrypt', location]);

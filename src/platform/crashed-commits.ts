@@ -1,0 +1,32 @@
+/**
+ * Safekeepers save their commit LSN only every few seconds, and upload only committed WAL. After a crash, they need an
+ * election to learn of the last commits, which would otherwise stay out of the object store until the branch wakes.
+ */
+import { forEachLimited } from '../base/concurrency/all-done.ts';
+import type { Logger } from '../base/log.ts';
+import { within } from '../base/time-limit.ts';
+import type { Metadata } from '../control/metadata/metadata.ts';
+import { db } from '../control/metadata/query.ts';
+import type { StorageAdmin } from '../orchestration/storage/storage.ts';
+
+const CONCURRENCY = 16;
+/** After this time, the start continues beside the remaining elections. */
+const WAIT_MS = 5_000;
+
+/** Call it before the control plane marks the endpoints that were running as idle. */
+export async function uploadCrashedCommits(metadata: Metadata, storage: StorageAdmin, log: Logger): Promise<void> {
+  const running = db
+    .selectFrom('endpoints')
+    .innerJoin('branches', 'branches.id', 'endpoints.branch_id')
+    .innerJoin('projects', 'projects.id', 'branches.project_id')
+    .select(['projects.tenant_id', 'branches.timeline_id'])
+    .distinct()
+    .where('endpoints.state', '<>', 'idle')
+    .where('endpoints.deleted_at', 'is', null);
+  const elections = forEachLimited(metadata.all(running), CONCURRENCY, async (row) => {
+    const timeline = { tenantId: row.tenant_id, timelineId: row.timeline_id };
+    const warn = (err: unknown) => log.warn({ ...timeline, err }, 'could not find the last commits before the crash');
+    await storage.trackUpload(timeline).catch(warn);
+  });
+  await within(WAIT_MS, elections).catch(() => {});
+}
