@@ -43,7 +43,7 @@ import { ScheduledBackups } from '../orchestration/admin/scheduled-backups.ts';
 import { DatabaseImports } from '../orchestration/admin/database-imports.ts';
 import { LOCAL_DOMAIN, rootCertificateFile } from '../orchestration/host/certificates.ts';
 import { portRefused } from './host/client-ports.ts';
-import { uploadCrashedCommits } from './crashed-commits.ts';
+import { uploadCrashedCommits } from '../orchestration/upload/crashed-commits.ts';
 import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
@@ -210,6 +210,7 @@ async function openPlatformMetadata(
   cleanup: Cleanup,
 ): Promise<OpenedMetadata> {
   const lost = Promise.withResolvers<string>();
+  const wasInPostgres = isInPostgres(directory.path);
   const metadata = openMetadata({
     dataDirectory: directory.path,
     place: options.state,
@@ -233,7 +234,7 @@ async function openPlatformMetadata(
   await keys.adopt(await openObjectStore(objectStoreUrl));
   const storeAccess = storeAccessOf(objectStoreUrl, settings, options);
   // Postgres has its own check for outdated metadata.
-  const isInFile = options.state === undefined && !isInPostgres(directory.path);
+  const isInFile = !wasInPostgres && !isInPostgres(directory.path);
   if (storeAccess.ownerEpoch !== undefined && !options.acceptsOlderMetadata) {
     const store = await openObjectStore(objectStoreUrl, { access: storeAccess });
     if (keys.status === undefined) await rejectMetadataFromBeforeUploads(store);

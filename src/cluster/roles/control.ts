@@ -36,6 +36,7 @@ import { RecoveryKeys } from '../../orchestration/storage/recovery-keys.ts';
 import { watchOwnership } from '../../orchestration/storage/ownership-watch.ts';
 import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
 import { requireEncryption } from '../../orchestration/storage/store-encryption.ts';
+import { uploadCrashedCommits } from '../../orchestration/upload/crashed-commits.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
 import { scheduleBackups } from '../backups/backup-service.ts';
 import { KubernetesApi } from '../kubernetes/kubernetes-api.ts';
@@ -206,6 +207,8 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   await waitFor(link, () => [...absent(), ...(lacksAgent() ? ['an agent'] : [])], context);
   pods?.manage();
   await connected.beginLoadedWal();
+  // A change of leader must not wait for these elections.
+  void uploadCrashedCommits(metadata, storage, log, (endpointId) => table.agentOf(endpointId) !== undefined);
   await control.recover(progress);
   context.signal.throwIfAborted();
   const agentOf = (endpointId: string): string | undefined => table.agentOf(endpointId)?.name;

@@ -23,6 +23,7 @@ test('older metadata replaces that of the store only on request', async () => {
   await platform.stop();
   cpSync(copy, file);
   await assert.rejects(platform.start(), /is an older copy.*strata recover/);
+  await assert.rejects(platform.start(['--state', 'file']), /is an older copy/);
   await platform.start(['--accept-older-metadata']);
   assert.doesNotMatch((await platform.cli(['api-keys', 'list'])).stdout, /later/);
   await platform.stop();

@@ -2,31 +2,37 @@
  * Safekeepers save their commit LSN only every few seconds, and upload only committed WAL. After a crash, they need an
  * election to learn of the last commits, which would otherwise stay out of the object store until the branch wakes.
  */
-import { forEachLimited } from '../base/concurrency/all-done.ts';
-import type { Logger } from '../base/log.ts';
-import { within } from '../base/time-limit.ts';
-import type { Metadata } from '../control/metadata/metadata.ts';
-import { db } from '../control/metadata/query.ts';
-import type { StorageAdmin } from '../orchestration/storage/storage.ts';
+import type { Storage } from '../../api/control.ts';
+import { forEachLimited } from '../../base/concurrency/all-done.ts';
+import type { Logger } from '../../base/log.ts';
+import { within } from '../../base/time-limit.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
+import { db } from '../../control/metadata/query.ts';
 
 const CONCURRENCY = 16;
 /** After this time, the start continues beside the remaining elections. */
 const WAIT_MS = 5_000;
 
 /** Call it before the control plane marks the endpoints that were running as idle. */
-export async function uploadCrashedCommits(metadata: Metadata, storage: StorageAdmin, log: Logger): Promise<void> {
+export async function uploadCrashedCommits(
+  metadata: Metadata,
+  storage: Storage,
+  log: Logger,
+  hasSurvived: (endpointId: string) => boolean = () => false,
+): Promise<void> {
   const running = db
     .selectFrom('endpoints')
     .innerJoin('branches', 'branches.id', 'endpoints.branch_id')
     .innerJoin('projects', 'projects.id', 'branches.project_id')
-    .select(['projects.tenant_id', 'branches.timeline_id'])
-    .distinct()
+    .select(['endpoints.id', 'projects.tenant_id', 'branches.timeline_id'])
     .where('endpoints.state', '<>', 'idle')
     .where('endpoints.deleted_at', 'is', null);
-  const elections = forEachLimited(metadata.all(running), CONCURRENCY, async (row) => {
+  const crashed = metadata.all(running).filter(({ id }) => !hasSurvived(id));
+  const timelines = new Map(crashed.map((row) => [row.timeline_id, row]));
+  const elections = forEachLimited([...timelines.values()], CONCURRENCY, async (row) => {
     const timeline = { tenantId: row.tenant_id, timelineId: row.timeline_id };
     const warn = (err: unknown) => log.warn({ ...timeline, err }, 'could not find the last commits before the crash');
-    await storage.trackUpload(timeline).catch(warn);
+    await storage.trackUpload?.(timeline).catch(warn);
   });
   await within(WAIT_MS, elections).catch(() => {});
 }
