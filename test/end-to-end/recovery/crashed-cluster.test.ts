@@ -1,4 +1,4 @@
-/** Tests the loss of a whole cluster during the two-phase commits of a sharded branch. */
+/** Tests the loss of a whole cluster during the two-phase commits of a sharded branch, and after a crash. */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -10,17 +10,12 @@ import { waitUntil } from '../../harness/platform.ts';
 import { assertWhole, assertWritable, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
 
 const connect = async (to: TestCluster) => to.connect(await to.connectionString());
+const killAll = (cluster: TestCluster) =>
+  Promise.all(Array.from(cluster.processes.keys(), (name) => cluster.kill(name)));
 
-test('the shards of a lost cluster return at one point', { skip: noMinio }, async () => {
-  await using cleanup = new AsyncDisposableStack();
+async function loseAndRecover(lost: TestCluster, cleanup: AsyncDisposableStack): Promise<TestCluster> {
   const keyFile = join(cleanup.use(mkdtempDisposableSync(join(tmpdir(), 'strata-test-recovery-'))).path, 'key');
-  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
   cpSync(join(lost.hosts.get('control').realDataDir, 'recovery-key'), keyFile);
-  await lost.sql(await lost.connectionString(), LEDGER);
-  await lost.cli(LEDGER_INIT);
-  await lost.cli(['shards', 'split']);
-  const writers = new LedgerWriters(async () => (await connect(lost)).on('error', () => {}));
-  const counts = await writers.progress();
   const writtenMs = Date.now();
   const isUploaded = async (): Promise<boolean> => {
     const ageMs = Date.now() - writtenMs;
@@ -28,7 +23,7 @@ test('the shards of a lost cluster return at one point', { skip: noMinio }, asyn
     return (status.object_store.upload_delay_seconds + 5) * 1000 < ageMs;
   };
   await waitUntil(isUploaded, 'the bucket has the first commits', 60_000);
-  await Promise.all(Array.from(lost.processes.keys(), (name) => lost.kill(name)));
+  await killAll(lost);
 
   const setUp = async (empty: TestCluster): Promise<void> => {
     const args = ['cluster', 'recover', '--yes', '--object-store', lost.objectStoreUrl(), '--key-file', keyFile];
@@ -36,8 +31,29 @@ test('the shards of a lost cluster return at one point', { skip: noMinio }, asyn
     assert.equal(await command.exited, 0, command.output);
   };
   const env = lost.objectStoreCredentials as Record<string, string>;
-  const cluster = cleanup.adopt(await TestCluster.start({ setUp, env }), (each) => each.destroy());
+  return cleanup.adopt(await TestCluster.start({ setUp, env }), (each) => each.destroy());
+}
+
+test('the shards of a lost cluster return at one point', { skip: noMinio }, async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
+  await lost.sql(await lost.connectionString(), LEDGER);
+  await lost.cli(LEDGER_INIT);
+  await lost.cli(['shards', 'split']);
+  const writers = new LedgerWriters(async () => (await connect(lost)).on('error', () => {}));
+  const counts = await writers.progress();
+  const cluster = await loseAndRecover(lost, cleanup);
   await assertWhole(await connect(cluster), counts);
   await assertWritable(await connect(cluster));
   await cluster.cli(['scrub']);
+});
+
+test('the commits just before a crash of all hosts reach the bucket without a wake', { skip: noMinio }, async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
+  await lost.sql(await lost.connectionString(), 'CREATE TABLE t AS SELECT 1 AS n');
+  await killAll(lost);
+  await Promise.all(Array.from(lost.processes.keys(), (name) => lost.start(name)));
+  const cluster = await loseAndRecover(lost, cleanup);
+  assert.equal(await cluster.sql(await cluster.connectionString(), 'SELECT n FROM t'), '1');
 });
