@@ -6,6 +6,7 @@ import {
   chmodSync,
   cpSync,
   mkdirSync,
+  mkdtempDisposableSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
@@ -111,11 +112,13 @@ test('a restart repeats no backup, and a manual backup replaces only a manual on
 });
 
 test('a drill writes no backup, and cleans up although its output is closed', async () => {
-  const [store, scratch] = [join(root, 'data', 'object-store'), join(root, 't')];
+  // A directory below `root` can be too long for the paths of sockets.
+  using temporary = mkdtempDisposableSync('/tmp/strata-test-');
+  const [store, scratch] = [join(root, 'data', 'object-store'), temporary.path];
   await platform.start(['--upload-interval', '5s', '--backup-to', join(root, 'other'), '--backup-interval', '1s']);
   await platform.stop();
   const written = await findBackups(join(root, 'other')).catch(() => []);
-  mkdirSync(scratch);
+  chmodSync(scratch, 0o711);
   const args = ['recover', '--drill', '--object-store', store, '--key-file', keyFile];
   const drill = spawn(executable, args, { env: { ...process.env, TMPDIR: scratch } });
   drill.stderr.destroy();
