@@ -13,7 +13,7 @@ import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
-const { platform, pageserver, timelineId, folder: directory, scrub } = await startScrubbedPlatform();
+const { platform, pageserver, timelineId, folder: directory, isOffloaded, scrub } = await startScrubbedPlatform();
 await platform.cli(['branches', 'create', '--name', 'side']);
 
 /** Replaces a file by renaming a new one over it, because the file may be a hard link to an object in the store. */
@@ -100,6 +100,7 @@ test('scrub reports corrupt and missing WAL objects, and repairs them from the s
   const endLsn = parseLsn((await platform.cliJson<{ lsn: string }>(['branches', 'at'])).lsn);
   const isLast = (name: string): boolean => Number.parseInt(name.slice(-16), 16) >= endLsn;
   await waitUntil(() => existsSync(join(root, 'wal')) && list().some(isLast), 'WAL is offloaded', 120_000);
+  await waitUntil(isOffloaded, 'each safekeeper has had its turn', 120_000);
   const superseded = list().filter((name, i, all) => all[i + 1]?.startsWith(name.slice(0, -16)));
   for (const name of superseded) rmSync(join(root, name), { force: true });
   const clean = await scrub('--sample', '0');

@@ -7,6 +7,8 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after } from 'node:test';
 import { PageserverClient } from '../../../src/api/pageserver.ts';
+import { SafekeeperClient } from '../../../src/api/safekeeper.ts';
+import type { PlatformFile } from '../../../src/api/control.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 
@@ -41,9 +43,7 @@ interface Report {
 /** Starts the platform, which runs until the tests of the calling file have ended. */
 export async function startScrubbedPlatform() {
   const platform = await TestPlatform.start({ args: QUORUM });
-  const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as {
-    pageserver: { host: string; port: number };
-  };
+  const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
   const token = await signToken(platform.platformSecret, { scope: 'control' });
   const pageserver = new PageserverClient({ ...file.pageserver, token });
   after(async () => {
@@ -65,7 +65,17 @@ export async function startScrubbedPlatform() {
   await platform.psql('TRUNCATE gone');
   await platform.psql('INSERT INTO gone SELECT generate_series(1, 100)');
   await stored();
-  return { platform, pageserver, timelineId, folder: directory, stored, scrub };
+  return { platform, pageserver, timelineId, folder: directory, stored, isOffloaded, scrub };
+
+  /** Until this is true, a safekeeper whose turn comes later uploads a missing object again. */
+  async function isOffloaded(): Promise<boolean> {
+    for (const address of file.safekeepers) {
+      const client = new SafekeeperClient({ address, token });
+      const statuses = await client.walStatus().finally(() => client.close());
+      if (statuses.some((each) => each.timelineId === timelineId && each.offloadedLsn < each.commitLsn)) return false;
+    }
+    return true;
+  }
 
   /** Flushes all WAL into layers, and waits until they are in the object store. */
   async function stored(): Promise<void> {
