@@ -131,7 +131,7 @@ test('a metadata database that lost commits is rejected until state-commits is r
   visit(url, 'a');
   await inDatabase(url, 'UPDATE state_holder SET commits = commits - 1');
   for (const place of [url, undefined, 'file']) {
-    assert.throws(() => visit(place, 'x'), { code: 'conflict', message: /or remove .*state-commits to continue/ });
+    assert.throws(() => visit(place, 'x'), { code: 'conflict', message: /or remove .*state-commits to discard/ });
   }
   const count = Number(readFileSync(fileOf('state-commits'), 'utf8'));
   rmSync(fileOf('state-commits'));
