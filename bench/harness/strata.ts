@@ -156,7 +156,7 @@ export class BenchedPlatform {
    * Waits until all WAL is ingested, all flushed layers are uploaded, and compaction is idle. Resolves to the
    * milliseconds until that point, excluding the time spent confirming it.
    */
-  async caughtUp(): Promise<number> {
+  async caughtUp(idleMs = IDLE_CHECK_MS): Promise<number> {
     const beginMs = performance.now();
     for (;;) {
       const { wal, object_store: store } = await this.#platform.cliJson<{
@@ -166,8 +166,8 @@ export class BenchedPlatform {
       const isDone = wal.every((lag) => lag.not_in_pages_size === 0) && (store?.pending_size ?? 0) === 0;
       const busySeconds = this.#storageCpuSeconds();
       const waitedMs = performance.now() - beginMs;
-      await sleep(IDLE_CHECK_MS);
-      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (IDLE_CHECK_MS / 1000)) return waitedMs;
+      await sleep(idleMs);
+      if (isDone && this.#storageCpuSeconds() - busySeconds < IDLE_SHARE * (idleMs / 1000)) return waitedMs;
     }
   }
 

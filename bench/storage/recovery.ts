@@ -19,6 +19,8 @@ const WIDE = {
 };
 /** Long enough for several batches of WAL. */
 const TURN_SECONDS = 8;
+/** A turn writes too little to flush a layer, so a short pause shows that storage is idle. */
+const TURN_IDLE_MS = 1_000;
 const RUN_MS = 10_000;
 
 interface Bucket {
@@ -123,7 +125,7 @@ async function commitRate({ urlOf, env }: Bucket, rounds: number): Promise<Row> 
     rates.push(own);
     contenders.push(async () => {
       own.push(await tps(platform.directConnectionString(), ['-N', '-M', 'prepared', '-c', '8'], TURN_SECONDS));
-      await platform.caughtUp(); // Otherwise the other platform would pay for this turn's WAL.
+      await platform.caughtUp(TURN_IDLE_MS); // Otherwise the other platform would pay for this turn's WAL.
       return own.at(-1)!;
     });
   }
