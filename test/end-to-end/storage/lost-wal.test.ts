@@ -17,6 +17,8 @@ import { FlushMark } from '../../../src/safekeeper/flush-mark.ts';
 import { segmentPath } from '../../../src/safekeeper/wal-store.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
+const RARE_UPLOADS = { STRATA_TEST_OFFLOAD_SECONDS: '600', STRATA_UPLOAD_INTERVAL: '5m' };
+
 interface Rebuild {
   readonly done: boolean;
   readonly logs: readonly { kept_lsn: string; lost_lsn: string | null; source: string; safekeepers: number[] }[];
@@ -137,7 +139,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
     await platform.killEverything();
     loseDisks(1, 2, 3);
     // Restart with a long offload interval, because the next test needs WAL that is not in the object store yet.
-    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
+    await platform.start(undefined, RARE_UPLOADS);
     assert.match(platform.output, /lost the WAL of timeline [0-9a-f]{32}: rebuilt from the object store up to/);
     await assertConfigured();
     await assertAllThere();
@@ -264,7 +266,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
     loseDisks(2, 3);
     await damage(timelineId, lsn);
     // Restart with a long offload interval, because the next test needs WAL that is not in the object store yet.
-    await platform.start(undefined, { STRATA_TEST_OFFLOAD_SECONDS: '600' });
+    await platform.start(undefined, RARE_UPLOADS);
     assert.match(platform.output, /corrupt in safekeeper 1 at/);
     const log = (await rebuilt()).at(-1)!;
     assert.deepEqual([log.safekeepers, log.lost_lsn, log.damage.length], [[1, 2, 3], null, 1]);
@@ -313,6 +315,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
       );
     const preview = await rebuild('--output', 'json');
     assert.equal(preview.code, 1);
+    assert.match(preview.stderr, /nothing was changed/);
     const plan = JSON.parse(preview.stdout) as Rebuild;
     const [log] = plan.logs;
     assert(log !== undefined && parseLsn(log.kept_lsn) >= lsn && parseLsn(log.lost_lsn!) > parseLsn(log.kept_lsn));
