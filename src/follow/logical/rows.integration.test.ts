@@ -104,6 +104,8 @@ test('following applies all kinds of row change without recopying, under any sou
   followed.start();
   await followed.settle();
   // Wait for a batch, which follows the first scheduled check. That check would copy a truncated table again.
+  // Without this commit, the first copy may already have reached the end of the WAL.
+  await followed.inSource('SELECT pg_current_xact_id()');
   await followed.settle();
   for (const [, changes] of cases) await followed.inSource(`BEGIN; ${changes}; COMMIT`);
   await followed.settle();
