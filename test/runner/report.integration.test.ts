@@ -10,14 +10,17 @@ import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { promisify } from 'node:util';
 
-async function reportOn(t: TestContext, code: string): Promise<string> {
+async function reportOn(t: TestContext, code: string, { members, options = [], stallMs = 0 } = {}): Promise<string> {
   const cwd = mkdtempSync(join(tmpdir(), 'strata-report-'));
   t.after(() => rmSync(cwd, { recursive: true }));
   writeFileSync(join(cwd, 'sample.mjs'), `import { after, describe, test } from 'node:test';\n${code}`);
   const runner = `import { run } from 'node:test';
     import { Report } from '${new URL('report.ts', import.meta.url).href}';
     const report = new Report(1, false);
-    await report.follow({ file: 'sample.mjs' }, run({ files: ['sample.mjs'] }));
+    const execArgv = ['--import=${new URL('blocking-output.ts', import.meta.url).href}', ...${JSON.stringify(options)}];
+    const events = run({ files: ['sample.mjs'], execArgv });
+    events.once('test:pass', () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ${stallMs}));
+    await report.follow({ file: 'sample.mjs', members: ${JSON.stringify(members)} }, events);
     report.printSummary();`;
   writeFileSync(join(cwd, 'runner.mjs'), runner);
   return (await promisify(execFile)(process.execPath, ['runner.mjs'], { cwd, env: {} })).stdout;
@@ -37,6 +40,16 @@ test('the report shows a file in which no test has run as skipped, and counts su
     /- skipped sample.mjs \(slow\)[^]*whole suites skipped: 1\nFiles: 0 passed, 0 failed, 1 skipped/,
   );
   assert.match(await reportOn(t, ''), /- skipped sample.mjs \(it has no tests\)[^]*Tests: 0 passed/);
+});
+
+test('the report has every result of a process that exits while the runner is busy', async (t) => {
+  const code = `for (let n = 0; n < 1000; n++) test('name '.repeat(50) + n, () => {})`;
+  assert.match(await reportOn(t, code, { options: ['--test-force-exit'], stallMs: 2000 }), /Tests: 1000 passed/);
+});
+
+test('a batch fails if one of its files has no result', async (t) => {
+  const output = await reportOn(t, `describe('a.test.ts', () => test('a'))`, { members: ['a.test.ts', 'b.test.ts'] });
+  assert.match(output, /without a result for b.test.ts[^]*1 passed, 1 failed/);
 });
 
 for (const [kind, code, expected] of [

@@ -86,6 +86,11 @@ export class Report {
         if (this.#isVerbose) output.push(`✔ ${name} (${seconds.toFixed(1)} s)`);
       }
     }
+    const unreported = job.members?.filter((name) => !tallies.has(name)) ?? [];
+    if (unreported.length > 0 && !hasFailed) {
+      hasFailed = true;
+      this.#fail(jobName, new Error(`the process has ended without a result for ${unreported.join(', ')}`));
+    }
     const seconds = (performance.now() - startMs) / 1000;
     if (job.major === undefined && job.only === undefined && !isBatch) this.seconds.set(job.file, seconds);
     for (const name of job.members ?? [jobName]) {

@@ -129,7 +129,8 @@ async function buildSanitizedShim({ flags }: Sanitizers, scratch: string): Promi
  */
 async function* fileEvents(job: Job, shared: NodeJS.ProcessEnv, sanitizers?: Sanitizers): AsyncIterable<TestEvent> {
   const timeoutMs = shared['STRATA_TEST_ALL'] ? SLOW_TEST_TIMEOUT_MS : TEST_TIMEOUT_MS;
-  const execArgv = ['--import', './test/runner/preload.ts', `--test-timeout=${timeoutMs}`, '--test-force-exit'];
+  const imports = ['blocking-output', 'preload'].map((name) => `--import=./test/runner/${name}.ts`);
+  const execArgv = [...imports, `--test-timeout=${timeoutMs}`, '--test-force-exit'];
   const env = { ...shared, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
   const reports = sanitizers?.watch();
   yield* run({ files: [job.file], execArgv, env, testNamePatterns: job.only });
