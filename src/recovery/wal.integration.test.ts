@@ -391,6 +391,29 @@ test('scrub finds and repairs a batch that is corrupt, truncated or lost', async
   assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(9));
 });
 
+test('a request to replace the batches is not lost in a merge that runs or fails', async (context) => {
+  const [bucket, timeline] = [new Bucket(), newTimeline()];
+  const [cluster, opened] = [await bucket.start(context, { uploadIntervalMs: 20 }), await bucket.open(0)];
+  await commit(cluster, timeline, 0, 9).then(() => store(cluster));
+  const client = await cluster.client(0);
+  context.after(() => client.close());
+  const requestRepair = () => client.offloadAgain(timeline.tenantId, timeline.timelineId);
+  const batches = new StoredBatches(opened);
+  const put = batches.put.bind(batches);
+  let mergeCount = 0;
+  // The store loses the batch of the first merge before that merge has ended, and rejects the second.
+  context.mock.method(StoredBatches.prototype, 'put', async (...call: Parameters<typeof put>) => {
+    if (call[0].length === 0) return put(...call);
+    if (++mergeCount === 2) throw new Error('the store is unreachable');
+    const batch = await put(...call);
+    if (mergeCount === 1) await opened.delete(batch.name).then(requestRepair);
+    return batch;
+  });
+  await requestRepair();
+  await eventually(async () => mergeCount >= 3 && (await bucket.batches()).some(({ pieces }) => pieces.length > 0));
+  assert.equal((await bucket.recover(1, timeline)).endLsn, endOf(9));
+});
+
 test('a safekeeper uploads its WAL again to a store that was emptied', async (context) => {
   const [bucket, timeline] = [new Bucket(), newTimeline()];
   const cluster = await Cluster.start(context, 1, {

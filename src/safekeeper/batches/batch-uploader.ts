@@ -76,7 +76,8 @@ export class BatchUploader implements ContinuousUpload {
   #isStarted = false;
   #hasListed = false;
   #isFailing = false;
-  #isMergeWanted = false;
+  /** The calls of `replace` that no merge has served. A merge serves only those from before its listing. */
+  #mergeRequestCount = 0;
   #uploading: Promise<void> | undefined;
   /** The upload of large pieces that is in progress. */
   #large: Promise<void> | undefined;
@@ -145,7 +146,7 @@ export class BatchUploader implements ContinuousUpload {
   }
 
   replace(): void {
-    this.#isMergeWanted = true;
+    this.#mergeRequestCount++;
   }
 
   /** Uploads a last batch, and gives up after `CLOSE_TIMEOUT_MS`. All proposers must have disconnected. */
@@ -339,13 +340,14 @@ export class BatchUploader implements ContinuousUpload {
     const batches = this.#batches;
     // Make no request unless there seems to be work. Another safekeeper may have done it already.
     if (this.#hasListed && !this.#isMergeDue() && this.#removable(this.#ownBatches).length === 0) return;
+    const servedCount = this.#mergeRequestCount;
     await this.#refresh();
     const [known, damaged] = [this.#ownBatches, batches.damaged];
     if (!this.#isMergeDue()) return batches.delete(this.#removable(known), this.#call);
     if (damaged.length > 0) this.#options.log.error({ names: damaged }, 'replacing corrupt batches of WAL');
     const merged = await this.#upload([...this.#timelines.values()], (wal) => wal.timeline.kept.offloadedLsn, true);
     await batches.delete([...this.#removable(known, merged), ...damaged], this.#call);
-    this.#isMergeWanted = false;
+    this.#mergeRequestCount -= servedCount;
   }
 
   /** Returns the names of the unneeded batches. The one with the latest time stays, for the sake of that time. */
@@ -365,7 +367,7 @@ export class BatchUploader implements ContinuousUpload {
     const readableLsn = ({ kept, commitLsn, isFailed }: Timeline): Lsn => (isFailed ? kept.offloadedLsn : commitLsn);
     const mergeable = known.filter((batch) => !removable.has(batch.name) && this.#isCovered(batch, readableLsn));
     return (
-      this.#isMergeWanted ||
+      this.#mergeRequestCount > 0 ||
       damaged.length > 0 ||
       mergeable.filter((batch) => walBytes(batch) < BATCH_BYTES).length >= MERGE_COUNT ||
       mergeable.some(({ pieces }) => pieces.some(({ head }) => this.#deleted.has(head.timelineId)))
