@@ -162,6 +162,21 @@ test('a start marks the end of the commits, because a crash may have prevented t
   await eventually(async () => (await bucket.batches()).some(({ completeAtMs }) => completeAtMs > stoppedAtMs + 5));
 });
 
+test('in a cluster, a restarted safekeeper marks the end of the commits once it has caught up', async (context) => {
+  const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];
+  const storeAccess = { ownerEpoch: 0, uploadIntervalMs: NEVER_MS };
+  const cluster = await Cluster.start(context, 3, { objectStore: bucket.path, storeAccess, isInCluster: true });
+  await commit(cluster, busy, 0, 5);
+  const committedAtMs = Date.now();
+  // In a cluster, a stop leaves the same batches as a crash after an upload: their time is before the last commit.
+  await Promise.all([0, 1, 2].map((index) => cluster.stopOne(index)));
+  storeAccess.uploadIntervalMs = 500;
+  for (const index of [0, 1, 2]) await cluster.startOne(index);
+  for (const index of [0, 1, 2]) await cluster.noteCaughtUp(index);
+  await eventually(async () => (await bucket.batches()).some(({ completeAtMs }) => completeAtMs > committedAtMs));
+  assert((await bucket.recover(1, idle)).completeAtMs! > committedAtMs);
+});
+
 test('the time of an idle timeline advances while another is too far behind for batches', async (context) => {
   const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];
   const cluster = await bucket.start(context, { uploadIntervalMs: 500 });

@@ -66,7 +66,8 @@ export interface Safekeeper {
   readonly port: number;
   /**
    * Call once this safekeeper has caught up with the other safekeepers, and so has every timeline that is in use. It
-   * can then tell a timeline that it never had from one that it has lost (created-logs.ts).
+   * can then tell a timeline that it never had from one that it has lost (created-logs.ts), and mark the end of the
+   * commits in the object store.
    */
   noteCaughtUp(): Promise<void>;
   /** Disconnects all clients, persists the timelines' state and stops. */
@@ -137,7 +138,10 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     log.info({ nodeId, port, timelineCount: timelines.list().length }, 'safekeeper is ready');
     return {
       port,
-      noteCaughtUp: () => timelines.noteCaughtUp(),
+      noteCaughtUp: () => {
+        batches?.markEnd();
+        return timelines.noteCaughtUp();
+      },
       close: async () => {
         clearInterval(presence);
         const closed = [server, ...(local === undefined ? [] : [local])].map(

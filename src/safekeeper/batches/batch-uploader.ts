@@ -91,11 +91,17 @@ export class BatchUploader implements ContinuousUpload {
   /** Call when all timelines are loaded. */
   start(): void {
     this.#isStarted = true;
-    // A crash may have prevented the mark after the last commits. In a cluster, the peers have written it.
-    const nowMs = performance.now();
-    if (this.#timelines.size > 0 && !this.#options.isInCluster) this.#unmarked = { sinceMs: nowMs, lastMs: nowMs };
-    this.#uploading = this.#keepUploading();
+    if (!this.#options.isInCluster) this.markEnd();
+    this.#uploading ??= this.#keepUploading();
     this.#sweeping = this.#keepSweeping();
+  }
+
+  /**
+   * Marks the end of the commits with a batch, because a crash of all safekeepers may have prevented that. In a
+   * cluster, call it when this safekeeper has caught up. Until then, its peers may have commits that it cannot see.
+   */
+  markEnd(): void {
+    if (this.#timelines.size > 0) this.#scheduleMark(performance.now());
   }
 
   notice(timeline: Timeline): void {
@@ -107,10 +113,7 @@ export class BatchUploader implements ContinuousUpload {
     const nowMs = performance.now();
     if (!wal.advance(nowMs)) return;
     this.#waiting.add(wal);
-    if (!this.#isStarted) return;
-    this.#unmarked ??= { sinceMs: nowMs, lastMs: nowMs };
-    this.#unmarked.lastMs = nowMs;
-    this.#uploading ??= this.#keepUploading();
+    if (this.#isStarted) this.#scheduleMark(nowMs);
   }
 
   forget(timelineId: string, isDeleted: boolean): void {
@@ -159,6 +162,12 @@ export class BatchUploader implements ContinuousUpload {
     this.#cancelling.abort();
     await this.#sweeping;
     clearTimeout(timer);
+  }
+
+  #scheduleMark(nowMs: number): void {
+    this.#unmarked ??= { sinceMs: nowMs, lastMs: nowMs };
+    this.#unmarked.lastMs = nowMs;
+    this.#uploading ??= this.#keepUploading();
   }
 
   #noteGroup({ status: { configuration } }: Timeline): void {
