@@ -5,6 +5,7 @@
  * Passwords are never passed as program arguments, which other users of the machine can read. main.ts removes a
  * password in this process's own arguments from the process title as soon as it is read.
  */
+import { once } from 'node:events';
 import type { Client } from 'pg';
 import { clientJobs } from '../../api/client/client-jobs.ts';
 import type { Job } from '../../api/jobs/job.ts';
@@ -19,10 +20,10 @@ import type { ImportOptions } from './import-options.ts';
 import { report } from './import-report.ts';
 import { importRoles, readSourceRoles } from './import-roles.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
-import { assertEmpty, openDatabase, openTarget, type Target } from './import-target.ts';
+import { assertEmpty, findExisting, openDatabase, openTarget, type Target } from './import-target.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 import { throttledPrinter } from '../client/progress.ts';
-import { looksLikeConnectionString } from '../../pg-tools/source/connection-string.ts';
+import { looksLikeConnectionString, readConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { openServerSource } from '../../pg-tools/source/server-source.ts';
 
 export interface ImportFromOptions extends ImportOptions {
@@ -35,61 +36,72 @@ interface Progress {
   readonly tableCount: number;
 }
 
+/** How long an abandoned inspection of the source may keep the process alive. */
+const EXIT_DELAY_MS = 200;
+
 export async function importFrom(context: CliContext, options: ImportFromOptions): Promise<void> {
   const platform = openPlatform(context, options);
   const startedMs = context.now();
-  const source = await openSource(context, options);
-  const sourceRoles = options.roles ? await readSourceRoles(source) : undefined;
+  // Reject a malformed string before the operation begins, so that no part of it is stored with the error.
+  if (looksLikeConnectionString(options.from)) readConnectionString(options.from);
+  const existing = await findExisting(context, platform, options);
   const interrupted = new AbortController();
+  const { signal } = interrupted;
+  let isInspecting = true;
+  const work = async (job?: Job): Promise<void> => {
+    job?.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
+    const { source, sourceRoles } = await inspect(context, options, signal, job);
+    isInspecting = false;
+    const target = await openTarget(platform, options, source, existing);
+    try {
+      await assertEmpty(target, options);
+      const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
+      const database = await openDatabase(source, target);
+      const { restored, bytes } = await copy(context, source, target, database.encoding, options.roles, signal, job);
+      await roles?.finish();
+      await database.finish();
+      signal.throwIfAborted();
+      if (target.isNew && !options.keep) await keepProject(platform, target.project.id);
+      context.printError('restore complete; gathering statistics');
+      // The data is complete, so an interruption only skips the statistics.
+      await withSession(target, signal, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
+      const durationMs = context.now() - startedMs;
+      report(context, options, { target, source, database, roles, restored, bytes, durationMs });
+    } catch (error) {
+      throw await cleanUpFailedImport(platform, options, target, error);
+    }
+  };
   const onSignal = (): void => interrupted.abort(new CliError('interrupted'));
   process.on('SIGINT', onSignal);
   process.on('SIGTERM', onSignal);
   try {
-    const target = await openTarget(context, platform, options, source);
-    const load = async (job?: Job): Promise<void> => {
-      job?.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
-      await assertEmpty(target, options);
-      const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
-      const database = await openDatabase(source, target);
-      const { restored, bytes } = await copy(
-        context,
-        source,
-        target,
-        database.encoding,
-        options.roles,
-        interrupted.signal,
-        job,
-      );
-      await roles?.finish();
-      await database.finish();
-      interrupted.signal.throwIfAborted();
-      if (target.isNew && !options.keep) await keepProject(platform, target.project.id);
-      context.printError('restore complete; gathering statistics');
-      // The data is complete, so an interruption only skips the statistics.
-      await withSession(target, interrupted.signal, (client) =>
-        client.query('SET statement_timeout = 0; ANALYZE'),
-      ).catch(() => {});
-      report(context, options, {
-        target,
-        source,
-        database,
-        roles,
-        restored,
-        bytes,
-        durationMs: context.now() - startedMs,
-      });
-    };
-    const work = (job?: Job) =>
-      load(job).catch(async (error: unknown) => {
-        throw await cleanUpFailedImport(platform, options, target, error);
-      });
     // The platform sets this variable when it runs the command for an operation of its own.
     if (context.environment['STRATA_OPERATION'] !== undefined) await work();
-    else await clientJobs(platform.api).perform('dump_import', { branchId: target.branchId }, work);
+    else await clientJobs(platform.api).perform('dump_import', { branchId: existing?.branchId }, work);
   } finally {
     process.off('SIGINT', onSignal);
     process.off('SIGTERM', onSignal);
+    if (isInspecting && signal.aborted) setTimeout(() => process.exit(), EXIT_DELAY_MS).unref();
   }
+}
+
+/**
+ * Opens the source and reads its roles. This reads a whole dump, or waits for a server, so it can take long. It changes
+ * nothing, so the signal abandons it.
+ */
+async function inspect(context: CliContext, options: ImportFromOptions, signal: AbortSignal, job: Job | undefined) {
+  if (job !== undefined) job.progress = () => 'inspecting the source';
+  const read = async () => {
+    const source = await openSource(context, options);
+    return { source, sourceRoles: options.roles ? await readSourceRoles(source) : undefined };
+  };
+  const abandon = async (): Promise<never> => {
+    if (!signal.aborted) await once(signal, 'abort');
+    throw new CliError(`${messageOf(signal.reason)}; nothing was changed`);
+  };
+  const inspected = await Promise.race([abandon(), read()]);
+  if (job !== undefined) job.progress = () => 'preparing the target';
+  return inspected;
 }
 
 async function openSource({ environment }: CliContext, { from, pgDump }: ImportFromOptions): Promise<ImportSource> {

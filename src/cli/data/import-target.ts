@@ -33,6 +33,8 @@ export interface Target {
   readonly applyGrants: ApplyGrants;
 }
 
+export type ExistingBranch = Pick<Target, 'project' | 'branchId'>;
+
 /** Lists a few user-created objects, to find out whether a database is empty. Members of extensions do not count. */
 const CONTENT_QUERY = `
   SELECT name FROM (
@@ -49,29 +51,40 @@ const CONTENT_QUERY = `
   LIMIT 4`;
 const OWN_DEFAULTS_QUERY = 'SELECT FROM pg_default_acl WHERE pg_get_userbyid(defaclrole) = current_user';
 
-export async function openTarget(
+/** Returns undefined if the import creates a new project. */
+export async function findExisting(
   context: CliContext,
+  { api }: SelectedPlatform,
+  options: ImportOptions,
+): Promise<ExistingBranch | undefined> {
+  if (options.project === undefined && options.branch === undefined) return undefined;
+  if (options.name !== undefined || options.pgVersion !== undefined) {
+    throw new CliError(
+      '--name and --pg-version apply only to a new project and cannot be used with --project or --branch',
+      2,
+    );
+  }
+  const { project } = await currentProject(context, api, options.project);
+  const branch = await findBranch(api, project, options.branch);
+  const trait = branch.refused_operations?.import;
+  if (trait !== undefined) throw new CliError(refusal('import', trait, `branch ${branch.name}`).message);
+  return { project: { ...project, pg_version: branch.pg_version }, branchId: branch.id };
+}
+
+export async function openTarget(
   platform: SelectedPlatform,
   options: ImportOptions,
   source: ImportSource,
+  existing: ExistingBranch | undefined,
 ): Promise<Target> {
   const { api } = platform;
-  if (options.project !== undefined || options.branch !== undefined) {
-    if (options.name !== undefined || options.pgVersion !== undefined) {
-      throw new CliError(
-        '--name and --pg-version apply only to a new project and cannot be used with --project or --branch',
-        2,
-      );
-    }
-    const { project } = await currentProject(context, api, options.project);
-    const branch = await findBranch(api, project, options.branch);
-    const trait = branch.refused_operations?.import;
-    if (trait !== undefined) throw new CliError(refusal('import', trait, `branch ${branch.name}`).message);
+  if (existing !== undefined) {
+    const { project, branchId } = existing;
     return targetOf(
       platform,
-      { ...project, pg_version: branch.pg_version },
-      branch.id,
-      await connectionUri({ ...platform, project }, branch.id, options),
+      project,
+      branchId,
+      await connectionUri({ ...platform, project }, branchId, options),
       false,
       [],
     );

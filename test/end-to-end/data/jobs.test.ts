@@ -3,7 +3,9 @@
  * platform is killed at the same step. Without STRATA_TEST_ALL, only a sample runs.
  */
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
@@ -17,6 +19,8 @@ import { dumpOf, type Point, SCENARIOS, SCHEMA, Stage, type Trial } from './job-
 
 const SAMPLE = ['restore:switch', 'merge:record', 'shard_split:switch', 'backup:switch'];
 const TIMEOUT_MS = 90_000;
+/** Matches the progress of an import that has created its target. */
+const LOADING = / of about /;
 
 const directory = mkdtempSync(join(tmpdir(), 'strata-jobs-'));
 const pauseFile = join(directory, 'pause');
@@ -156,24 +160,41 @@ test('an import that a command runs shows its progress, and cancelling it remove
     platform.cli(['import', '--from', stage.file, '--name', stage.other]),
     /cancelled; the new project was removed/,
   );
-  const find = async () =>
-    (await running()).find(({ kind, progress }) => kind === 'dump_import' && progress !== undefined);
-  await waitUntil(async () => (await find()) !== undefined, 'the import reports progress', TIMEOUT_MS);
-  await platform.cli(['operations', 'cancel', (await find())!.id]);
+  await platform.cli(['operations', 'cancel', await importAt(LOADING)]);
   await rejected;
   assert.equal(await stage.find('projects'), undefined);
 });
+
+for (const target of ['a new project', 'an existing branch']) {
+  test(`an import into ${target} can be seen and cancelled while it inspects its source`, async () => {
+    await using stage = await createStage(`inspecting-${target.split(' ')[1]}`);
+    await using silent = createServer((socket) => socket.on('error', () => {}).resume());
+    await once(silent.listen(0, '127.0.0.1'), 'listening');
+    const from = `postgresql://me@127.0.0.1:${(silent.address() as AddressInfo).port}/shop?connect_timeout=3600`;
+    const into = target === 'a new project' ? ['--name', stage.other] : ['--project', 'first', '--branch', stage.name];
+    const rejected = assert.rejects(platform.cli(['import', '--from', from, ...into]), {
+      code: 1,
+      stderr: /the import was cancelled; nothing was changed/,
+    });
+    const id = await importAt(/inspecting/);
+    const { stdout } = await platform.cli(['operations', '--project', 'first']);
+    const branch = target === 'a new project' ? '-' : stage.name;
+    assert.match(stdout, new RegExp(`dump import +${branch} +running \\(inspecting the source\\) .*${id}`));
+    await platform.cli(['operations', 'cancel', id]);
+    await rejected;
+    assert.deepEqual([await statusOf(id), await stage.find('projects')], ['cancelled', undefined]);
+  });
+}
 
 for (const ending of ['cancellation', 'crash']) {
   test(`the new project of an import survives a ${ending} if someone has branched it`, async () => {
     await using stage = await createStage(`branched-${ending}`);
     writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
     const rejected = assert.rejects(platform.cli(['import', '--from', stage.file, '--name', stage.other]));
-    const find = async () => (await running()).find(({ kind }) => kind === 'dump_import');
-    await waitUntil(async () => (await find()) !== undefined, 'the import runs', TIMEOUT_MS);
+    const id = await importAt(LOADING);
     await platform.cli(['branches', 'create', 'mine', '--project', stage.other]);
     await stage.sql('CREATE TABLE work AS SELECT 7', 'mine', stage.other);
-    if (ending === 'cancellation') await platform.cli(['operations', 'cancel', (await find())!.id]);
+    if (ending === 'cancellation') await platform.cli(['operations', 'cancel', id]);
     else await platform.killEverything();
     await rejected;
     if (ending === 'crash') await platform.start();
@@ -266,6 +287,14 @@ async function pauseAt(trial: Pick<Trial, 'run'>, kind: JobKind, point: Point) {
   const operation = (await running()).find((each) => each.kind === kind)!;
   assert.equal(operation.action, JOB_KINDS[kind].action);
   return { ...operation, request };
+}
+
+/** Waits until an import reports this progress, and returns the ID of its operation. */
+async function importAt(wanted: RegExp): Promise<string> {
+  const find = async () =>
+    (await running()).find(({ kind, progress = '' }) => kind === 'dump_import' && wanted.test(progress));
+  await waitUntil(async () => (await find()) !== undefined, `the import reports ${wanted}`, TIMEOUT_MS);
+  return (await find())!.id;
 }
 
 async function running(): Promise<Operation[]> {
