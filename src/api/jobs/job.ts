@@ -12,6 +12,8 @@ export interface JobRefs {
   readonly projectId?: string;
   readonly branchId?: string;
   readonly endpointId?: string;
+  /** The name under which the job is listed. The default is the label of its branch. */
+  readonly label?: string;
 }
 
 export interface JobRunner<Kind extends JobKind = JobKind> {

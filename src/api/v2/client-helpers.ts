@@ -44,12 +44,14 @@ export function countRows(counts: RowCounts): number {
 /**
  * Returns the name to display for the branch that an operation acted on. Uses the branch's current name if `names`,
  * which is keyed by branch ID, has it. Otherwise, uses the label stored with the operation. Operations from earlier
- * releases have no label, so the last resort is the branch ID.
+ * releases have no label, so the last resort is the branch ID. A job that replaces a branch's data has the ID of the
+ * backup branch, so only its label names the branch.
  */
 export function describeBranch(
-  { branch_id: id, branch_label: label }: Operation,
+  { kind, branch_id: id, branch_label: label }: Operation,
   names: ReadonlyMap<string, string>,
 ): string | undefined {
+  if (label !== undefined && (kind === 'restore' || kind === 'schema_reset' || kind === 'upgrade')) return label;
   return id === undefined ? undefined : (names.get(id) ?? label ?? `deleted or internal branch ${id}`);
 }
 

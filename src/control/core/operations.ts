@@ -79,7 +79,7 @@ export class Operations implements JobRunner {
       id,
       project_id: refs.projectId ?? NO_PROJECT,
       branch_id: refs.branchId ?? null,
-      branch_label: branch === undefined ? null : labelOf(this.#metadata, branch),
+      branch_label: refs.label ?? (branch === undefined ? null : labelOf(this.#metadata, branch)),
       endpoint_id: refs.endpointId ?? null,
       kind,
       action,

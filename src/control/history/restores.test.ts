@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn, setTimeout as sleep } from 'node:timers/promises';
 import type { RestoreOptions } from '../../api/v2/branches.ts';
+import { describeBranch } from '../../api/v2/client-helpers.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -9,6 +10,7 @@ import { branchChanges } from '../diff/branch-changes.ts';
 import { fails, quietSample, World } from '../../../test/harness/fake-world.ts';
 import type { CreatedProject } from '../projects/projects.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
+import { operation } from '../routes/shapes.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 
 /** Creates a project, and returns helpers that commit to and restore its branches. */
@@ -73,6 +75,27 @@ test("a restore preserves the branch's ID, endpoint and passwords, and creates a
   assert.match(back.backup.name, /^main_old_2026-01-31T12:00:\d\dZ$/);
   const again = await restore(main, { source_branch_id: backup.id });
   assert.match(again.backup.name, /Z_2$/);
+});
+
+test('a restore is listed under the restored branch, while it runs and afterwards', async () => {
+  await using world = new World();
+  const { operations, branches } = world.control;
+  const { project, main, commit, restore } = await shop(world);
+  const stored = Promise.withResolvers<void>();
+  const createTimeline = world.storage.createTimeline.bind(world.storage);
+  world.storage.createTimeline = (...given) => stored.promise.then(() => createTimeline(...given));
+  const restored = restore(main, { source_lsn: commit(main).lsn, preserve_under_name: 'broken' });
+  const find = () => operations.unfinished().find(({ kind }) => kind === 'restore');
+  while (find() === undefined) await turn();
+  const { id } = find()!;
+  const listed = () => {
+    const names = new Map(branches.all(project.id).map((each) => [each.id, each.name]));
+    return describeBranch(operation(operations.get(project.id, id)), names);
+  };
+  assert.equal(listed(), 'main');
+  stored.resolve();
+  const { backup } = await restored;
+  assert.deepEqual([listed(), operations.get(project.id, id).branch_id], ['main', backup.id]);
 });
 
 test('after a restore, a past timestamp finds the old data, but an LSN finds the new history', async () => {

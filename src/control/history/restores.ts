@@ -98,7 +98,8 @@ export class Restores {
         shared_until_us: sharedUntilUs,
         restored_at: null,
       });
-      return operations.begin('restore', { projectId: project.id, branchId: id });
+      // Recovery finds the restore through its backup branch, but users look for the branch that they restore.
+      return operations.begin('restore', { projectId: project.id, branchId: id, label: current.name });
     });
     await this.finish(operationId, this.underWay(id)!);
     return {
