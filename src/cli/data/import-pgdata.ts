@@ -40,7 +40,7 @@ export async function importDataDirectory(
   });
   const { state, error, notes } = answer.import;
   if (state === 'failed') {
-    const isLeft = options.keep && (await listProjects(api)).some(({ id }) => id === project.id);
+    const isLeft = (await listProjects(api)).some(({ id }) => id === project.id);
     const left = isLeft ? `project ${project.id} was kept` : 'the new project was removed';
     throw new CliError(`${isInterrupted ? 'interrupted' : (error ?? 'the import failed')}; ${left}`);
   }

@@ -57,6 +57,38 @@ test('an imported cluster that cannot start is removed unless keep is set', asyn
   }
 });
 
+test('an imported cluster that cannot start is kept if someone has branched it', async () => {
+  await using world = new World();
+  const [starting, started] = [Promise.withResolvers<void>(), Promise.withResolvers<never>()];
+  world.computes.start = () => {
+    starting.resolve();
+    return started.promise;
+  };
+  const { row, project } = await world.control.imports.begin(DIRECTORY);
+  await starting.promise;
+  const { branch } = await world.control.branches.create(project, { name: 'mine' }, []);
+  started.reject(new StrataError('internal', 'no such locale'));
+  await world.control.operations.idle();
+  assert.equal(world.control.imports.get(row.id).state, 'failed');
+  assert.equal(world.control.branches.get(project.id, branch.id).name, 'mine');
+});
+
+test('a failed import is forgotten after a day, unless its project remains to be adopted', async () => {
+  await using world = new World();
+  const fail = async (keep: boolean) => {
+    world.computes.startFailures.push(new StrataError('internal', 'no such locale'));
+    const begun = await world.control.imports.begin({ ...DIRECTORY, keep });
+    await world.control.operations.idle();
+    return begun;
+  };
+  const [removed, kept] = [await fail(false), await fail(true)];
+  world.nowMs += 25 * 3_600_000;
+  await world.restart();
+  assert.throws(() => world.control.imports.get(removed.row.id), { code: 'not-found' });
+  await world.control.endpoints.lifecycle.wake(kept.endpoint.id);
+  assert.equal(world.computes.specs.get(kept.endpoint.id)?.adoption?.owner.name, 'stratadb_owner');
+});
+
 test('an import is not abandoned if its compute first fails to start for lack of memory', async () => {
   await using world = new World();
   world.computes.startFailures.push(new StrataError('out-of-memory', 'not enough memory'));

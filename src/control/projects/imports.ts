@@ -5,10 +5,10 @@
  *   its data.
  * - `starting`: the branch is `ready`, and its first compute adopts the cluster. A restart starts the compute again.
  * - `finished`: the project is an ordinary project.
- * - `failed`: the project is removed, unless `keep` was set.
+ * - `failed`: the project is removed, unless `keep` was set or a user has created a branch in it.
  *
  * The import's row lasts as long as the project, because a branch from before the adoption must be adopted too. A
- * failed import's row is retained for a day, so that the client can read the error.
+ * failed import's row is retained for at least a day, so that the client can read the error.
  */
 import { interruptible } from '../../api/jobs/job.ts';
 import { formatProgress } from '../../base/format.ts';
@@ -176,7 +176,8 @@ export class Imports {
       db
         .deleteFrom('imports')
         .where('state', '=', lit('failed'))
-        .where('updated_at', '<', now() - FAILED_RETENTION_MS),
+        .where('updated_at', '<', now() - FAILED_RETENTION_MS)
+        .where('project_id', 'not in', db.selectFrom('projects').select('id')),
     );
     for (const row of metadata.all(db.selectFrom('imports').selectAll().where('state', '=', lit('starting')))) {
       if (!this.#projects.has(row.project_id)) continue;
@@ -199,9 +200,13 @@ export class Imports {
       if (lifecycle.isClosed) return;
       if (code === 'out-of-memory') return this.#adopt(id);
       this.#setState(id, 'failed', `the cluster was read, but could not be started: ${message}`);
-      // Remove the project of the failed import, unless `keep` is set. If a user has deleted the project meanwhile, do
-      // not remove it, so that it can still be recovered.
-      if (row.keep === 0 && this.#projects.has(row.project_id)) {
+      // Remove the project of the failed import, unless `keep` is set or it has a user's branch. If a user has deleted
+      // the project meanwhile, do not remove it, so that it can still be recovered.
+      if (
+        row.keep === 0 &&
+        this.#projects.has(row.project_id) &&
+        !this.#deletedProjects.keepIfBranched(row.project_id)
+      ) {
         auditAutomaticChange(
           this.#context,
           'unfinished import',
