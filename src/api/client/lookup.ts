@@ -29,7 +29,7 @@ export async function allBranches(
   for (let cursor: string | undefined; ;) {
     const page = await api.request('GET /projects/:project/branches', {
       project: projectId,
-      query: { sort_by: 'created_at', sort_order: 'asc', ...filter, cursor },
+      query: { sort_by: 'created_at', sort_order: 'asc', origins: false, ...filter, cursor },
     });
     branches.push(...page.branches);
     if (page.pagination.next === undefined) return branches;

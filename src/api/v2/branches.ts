@@ -248,6 +248,8 @@ export const branchRoutes = {
       lookup: shortText,
       /** If true, lists only the default branch. Not in Neon's API. */
       default: flagText,
+      /** If false, omits `origins`, which requires reading each branch's ancestors. Not in Neon's API. */
+      origins: flagText,
     }),
     response: branchList,
   },

@@ -310,9 +310,8 @@ export class BranchPoints {
    * that upgrade created, or undefined if there was no upgrade.
    */
   lastUpgrade(branch: BranchRow): BranchRow | undefined {
-    let each: BranchRow | undefined = branch;
-    while (each?.upgraded_lsn === null) each = this.#ancestorOf(each);
-    return each;
+    const start = this.#lineageStart(branch);
+    return start.upgraded_lsn === null ? undefined : start;
   }
 
   /**
@@ -331,24 +330,14 @@ export class BranchPoints {
 
   /** Returns an ID that is equal for two branches if an OID identifies the same object in both. */
   lineageOf(branch: BranchRow): string {
-    return (this.lastUpgrade(branch) ?? this.#rootOf(branch)).timeline_id;
+    return this.#lineageStart(branch).timeline_id;
   }
 
   /** Describes the lineage of each branch, by branch ID. It reads each ancestor once. */
   originsOf(branches: readonly BranchRow[]): Record<string, BranchOrigin> {
-    const startByTimeline = new Map<string | null, BranchRow>();
+    const startByTimeline = new Map<string, BranchRow>();
     const originOf = (branch: BranchRow): BranchOrigin => {
-      const passed = [];
-      let start = branch;
-      while (start.upgraded_lsn === null) {
-        const known = startByTimeline.get(start.ancestor_timeline_id);
-        const next = known ?? this.#ancestorOf(start);
-        if (next === undefined) break;
-        passed.push(start.ancestor_timeline_id);
-        start = next;
-        if (known !== undefined) break;
-      }
-      for (const timelineId of passed) startByTimeline.set(timelineId, start);
+      const start = this.#lineageStart(branch, startByTimeline);
       return { kind: originKind(start), timeline_id: start.timeline_id };
     };
     return Object.fromEntries(branches.map((branch) => [branch.id, originOf(branch)]));
@@ -366,6 +355,25 @@ export class BranchPoints {
   schemaCopyOf(branch: BranchRow): BranchRow | undefined {
     const root = this.#rootOf(branch);
     return root.init_source !== 'parent-data' && this.lastUpgrade(branch) === undefined ? root : undefined;
+  }
+
+  /**
+   * Returns the branch whose timeline the last upgrade in the branch's history created, or else the root.
+   * `startByTimeline` remembers the result for each ancestor timeline that the walk passes.
+   */
+  #lineageStart(branch: BranchRow, startByTimeline = new Map<string, BranchRow>()): BranchRow {
+    const passed = [];
+    let start = branch;
+    while (start.upgraded_lsn === null) {
+      const known = startByTimeline.get(start.ancestor_timeline_id);
+      const next = known ?? this.#ancestorOf(start);
+      if (next === undefined) break;
+      passed.push(start.ancestor_timeline_id);
+      start = next;
+      if (known !== undefined) break;
+    }
+    for (const timelineId of passed) startByTimeline.set(timelineId, start);
+    return start;
   }
 
   #rootOf(branch: BranchRow): BranchRow {

@@ -98,7 +98,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
     const listed = page.items.map((row) => shapes.branch(context.metadata, asSeen(row), layouts));
     return {
       branches: markDeletedHolders(context.metadata, listed),
-      origins: branches.points.originsOf(page.items),
+      ...(query.origins !== 'false' && { origins: branches.points.originsOf(page.items) }),
       annotations: Object.fromEntries(
         page.items.filter((row) => row.annotation !== '{}').map((row) => [row.id, shapes.annotation(row)]),
       ),

@@ -59,3 +59,14 @@ test('the console offers exactly the merge requests and row diffs that the platf
     else assert.throws(check, /major upgrade/);
   }
 });
+
+test('a list of branches has their origins, unless the client declines them', async () => {
+  await using api = new Api();
+  const { project, branch: main } = await api.world.control.projects.create({});
+  const { branch: dev } = await api.world.control.branches.create(project, { name: 'dev' }, []);
+  const origins = async (query = '') =>
+    (await api.ok(200, 'GET', `/projects/${project.id}/branches${query}`))['origins'];
+  const origin = { kind: 'project', timeline_id: main.timeline_id };
+  assert.deepEqual(await origins(), { [main.id]: origin, [dev.id]: origin });
+  assert.equal(await origins('?origins=false'), undefined);
+});
