@@ -186,10 +186,11 @@ export interface WireError {
 }
 
 /** Encodes an ErrorResponse. A severity of FATAL tells the client that the connection will close. */
-export function encodeErrorResponse(error: WireError): Buffer {
+export function encodeErrorResponse(error: WireError & { readonly routine?: string | undefined }): Buffer {
   const fields = [`S${error.severity}`, `V${error.severity}`, `C${error.code}`, `M${error.message}`];
   if (error.detail !== undefined) fields.push(`D${error.detail}`);
   if (error.hint !== undefined) fields.push(`H${error.hint}`);
+  if (error.routine !== undefined) fields.push(`R${error.routine}`);
   const text = fields.map((field) => `${field.replaceAll('\0', '')}\0`).join('');
   return encodeMessage('E', `${text}\0`);
 }

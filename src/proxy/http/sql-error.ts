@@ -2,7 +2,8 @@
  * An error in the response to `POST /sql`: an HTTP status, and the fields of a Postgres error as a flat object. The
  * serverless driver reads the fields only if the status is 400.
  */
-import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
+import { errorTable, RETRY_AFTER_SECONDS, StrataError, toStrataError } from '../../base/errors.ts';
+import { OVERLOADED_ROUTINE } from '../pool/session-error.ts';
 
 /**
  * Maps each field code of an ErrorResponse to its JSON name, as in node-postgres. See
@@ -30,8 +31,6 @@ const FIELD_NAMES: Readonly<Record<string, string>> = {
 /** Error fields are truncated, because a function can raise an error of any length. */
 const FIELD_LENGTH_MAX = 1024 * 1024;
 const PROGRAM_LIMIT_EXCEEDED = '54000';
-/** The end of the message of a full queue (control/admission/queue-limit.ts). Other errors share its SQLSTATE. */
-const RETRY_ADVICE = /: try again in (\d+) s$/;
 
 export class SqlError extends Error {
   readonly status: number;
@@ -60,11 +59,9 @@ export function postgresError(payload: Buffer): SqlError {
 /** Like `postgresError`, for a session that was rejected. No statement has run, so the client may repeat them. */
 export function loginError(payload: Buffer): SqlError {
   const error = postgresError(payload);
-  const { httpStatus, sqlState } = errorTable.overloaded;
-  const seconds = error.fields['code'] === sqlState ? RETRY_ADVICE.exec(error.message)?.[1] : undefined;
-  if (seconds === undefined) return error;
-  const headers = { 'retry-after': seconds, 'access-control-expose-headers': 'retry-after' };
-  return new SqlError(httpStatus, error.fields, headers);
+  if (error.fields['routine'] !== OVERLOADED_ROUTINE) return error;
+  const headers = { 'retry-after': String(RETRY_AFTER_SECONDS), 'access-control-expose-headers': 'retry-after' };
+  return new SqlError(errorTable.overloaded.httpStatus, error.fields, headers);
 }
 
 export function tooLarge(what: 'request' | 'response', maxBytes: number): SqlError {

@@ -8,6 +8,9 @@ export const MAY_HAVE_RUN = {
   hint: 'A statement that was in progress may have committed. Check its effects before you run it again.',
 } as const;
 
+/** The field `routine` of an `overloaded` error. It identifies that error, because others share its SQLSTATE. */
+export const OVERLOADED_ROUTINE = 'strata_queue_limit';
+
 export class SessionError extends Error {
   override readonly name = 'SessionError';
   readonly sqlState: string;
@@ -40,5 +43,6 @@ export function encodeSessionError(error: unknown, severity: 'FATAL' | 'ERROR' =
     severity,
     code: isKnown ? errorTable[error.code].sqlState : 'XX000',
     message: isKnown ? error.message : 'the connection pool failed',
+    routine: isKnown && error.code === 'overloaded' ? OVERLOADED_ROUTINE : undefined,
   });
 }
