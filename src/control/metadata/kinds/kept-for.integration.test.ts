@@ -14,6 +14,8 @@ import { SqliteDatabase } from '../sqlite-database.ts';
 import { ORDINARY } from './branch-kinds.ts';
 
 const SCHEMAS = { '0.7.1': 44, '0.8.0': 48 };
+/** The schemas of earlier releases, which never share a database with this one. 0.1.0 had no internal branches. */
+const OLDER_SCHEMAS = { '0.2.0': 29, '0.3.0 and 0.4.0': 35 };
 const HOME = 'a'.repeat(32);
 const KINDS = [
   { kind: 'branch', holder: null, kept_for: null },
@@ -39,6 +41,13 @@ after(async () => {
   rmSync(directory, { recursive: true });
 });
 
+function insertProject(database: MetadataDatabase): void {
+  const sql = `INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings,
+    store_passwords, history_retention_seconds, created_at, updated_at)
+    VALUES ('p', 't', 'p', 17, '{}', '{}', 1, 0, 0, 0)`;
+  database.run(sql, []);
+}
+
 /** Inserts a branch of each kind as an earlier release does. */
 function insertEach(database: MetadataDatabase, prefix: string): void {
   const sql = `INSERT INTO branches (id, name, timeline_id, kept_for, project_id, ancestor_timeline_id, ancestor_lsn,
@@ -50,6 +59,19 @@ function insertEach(database: MetadataDatabase, prefix: string): void {
 function kindsOf(metadata: Metadata, prefix: string): object[] {
   const sql = 'SELECT kind, holder, kept_for FROM branches WHERE id LIKE ? ORDER BY id';
   return metadata.all(rawSql<object>(sql, `${prefix} %`)).map((row) => ({ ...row }));
+}
+
+for (const [releases, version] of Object.entries(OLDER_SCHEMAS)) {
+  test(`the branches of ${releases} get their kinds`, () => {
+    const path = join(directory, `version-${version}`);
+    const database = new SqliteDatabase(path);
+    database.migrate(MIGRATIONS.slice(0, version));
+    insertProject(database);
+    insertEach(database, 'old');
+    const metadata = new Metadata(database, path);
+    assert.deepEqual(kindsOf(metadata, 'old'), KINDS);
+    metadata.close();
+  });
 }
 
 for (const backend of ['SQLite', 'Postgres']) {
@@ -66,10 +88,7 @@ for (const backend of ['SQLite', 'Postgres']) {
         database.close();
       };
       asEarlier((database) => {
-        const sql = `INSERT INTO projects (id, tenant_id, name, pg_version, settings, default_endpoint_settings,
-          store_passwords, history_retention_seconds, created_at, updated_at)
-          VALUES ('p', 't', 'p', 17, '{}', '{}', 1, 0, 0, 0)`;
-        database.run(sql, []);
+        insertProject(database);
         insertEach(database, 'first');
       });
 
