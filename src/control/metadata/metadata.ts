@@ -44,7 +44,6 @@ export type StartedMergeRow = Row<'started_merges'>;
 export type EndpointRow = Row<'endpoints'>;
 export type RoleRow = Row<'roles'>;
 export type DatabaseRow = Row<'databases'>;
-export type PasswordRow = Row<'passwords'>;
 export type OperationRow = Row<'operations'>;
 export type ApiKeyRow = Row<'api_keys'>;
 export type UserRow = Row<'users'>;

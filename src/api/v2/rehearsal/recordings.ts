@@ -26,7 +26,6 @@ const rowLock = record({
   rows: described(count, 'The number of updated and deleted rows'),
   held_ms: described(amount, 'The longest time from the start of the statement or a commit in it to the next commit'),
 });
-export type RowLock = Static<typeof rowLock>;
 
 const statement = record(
   {
