@@ -24,7 +24,6 @@ export class QueueLimit {
     if (length < this.#limit) return;
     rejections.of(this.#queue).value++;
     const problem = `the queue of ${this.#queue} has reached its limit of ${this.#limit} (STRATA_QUEUE_LIMIT)`;
-    // SQL over HTTP takes its Retry-After from the end of this message (proxy/http/sql-error.ts).
     throw new StrataError('overloaded', `${problem}: try again in ${RETRY_AFTER_SECONDS} s`);
   }
 }
