@@ -17,12 +17,14 @@ import type {
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { HostMemory } from '../api/settings/host-resources.ts';
 import type { RunningCompute } from '../api/wake.ts';
+import { childrenOf } from '../base/busy-process.ts';
 import { sharedRead } from '../base/concurrency/shared-read.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { OLD_LINES } from '../base/log-file.ts';
 import type { Cgroups } from '../compute/cgroups/cgroups.ts';
+import { writeEndedSessions } from '../compute/cgroups/shim-files.ts';
 import { Compute } from '../compute/compute.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
@@ -35,6 +37,7 @@ import type { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { Lenders } from './lenders.ts';
 import { replicaLagBytes } from './replica-lag.ts';
+import { MemoryGuard } from './resources/memory-guard.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
 import { adjustQueryPriority, isCrowded } from './resources/query-priority.ts';
 import { Remover } from './resources/remover.ts';
@@ -93,6 +96,8 @@ const STOP_TIMEOUT_MS = 15_000;
 const STOP_STALL_MS = 4_000;
 /** After this delay, a shutdown reports what it is waiting for. */
 const STOP_NOTICE_MS = 1_500;
+/** How long an evicted compute may take to stop cleanly, while a production wake waits for its memory. */
+const EVICTION_TIMEOUT_MS = 10_000;
 const INGEST_STALL_MS = 30_000;
 /** How long to wait for a compute's exit after a query has failed, because a session may notice a crash first. */
 const DEATH_NOTICE_MS = 1_000;
@@ -121,6 +126,8 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #sealer: WalSealer;
   readonly #lenders: Lenders;
   readonly #memory: MemoryMeter;
+  readonly #guard: MemoryGuard;
+  readonly #evicted = new WeakSet<AnyCompute>();
   readonly #remover = new Remover();
   #filesChanged: (endpointId: string) => void = () => {};
   #answerer: SqlAnswerer | undefined;
@@ -150,6 +157,7 @@ export class LocalComputes implements ComputeLifecycle {
     });
     const present = (): AnyCompute[] => [...this.#computes.values(), ...this.#ending.keys()];
     this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
+    this.#guard = new MemoryGuard(environment.isInPod === true, log, this.#closing.signal);
     // A compute with a cgroup is left out, because the cgroup's weight decides its share of the CPUs.
     const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
     const postmasters = (): number[] => withoutCgroup().flatMap(({ processId }) => processId ?? []);
@@ -240,6 +248,7 @@ export class LocalComputes implements ComputeLifecycle {
       );
     const compute = await starting;
     this.#computes.set(spec.endpointId, compute);
+    this.#guard.add(compute);
     // Refresh the compute's TLS certificate, which may have been renewed while the compute was starting.
     void this.#renewCertificate(compute);
     void compute.exited.then((reason) => {
@@ -393,7 +402,9 @@ export class LocalComputes implements ComputeLifecycle {
     // because the safekeepers cannot accept the WAL. A deletion that would free disk space might also be waiting for
     // this suspend.
     const fullDiskStallMs = this.#options.disk.level === 'exhausted' ? STOP_STALL_MS : undefined;
-    await this.#end(endpointId, (compute) => compute.suspend(timeoutMs, stallMs ?? fullDiskStallMs));
+    await this.#end(endpointId, (compute) =>
+      compute.suspend(this.#evicted.has(compute) ? EVICTION_TIMEOUT_MS : timeoutMs, stallMs ?? fullDiskStallMs),
+    );
   }
 
   async kill(endpointId: string, forget: boolean): Promise<void> {
@@ -435,7 +446,19 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async memory(): Promise<HostMemory> {
-    return this.#memory.read();
+    return { ...this.#memory.read((compute) => this.#guard.isProduction(compute)), stops: this.#guard.stops };
+  }
+
+  async setProduction(endpointId: string, isProduction: boolean): Promise<void> {
+    const compute = this.#computes.get(endpointId);
+    if (compute !== undefined) this.#guard.setProduction(compute, isProduction);
+  }
+
+  async prepareEviction(endpointId: string): Promise<void> {
+    const compute = this.#computes.get(endpointId);
+    if (compute?.processId === undefined) return;
+    this.#evicted.add(compute);
+    writeEndedSessions(compute.memoryLimitFile, childrenOf(compute.processId));
   }
 
   onExit(listener: ComputeExitListener): void {

@@ -87,6 +87,13 @@ export interface ComputeLifecycle {
   replicaLagBytes(endpointId: string): Promise<number | undefined>;
   /** Returns the host's memory use. Called before each wake, so it must be cheap. */
   memory(): Promise<HostMemory>;
+  /** Tells a running compute that its branch has become production, or has ceased to be. */
+  setProduction(endpointId: string, isProduction: boolean): Promise<void>;
+  /**
+   * Announces that the compute's next suspend frees memory for production. The error of its sessions then names that
+   * cause, and the suspend kills a Postgres that is slow to stop.
+   */
+  prepareEviction(endpointId: string): Promise<void>;
   /** Registers a listener that is called when a compute stops unexpectedly. */
   onExit(listener: ComputeExitListener): void;
   /**

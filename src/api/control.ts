@@ -335,6 +335,11 @@ export interface ComputeSpec {
    * size has fails.
    */
   readonly greatestCu?: number;
+  /**
+   * Whether the branch is production (control/core/production.ts). A control plane of an earlier release omits it, and
+   * the compute then counts as production.
+   */
+  readonly isProduction?: boolean;
   /** True if the project has logical replication enabled, and otherwise absent. */
   readonly hasLogicalReplication?: true;
   /**
@@ -513,6 +518,8 @@ export type SqlAnswerer = (
 
 /** The exit reason of a compute begins with this text if the agent killed it because Postgres hung. */
 export const HUNG_REASON = 'Postgres hung';
+/** The exit reason of a compute begins with this text if the agent killed it to free memory. */
+export const MEMORY_REASON = 'the host ran short of memory';
 
 export type ComputeExitListener = (endpointId: string, reason: string) => void;
 

@@ -147,6 +147,10 @@ export abstract class BaseCompute {
     this.#warming?.prefer(Buffer.from(hotPages, 'base64'));
   }
 
+  get memoryLimitFile(): string {
+    return this.options.cgroup.memoryLimitFile;
+  }
+
   /** The postmaster's process ID. */
   get processId(): number | undefined {
     return this.postgres.pid;

@@ -18,6 +18,7 @@ import { controlFileOf } from './pgdata/data-directory.ts';
 import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
+import { oomEnvironment } from './process/oom-score.ts';
 import type { LeaseFiles } from './wal/lease-files.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/platform-requests.ts';
@@ -136,6 +137,7 @@ export function shimEnvironment(
     STRATA_PARENT_DEATH: '1',
     ...(options.hasOneAutogroup === true ? { STRATA_ONE_AUTOGROUP: '1' } : {}),
     STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
+    ...oomEnvironment(options.spec.isProduction !== false),
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),

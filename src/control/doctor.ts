@@ -10,6 +10,7 @@
 import { hostname } from 'node:os';
 import { traitsOf } from '../api/jobs/job-kinds.ts';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
+import type { HostMemory, MemoryStops } from '../api/settings/host-resources.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
 import { lostWalAdvice } from '../api/wal-status.ts';
 import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.ts';
@@ -48,6 +49,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     .where('deleted_at', 'is', null);
   const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
+  const memory = await parts.context.computes.memory();
   const { timelines, silent, safekeeperCount } = found;
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
   const projects = new Map(metadata.all(db.selectFrom('projects').selectAll()).map((row) => [row.id, row]));
@@ -58,6 +60,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
   return [
     ...examineDisk(parts.context),
     ...examineMemory(parts),
+    ...examineMemoryStops(parts, memory),
     ...parts.endpoints.lifecycle.hangs.examine(),
     ...Array.from(silent, ([place, reason]) => unresponsiveFinding(place, reason, parts.context)),
     ...branches.flatMap((row) => {
@@ -115,6 +118,20 @@ function examineMemory({ context, endpoints }: BranchParts): readonly Finding[] 
   const failed = formatCount(rejectedCount, 'wake has', 'wakes have');
   const problem = `${failed} failed for lack of memory, most recently at ${new Date(lastRejectedAtMs).toISOString()}`;
   return [{ about: 'compute memory', problem, next_step: MEMORY_ADVICE, is_mended: false }];
+}
+
+/** These findings count as repaired, because production got its memory. */
+function examineMemoryStops({ context, endpoints }: BranchParts, memory: HostMemory): readonly Finding[] {
+  const describe = (stops: MemoryStops | undefined, what: string): Finding[] => {
+    if (stops === undefined || stops.lastAtMs < context.now() - GRACE_PERIOD_MS) return [];
+    const last = `most recently ${stops.lastEndpointId} at ${new Date(stops.lastAtMs).toISOString()}`;
+    const problem = `${what} (${formatCount(stops.count, 'time')}, ${last})`;
+    return [{ about: 'non-production computes', problem, is_mended: true }];
+  };
+  return [
+    ...describe(endpoints.lifecycle.wakes.status.evictions, 'suspended so that production could wake'),
+    ...(memory.hosts ?? [memory]).flatMap(({ stops }) => describe(stops, 'stopped because memory ran short')),
+  ];
 }
 
 function unresponsiveFinding(place: string, reason: string, { config }: ControlContext): Finding {

@@ -568,6 +568,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return { limitBytes: this.capacity * wakeBytes, availableBytes: 2 ** 50, wakeBytes, computes };
   }
 
+  async setProduction(): Promise<void> {}
+
+  async prepareEviction(): Promise<void> {}
+
   onExit(listener: ComputeExitListener): void {
     this.#exitListener = listener;
   }

@@ -12,7 +12,7 @@ import { memoryWithChildren, type ProcessMemory } from './process-usage.ts';
 import { SystemMemory } from './system-memory.ts';
 
 export interface MeteredCompute {
-  readonly spec: { readonly endpointId: string };
+  readonly spec: { readonly endpointId: string; readonly isProduction?: boolean };
   readonly processId: number | undefined;
 }
 
@@ -65,6 +65,11 @@ export function reservedBytesOf({ privateBytes, sharedBytes }: ProcessMemory): n
   return Math.max(sharedBytes, SHARED_BYTES) + Math.max(Math.ceil(privateBytes * (1 + GROWTH_SHARE)), PRIVATE_BYTES);
 }
 
+/** The memory that a compute uses beyond what its wake reserved. */
+export function excessBytesOf({ privateBytes, sharedBytes }: ProcessMemory): number {
+  return Math.max(0, privateBytes - PRIVATE_BYTES) + Math.max(0, sharedBytes - SHARED_BYTES);
+}
+
 export class MemoryMeter {
   readonly #system = new SystemMemory();
   readonly #computes: () => readonly MeteredCompute[];
@@ -78,14 +83,14 @@ export class MemoryMeter {
     void this.#keepMeasuring(signal);
   }
 
-  read(): HostMemory {
+  read(isProduction: (compute: MeteredCompute) => boolean): HostMemory {
     const { totalBytes, availableBytes } = this.#system.read();
     let growthBytes = 0;
     const computes = this.#computes().map((compute) => {
       const { sinceMs, memory } = this.#entryOf(compute);
       const [usedBytes, reservedBytes] = [memory.privateBytes + memory.sharedBytes, reservedBytesOf(memory)];
       if (performance.now() - sinceMs < GROWING_MS) growthBytes += reservedBytes - usedBytes;
-      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes };
+      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes, isProduction: isProduction(compute) };
     });
     return {
       limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),

@@ -35,10 +35,25 @@ export function usageWithChildren(pid: number): ProcessUsage | undefined {
 
 /** Returns the memory use of a process and its children, or undefined if the process does not exist. */
 export function memoryWithChildren(pid: number): ProcessMemory | undefined {
-  return readWithChildren(pid, memoryOf)?.reduce((sum, each) => ({
-    privateBytes: sum.privateBytes + each.privateBytes,
-    sharedBytes: Math.max(sum.sharedBytes, each.sharedBytes),
-  }));
+  const processes = readWithChildren(pid, memoryOf);
+  return processes && totalMemory(processes);
+}
+
+/** Returns undefined if the process does not exist. */
+export function memoryOfProcess(pid: number): ProcessMemory | undefined {
+  try {
+    return memoryOf(pid);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Adds up the processes of one Postgres. The memory that they share is counted only once. */
+export function totalMemory(processes: readonly ProcessMemory[]): ProcessMemory {
+  return {
+    privateBytes: processes.reduce((sum, { privateBytes }) => sum + privateBytes, 0),
+    sharedBytes: processes.reduce((most, { sharedBytes }) => Math.max(most, sharedBytes), 0),
+  };
 }
 
 /** Returns undefined if the process does not exist. */

@@ -230,7 +230,7 @@ class ComputePriority {
 }
 
 /** Returns undefined for a process that has not set its title yet, or has exited. */
-function kindOf(pid: number): ProcessKind | undefined {
+export function kindOf(pid: number): ProcessKind | undefined {
   const title = readProcessTitle(pid);
   if (!title.startsWith('postgres: ')) return undefined;
   if (ADMIN_TITLE.test(title) || (SERVER_TITLE.test(title) && !CLIENT_ADDRESS.test(title))) return 'platform';

@@ -21,6 +21,14 @@ export interface HostMemory {
   readonly hosts?: readonly HostMemory[];
   /** True if each compute runs in a Kubernetes pod with memory of its own. A wake then never waits for memory. */
   readonly isElastic?: boolean;
+  /** What the agent has stopped since its start because memory ran short. Undefined if nothing. */
+  readonly stops?: MemoryStops | undefined;
+}
+
+export interface MemoryStops {
+  readonly count: number;
+  readonly lastEndpointId: string;
+  readonly lastAtMs: number;
 }
 
 export interface ComputeMemory {
@@ -31,6 +39,8 @@ export interface ComputeMemory {
    * headroom for more sessions.
    */
   readonly reservedBytes: number;
+  /** Whether the agent treats the compute as production. Undefined if the agent's release is older. */
+  readonly isProduction?: boolean;
 }
 
 export interface HostCaches {

@@ -86,14 +86,17 @@ const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;
 
 const computeResources = record({
-  memory: record({
-    limit_size: bytes,
-    reserved_size: bytes,
-    used_size: bytes,
-    waiting_wake_count: count,
-    early_suspend_count: count,
-    rejected_wake_count: count,
-  }),
+  memory: record(
+    {
+      limit_size: bytes,
+      reserved_size: bytes,
+      used_size: bytes,
+      waiting_wake_count: count,
+      early_suspend_count: count,
+      rejected_wake_count: count,
+    },
+    { eviction_count: count, stop_count: count },
+  ),
   caches: record({ limit_size: bytes, shared_size: bytes, private_size: bytes }),
 });
 export type ComputeResources = Static<typeof computeResources>;

@@ -33,6 +33,8 @@ export function describeMemory(memory: ComputeResources['memory']): string {
     [memory.waiting_wake_count, 'wake is waiting', 'wakes are waiting'],
     [memory.early_suspend_count, 'early suspend', 'early suspends'],
     [memory.rejected_wake_count, 'rejected wake', 'rejected wakes'],
+    [memory.eviction_count ?? 0, 'suspend for production', 'suspends for production'],
+    [memory.stop_count ?? 0, 'stop in a shortage', 'stops in a shortage'],
   ] as const;
   return [
     `${formatBytes(reserved)} of ${formatBytes(limit)} reserved, ${formatBytes(used)} in use`,

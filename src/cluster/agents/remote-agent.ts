@@ -65,6 +65,12 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
+    setProduction: async (id, isProduction) => optional(id)?.setProduction(id, isProduction),
+    // An agent of an earlier release lacks this method. Its compute is suspended all the same.
+    prepareEviction: async (id) =>
+      optional(id)
+        ?.prepareEviction(id)
+        .catch(() => {}),
     replicaLagBytes: async (id) => optional(id)?.replicaLagBytes(id),
     sendWal: async (id) => required(id).sendWal(id),
     activity: async (id) => required(id).activity(id),

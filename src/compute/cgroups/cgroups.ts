@@ -8,9 +8,9 @@
  * than the compute's maximum size (shim/memory-limit.c). Shared buffers cannot be resized while Postgres runs, so they
  * are sized for the smallest compute.
  */
-import { chmodSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { rmSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
-import { basename, dirname, join } from 'node:path';
+import { basename, join } from 'node:path';
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Logger } from '../../base/log.ts';
@@ -24,6 +24,7 @@ import {
 } from './cgroup-hierarchy.ts';
 import { findContainerV1, findPlaceV1, ownMemoryGroupV1 } from './cgroups-v1.ts';
 import { findContainerV2, findPlaceV2, ownGroupV2 } from './cgroups-v2.ts';
+import { publish, removeEndedSessions } from './shim-files.ts';
 
 /** The cgroup and memory limit settings with which a Postgres is started. */
 export interface ComputeGroup {
@@ -125,6 +126,7 @@ export class Cgroups {
     const release = async (): Promise<void> => {
       const held = this.#groups.get(group);
       this.#groups.delete(group);
+      removeEndedSessions(join(this.#limitsDir, group));
       if (held === undefined) return;
       clearTimeout(held.capRetry);
       rmSync(join(this.#limitsDir, group), { force: true });
@@ -211,14 +213,6 @@ export async function countMemoryKills(): Promise<number> {
   const v1 = await ownMemoryGroupV1();
   const file = v1 === undefined ? join(await ownGroupV2(), 'memory.events') : join(v1, 'memory.oom_control');
   return statistic(await read(file), 'oom_kill');
-}
-
-/** Replaces a file atomically. Postgres may run as another user, which must be able to read it. */
-function publish(file: string, text: string): void {
-  if (mkdirSync(dirname(file), { recursive: true }) !== undefined) chmodSync(dirname(file), 0o711);
-  writeFileSync(`${file}.new`, text);
-  chmodSync(`${file}.new`, 0o644);
-  renameSync(`${file}.new`, file);
 }
 
 function reasonOf(error: unknown): string {

@@ -11,6 +11,7 @@ import { StrataError } from '../../base/errors.ts';
 import { openLogFile, releaseLogFile } from '../../base/log-file.ts';
 import { withTimeLimit } from '../../base/time-limit.ts';
 import { installationEnvironment, type PostgresInstallation, type UnixUser } from './installation.ts';
+import { oomEnvironment } from './oom-score.ts';
 import { allocateSharedMemory } from './shared-memory.ts';
 
 export interface PostgresProcessOptions {
@@ -35,16 +36,6 @@ const READY_POLL_MS = 2;
 const SLOW_READY_POLL_MS = 50;
 const READY_STALL_MS = 60_000;
 const LOG_TAIL_BYTES = 2_000;
-
-/**
- * Raises the OOM score of Postgres' processes, so that the kernel kills one of them rather than a storage process, on
- * which all computes depend. Each child of the postmaster applies the value when it is forked ("Linux Memory
- * Overcommit" in the Postgres manual).
- */
-const OOM_ENVIRONMENT = {
-  PG_OOM_ADJUST_FILE: '/proc/self/oom_score_adj',
-  PG_OOM_ADJUST_VALUE: String(Math.min(1000, ownOomScoreAdjustment() + 500)),
-};
 
 export interface PostgresExit {
   readonly code: number | null;
@@ -217,7 +208,7 @@ function spawnPostmaster(
   const env: Record<string, string | undefined> = {
     ...installationEnvironment(installation),
     LC_ALL: 'C.UTF-8',
-    ...OOM_ENVIRONMENT,
+    ...oomEnvironment(true),
     ...memoryEnv,
     ...options.env,
     ...(isHeld && { STRATA_HELD: '1' }),
@@ -260,14 +251,6 @@ function pidFileLines(dataDir: string): readonly string[] {
     return readFileSync(join(dataDir, 'postmaster.pid'), 'utf8').split('\n');
   } catch {
     return [];
-  }
-}
-
-function ownOomScoreAdjustment(): number {
-  try {
-    return Number(readFileSync('/proc/self/oom_score_adj', 'utf8'));
-  } catch {
-    return 0;
   }
 }
 

@@ -254,3 +254,13 @@ bool memory_limit_hint(char *hint, size_t size)
 	exceeded_bytes = 0;
 	return true;
 }
+
+/* compute/cgroups/shim-files.ts describes the list. */
+bool memory_limit_is_ended(void)
+{
+	static char pids[64 * 1024];
+	char path[PATH_MAX + 8], own[16];
+	snprintf(path, sizeof path, "%s.ended", limit_path);
+	snprintf(own, sizeof own, " %d ", (int)getpid());
+	return limit_path[0] != '\0' && read_text(path, pids, sizeof pids) && strstr(pids, own) != NULL;
+}

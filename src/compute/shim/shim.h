@@ -177,6 +177,8 @@ int memory_limit_allocate_segment(int fd, off_t length);
 void memory_limit_sleep(void);
 /* Builds the hint for an out-of-memory error. Returns false if the compute's memory limit did not cause the error. */
 bool memory_limit_hint(char *hint, size_t size);
+/* Returns true if the agent has told this process to end because the host is short of memory. */
+bool memory_limit_is_ended(void);
 
 /* --- probe.c --- */
 

@@ -6,7 +6,7 @@ import type { WakeQueue } from './wake-queue.ts';
 
 export async function readResources(context: ControlContext, wakes: WakeQueue): Promise<ComputeResources> {
   const [memory, caches] = await Promise.all([context.computes.memory(), context.computeFiles.cacheUse()]);
-  const { waitingCount, earlySuspendCount, rejectedCount } = wakes.status;
+  const { waitingCount, earlySuspendCount, rejectedCount, evictions } = wakes.status;
   return {
     memory: {
       limit_size: memory.limitBytes,
@@ -15,6 +15,8 @@ export async function readResources(context: ControlContext, wakes: WakeQueue): 
       waiting_wake_count: waitingCount,
       early_suspend_count: earlySuspendCount,
       rejected_wake_count: rejectedCount,
+      eviction_count: evictions?.count ?? 0,
+      stop_count: (memory.hosts ?? [memory]).reduce((sum, { stops }) => sum + (stops?.count ?? 0), 0),
     },
     caches: { limit_size: caches.limitBytes, shared_size: caches.sharedBytes, private_size: caches.privateBytes },
   };

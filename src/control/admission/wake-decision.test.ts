@@ -47,6 +47,15 @@ test('waiting wakes are admitted round-robin by project', () => {
   assert.deepEqual(decide({ running: [300], waiting, turns: ['c', 'b', 'a'] }).admitted, [5]);
 });
 
+test("production is admitted before other projects' wakes and restarts", () => {
+  const waiting: WaitingWake[] = [
+    { projectId: 'a', isNeededBy: 'restart' },
+    { projectId: 'b' },
+    { projectId: 'c', isProduction: true },
+  ];
+  assert.deepEqual(decide({ running: [300], waiting, turns: ['c'], availableBytes: 100 }).admitted, [2]);
+});
+
 test('wakes for merges, diffs and replicas can exceed the memory limit if the host has room', () => {
   const [operation, replica] = [{ isNeededBy: 'operation' }, { isNeededBy: 'replica' }] as const;
   const waiting = [{}, replica, replica, operation, operation].map((need) => ({ projectId: 'a', ...need }));

@@ -1,8 +1,8 @@
 /**
  * Pure functions that decide which wakes fit into a host's memory, and which idle computes to suspend to free memory.
  *
- * Wakes are admitted round-robin by project. Within a project, the default branch goes first, and the others in order
- * of arrival.
+ * Production goes first. Wakes of the same class are admitted round-robin by project. Within a project, the default
+ * branch goes first, and the others in order of arrival.
  */
 import type { HostMemory } from '../../api/settings/host-resources.ts';
 import { RoundRobin } from '../../base/concurrency/round-robin.ts';
@@ -10,12 +10,13 @@ import { RoundRobin } from '../../base/concurrency/round-robin.ts';
 export interface WaitingWake {
   readonly projectId: string;
   readonly isDefaultBranch?: boolean | undefined;
+  readonly isProduction?: boolean | undefined;
   /**
    * The reason why the wake may exceed the memory limit, if any. A wake never exceeds the host's available memory.
    *
    * - `operation`: the oldest running diff, merge or schema copy needs the compute.
    * - `replica`: a read replica of the branch is running. Applies only while the limit is not yet exceeded.
-   * - `restart`: the compute was running until a restart, a restore or a crash. Such a wake is also admitted first.
+   * - `restart`: the compute was running until a restart, a restore or a crash. It is the first of its class.
    */
   readonly isNeededBy?: 'operation' | 'replica' | 'restart' | undefined;
 }
@@ -60,7 +61,9 @@ export function decideWakes<Wake extends WaitingWake>(input: WakeInput<Wake>): W
 
   const admitted: Wake[] = [];
   const turns = new Set(input.turns);
-  for (const next of inTurns(input.waiting.filter(fits), input.turns)) {
+  const classes = Object.groupBy(input.waiting.filter(fits), (wake) => (wake.isProduction ? 'production' : 'others'));
+  const { production = [], others = [] } = classes;
+  for (const next of [...inTurns(production, input.turns), ...inTurns(others, input.turns)]) {
     if (!fits(next)) continue;
     admitted.push(next);
     turns.delete(next.projectId);

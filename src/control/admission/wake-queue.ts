@@ -1,12 +1,13 @@
 /**
  * Keeps the computes of a host within its memory limit. A wake that does not fit is queued while idle endpoints are
  * suspended early. It fails once the queue has made no progress for 30 seconds. wake-decision.ts makes the decisions.
+ * If idle endpoints free too little for a production wake, non-production endpoints are evicted (evictions.ts).
  *
  * A wake that has its memory then waits for a slot (slots.ts), so that only a few computes start at a time.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { HostMemory } from '../../api/settings/host-resources.ts';
+import type { HostMemory, MemoryStops } from '../../api/settings/host-resources.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -14,6 +15,7 @@ import { formatBytes, formatCount } from '../../base/format.ts';
 import { counters, histograms } from '../../base/metrics.ts';
 import { inRequest } from '../../base/request-id.ts';
 import type { ControlContext } from '../core/context.ts';
+import { type EvictableEndpoints, Evictions } from './evictions.ts';
 import { Pacer } from './pacer.ts';
 import { Slots, SLOW_TASK_MS } from './slots.ts';
 import { chooseSuspends, decideWakes, type WaitingWake, type WakeDecision } from './wake-decision.ts';
@@ -41,6 +43,8 @@ const VISITS_PER_MS = 10;
  * busy is checked again after the same time.
  */
 const IDLE_AFTER_MS = 1_000;
+/** How long a production wake waits for idle endpoints to be suspended, before others are evicted. */
+const EVICT_AFTER_MS = 1_500;
 /** If a suspend takes longer than this, queued wakes no longer expect it to free memory. */
 const SLOW_SUSPEND_MS = 3_000;
 /** Maximum number of endpoints that are suspended concurrently to free memory. Each suspend writes a checkpoint. */
@@ -60,6 +64,7 @@ export interface WakeRequest {
   readonly endpointId: string;
   readonly projectId: string;
   readonly isDefaultBranch?: boolean;
+  readonly isProduction?: boolean;
   /** Polled while the wake is queued. The wake is cancelled if this returns false. */
   readonly isWanted?: () => boolean;
   /** The ID of the branch, if the endpoint is its primary. */
@@ -72,7 +77,7 @@ export interface WakeRequest {
 type Arrival = Pick<WakeRequest, 'projectId' | 'isDefaultBranch'> & { readonly endpointId?: string };
 
 /** The interface through which the wake queue finds and suspends idle endpoints to free memory. */
-export interface IdleEndpoints {
+export interface IdleEndpoints extends EvictableEndpoints {
   /**
    * Returns the IDs of the endpoints that are eligible for an early suspend. Whether they are idle is checked later.
    */
@@ -89,6 +94,7 @@ export interface WakeQueueStatus {
   readonly earlySuspendCount: number;
   readonly rejectedCount: number;
   readonly lastRejectedAtMs: number | undefined;
+  readonly evictions: MemoryStops | undefined;
 }
 
 /** Thrown when a queued wake is cancelled because it is no longer needed. */
@@ -111,6 +117,7 @@ type Operation = Set<string>;
 export class WakeQueue {
   readonly #context: Pick<ControlContext, 'computes' | 'now' | 'log'>;
   readonly #idle: IdleEndpoints;
+  readonly #evictions: Evictions;
   readonly #waiting = new Set<Waiter>();
   readonly #starting = new Set<Waiter>();
   /** Lets one wake of each group wait for its arrival at a time, so that groups alternate. */
@@ -144,6 +151,7 @@ export class WakeQueue {
   constructor(context: Pick<ControlContext, 'computes' | 'now' | 'log'>, idle: IdleEndpoints) {
     this.#context = context;
     this.#idle = idle;
+    this.#evictions = new Evictions(context, idle, () => [...this.#waiting].some((each) => each.isProduction));
   }
 
   /** Whether the wake queue has admitted the endpoint's wake, and its compute is starting. */
@@ -157,6 +165,7 @@ export class WakeQueue {
       earlySuspendCount: this.#earlySuspendCount,
       rejectedCount: this.#rejectedCount,
       lastRejectedAtMs: this.#lastRejectedAtMs,
+      evictions: this.#evictions.stops,
     };
   }
 
@@ -307,12 +316,12 @@ export class WakeQueue {
     const [oldest] = this.#operations;
     let replicated: ReadonlySet<string | undefined> | undefined;
     const waiting = Array.from(this.#waiting, (waiter): WaitingWake & { readonly waiter: Waiter } => {
-      const { projectId, endpointId, isDefaultBranch, hasWaited } = waiter;
-      if (this.#interruptedAtMs.has(endpointId)) return { waiter, projectId, isNeededBy: 'restart' };
-      if (oldest?.has(endpointId) === true) return { waiter, projectId, isNeededBy: 'operation' };
+      const { projectId, endpointId, isDefaultBranch, isProduction, hasWaited } = waiter;
+      if (this.#interruptedAtMs.has(endpointId)) return { waiter, projectId, isProduction, isNeededBy: 'restart' };
+      if (oldest?.has(endpointId) === true) return { waiter, projectId, isProduction, isNeededBy: 'operation' };
       if (hasWaited) replicated ??= new Set(this.#idle.replicatedBranchIds());
       const isNeededBy = hasWaited && replicated?.has(waiter.primaryOf) ? 'replica' : undefined;
-      return { waiter, projectId, isDefaultBranch, isNeededBy };
+      return { waiter, projectId, isDefaultBranch, isProduction, isNeededBy };
     });
     const runningIds = new Set([...startingIds, ...memory.computes.map(({ endpointId }) => endpointId)]);
     for (const times of [this.#usedAtMs, this.#admittedAtMs]) {
@@ -331,6 +340,16 @@ export class WakeQueue {
     // cluster as a whole only if a wake is waiting. Otherwise it would not help, because a suspend on one host frees no
     // memory on another.
     if (memory.hosts === undefined || this.#waiting.size > 0) this.#free(memory, decision.missingBytes);
+    this.#evict(memory);
+  }
+
+  #evict(memory: HostMemory): void {
+    const dueMs = this.#context.now() - EVICT_AFTER_MS;
+    const wakeCount = [...this.#waiting].filter(({ isProduction, sinceMs }) => isProduction && sinceMs <= dueMs).length;
+    if (wakeCount === 0) return this.#evictions.rest();
+    const runningIds = new Set(memory.computes.map(({ endpointId }) => endpointId));
+    const startingCount = [...this.#starting].filter(({ endpointId }) => !runningIds.has(endpointId)).length;
+    this.#evictions.makeRoom(memory, startingCount, wakeCount);
   }
 
   #admit(waiter: Waiter): void {

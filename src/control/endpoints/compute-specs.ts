@@ -5,10 +5,11 @@ import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
+import { isProduction } from '../core/production.ts';
 import { db, lit } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
-import { type BranchRow, type EndpointRow, type ProjectRow } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { adoptingOwnerOf, hasOutsidePages, sourceRecordOf, sourceStateOf } from './adoption-notes.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
@@ -75,7 +76,7 @@ export class ComputeSpecs {
     const shared = sharedId === undefined ? undefined : this.#records.row(sharedId);
     return {
       ...(endpoint.type === 'read_only'
-        ? { ...commonSpecOf(project, branch, endpointId), readOnly: true }
+        ? { ...commonSpecOf(metadata, project, branch, endpointId), readOnly: true }
         : this.specOf(project, branch, endpointId)),
       ...(isPointInTime ? { isPointInTime } : {}),
       ...namesOf(endpoint),
@@ -122,7 +123,7 @@ export class ComputeSpecs {
     const recovered =
       hasLogicalReplication(project) && new Settings(metadata).get(`recovered-lsn-${branch.timeline_id}`);
     return {
-      ...commonSpecOf(project, branch, endpointId),
+      ...commonSpecOf(metadata, project, branch, endpointId),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(recovered && { recoveredLsn: Number(recovered) }),
       ...(leavesFollow && { leavesFollow }),
@@ -220,7 +221,7 @@ function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined)
 }
 
 /** Returns the part of the specification that all computes of a branch share. */
-function commonSpecOf(project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
+function commonSpecOf(metadata: Metadata, project: ProjectRow, branch: BranchRow, endpointId: string): ComputeSpec {
   return {
     endpointId,
     projectId: project.id,
@@ -228,6 +229,7 @@ function commonSpecOf(project: ProjectRow, branch: BranchRow, endpointId: string
     tenantId: project.tenant_id,
     timelineId: branch.timeline_id,
     pgVersion: branch.pg_version,
+    isProduction: isProduction(metadata, branch),
     ...preloadLibrariesOf(project),
     ...(hasLogicalReplication(project) ? { hasLogicalReplication: true } : {}),
   };

@@ -6,7 +6,7 @@
  * Concurrent wakes of one endpoint share one start.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { CatalogSpec, StartedCompute } from '../../api/control.ts';
+import { type CatalogSpec, MEMORY_REASON, type StartedCompute } from '../../api/control.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
@@ -16,6 +16,7 @@ import { within } from '../../base/time-limit.ts';
 import { QueueLimit } from '../admission/queue-limit.ts';
 import { WakeAbandoned, WakeQueue } from '../admission/wake-queue.ts';
 import type { ControlContext } from '../core/context.ts';
+import { isProduction } from '../core/production.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { db } from '../metadata/query.ts';
 import { isShard } from '../metadata/shard-layouts.ts';
@@ -116,6 +117,9 @@ export class EndpointLifecycle {
       candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
       replicatedBranchIds: () => records.activeReplicas().map((row) => row.branch_id),
       suspendIfIdle: (endpointId) => this.#suspendIfIdle(endpointId),
+      mayEvict: (endpointId) => !this.#locks.isBusy(endpointId) && this.#mayEvict(endpointId),
+      isSuspending: (endpointId) => records.row(endpointId)?.pending_state === 'idle',
+      evict: (endpointId, isNeeded) => this.#evict(endpointId, isNeeded),
     });
     context.computes.onExit((endpointId, reason) => this.#onExit(endpointId, reason));
   }
@@ -166,6 +170,20 @@ export class EndpointLifecycle {
         : this.#records.ofBranch(endpoint.branch_id).filter(({ type }) => type === 'read_only');
     const others = await Promise.all(followers.map(({ id }) => this.configure(projectId, id)));
     return [...operationIds, ...others.flat()];
+  }
+
+  /** Tells the agents which of these endpoints have become or ceased to be production while their computes ran. */
+  async updateProduction(active: readonly EndpointRow[]): Promise<void> {
+    if (active.length === 0) return;
+    const { computes, log } = this.#context;
+    const known = new Map((await computes.memory()).computes.map((each) => [each.endpointId, each.isProduction]));
+    for (const row of active) {
+      const isNow = this.#isProduction(row);
+      if (known.get(row.id) !== !isNow) continue;
+      computes
+        .setProduction(row.id, isNow)
+        .catch((error: unknown) => log.warn({ endpointId: row.id, err: error }, 'could not update a priority'));
+    }
   }
 
   /** Applies the compute size that is stored in the endpoint's metadata to its running compute. */
@@ -537,6 +555,25 @@ export class EndpointLifecycle {
     return (await isIdle()) && !this.#isClosed && this.suspendIf(endpointId, isIdle);
   }
 
+  #isProduction({ branch_id: branchId }: EndpointRow): boolean {
+    const { metadata } = this.#context;
+    const branch = metadata.byId('branches', branchId);
+    return branch !== undefined && isProduction(metadata, branch);
+  }
+
+  #mayEvict(endpointId: string): boolean {
+    const row = this.#records.row(endpointId);
+    return row?.state === 'active' && !this.#isProduction(row) && !this.temporary.isInUse(endpointId);
+  }
+
+  #evict(endpointId: string, isNeeded: () => boolean): Promise<boolean> {
+    return this.suspendIf(endpointId, async () => {
+      if (this.#isClosed || !isNeeded() || !this.#mayEvict(endpointId)) return false;
+      await this.#context.computes.prepareEviction(endpointId);
+      return true;
+    });
+  }
+
   #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
     const { metadata, operations, disk, ownership, config, now } = this.#context;
     if (ownership?.replaced !== undefined) throw ownership.replaced;
@@ -601,6 +638,7 @@ export class EndpointLifecycle {
       endpointId,
       projectId,
       isDefaultBranch: branch?.is_default === 1,
+      isProduction: branch !== undefined && isProduction(metadata, branch),
       isWanted,
       primaryOf,
       takesSlot,
@@ -689,7 +727,7 @@ export class EndpointLifecycle {
     if (this.#isClosed) return;
     this.#context.log.warn({ endpointId, reason }, 'compute exited unexpectedly; the next connection restarts it');
     this.hangs.noteExit(endpointId, reason);
-    this.wakes.noteInterruption(endpointId);
+    if (!reason.startsWith(MEMORY_REASON)) this.wakes.noteInterruption(endpointId);
     try {
       this.noteStopped(endpointId);
     } catch (error) {

@@ -114,6 +114,30 @@ test("the wake of a project's default branch goes before the queued wakes of its
   await earlier;
 });
 
+test('a production wake evicts an always-on branch, but neither production nor a compute of an operation', async () => {
+  await using world = new World();
+  const { project, branches, ids, lifecycle, pass, visit, running } = await setUp(world, 4, 3);
+  for (const id of ids) world.computes.samples.set(id, { ...quietSample, clientCount: 1 });
+  const operation = Promise.withResolvers<void>();
+  const held = lifecycle.withCompute(branches[0]!, () => operation.promise);
+  for (const index of [1, 2]) await visit(index);
+  for (const index of [1, 3]) world.metadata.update('branches', branches[index]!.id, { protected: 1 });
+  lifecycle.update(project.id, ids[2]!, { suspend_timeout_seconds: -1 });
+  const woken = visit(3);
+  for (let step = 0; step < 6; step++) await pass(1000);
+  await woken;
+  assert.deepEqual([running(), lifecycle.wakes.status.evictions?.count], [[0, 1, 3], 1]);
+
+  const main = lifecycle.admit(world.control.endpointFor(project.id).id);
+  for (let step = 0; step < 6; step++) await pass(1000);
+  assert.deepEqual(running(), [0, 1, 3]);
+  operation.resolve();
+  await held;
+  for (let step = 0; step < 4; step++) await pass(1000);
+  await main;
+  assert.deepEqual(running(), [1, 3]);
+});
+
 test('a long queue of wakes is served without further events', async () => {
   await using world = new World();
   const { lifecycle, ids, pass, visit, running } = await setUp(world, 80, 1);

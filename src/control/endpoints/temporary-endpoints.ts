@@ -39,6 +39,11 @@ export class TemporaryEndpoints {
     }
   }
 
+  /** Whether an operation is using the endpoint through `withWriter`. The endpoint need not be temporary. */
+  isInUse(endpointId: string): boolean {
+    return this.#userCounts.has(endpointId);
+  }
+
   removeUnused(): void {
     const temporary = db
       .selectFrom('endpoints')

@@ -69,7 +69,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     await session.query('COMMIT');
     const { rows } = await session.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
     const scoreOf = (pid: number): number => Number(readFileSync(`/proc/${pid}/oom_score_adj`, 'utf8'));
-    assert.equal(scoreOf(rows[0]!.pid), Math.min(1000, scoreOf(platform.pid) + 500));
+    assert.equal(scoreOf(rows[0]!.pid), Math.min(1000, scoreOf(platform.pid) + 1000));
     await session.end();
   });
 

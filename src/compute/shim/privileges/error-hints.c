@@ -61,8 +61,19 @@ static const struct {
 	"This endpoint is read-only. \"strata connection-string BRANCH\" prints the connection string of the read-write " \
 	"endpoint."
 
+#define SHORTAGE_MESSAGE "terminating connection because the host is short of memory"
+#define SHORTAGE_HINT                                                                                          \
+	"Default, protected and followed branches have priority. Use fewer connections or less memory per query, " \
+	"and connect again."
+
 static void on_error(ErrorData *error)
 {
+	/* The SQLSTATE stays, because drivers and pools know from it that the connection is lost. */
+	if (error->elevel == FATAL && error->sqlerrcode == ERRCODE_ADMIN_SHUTDOWN && memory_limit_is_ended()) {
+		error->message = MemoryContextStrdup(ErrorContext, SHORTAGE_MESSAGE);
+		error->hint = MemoryContextStrdup(ErrorContext, SHORTAGE_HINT);
+		return;
+	}
 	if (error->elevel != ERROR || error->message_id == NULL || error->message == NULL)
 		return;
 	if (error->sqlerrcode == ERRCODE_READ_ONLY_SQL_TRANSACTION && RecoveryInProgress() && !forward_is_open()) {

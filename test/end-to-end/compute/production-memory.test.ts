@@ -1,0 +1,187 @@
+/** Tests that production has priority when memory runs short. The tests of a full host need a cgroup of their own. */
+import assert from 'node:assert/strict';
+import { mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, suite, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Client } from 'pg';
+import { statistic } from '../../../src/compute/cgroups/cgroup-hierarchy.ts';
+import { ownMemoryGroupV1 } from '../../../src/compute/cgroups/cgroups-v1.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+
+const MB = 1024 ** 2;
+const ENDED = { code: '57P01', message: 'terminating connection because the host is short of memory' };
+const ENDLESS = `DO $$ BEGIN LOOP PERFORM pg_sleep(0.002);
+  PERFORM set_config('kept.v' || (random() * 1e12)::bigint, repeat('x', 1000000), false); END LOOP; END $$`;
+
+/** Returns SQL that occupies memory until the session ends. */
+const keep = (megabytes: number): string =>
+  `SELECT count(set_config('kept.v' || n, repeat('x', 1000000), false)) FROM generate_series(1, ${megabytes}) n`;
+const scoreOf = (pid: number): number => Number(readFileSync(`/proc/${pid}/oom_score_adj`, 'utf8'));
+
+async function createBranch(platform: TestPlatform, name: string) {
+  const [{ id: projectId }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
+  const branches = `/projects/${projectId}/branches`;
+  const { body } = await platform.api('POST', branches, { branch: { name }, endpoints: [{ type: 'read_write' }] });
+  const created = body as { branch: { id: string }; connection_uris: [{ connection_uri: string }] };
+  const protect = (isProtected: boolean) =>
+    platform.api('PATCH', `${branches}/${created.branch.id}`, { branch: { protected: isProtected } });
+  return { uri: created.connection_uris[0].connection_uri, protect };
+}
+
+async function pidOf(session: Client): Promise<number> {
+  return (await session.query<{ pid: number }>('SELECT pg_backend_pid() AS pid')).rows[0]!.pid;
+}
+
+async function metric(platform: TestPlatform, name: string): Promise<number> {
+  const headers = { authorization: `Bearer ${platform.apiKey}` };
+  const text = await (await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers })).text();
+  return Number(new RegExp(`^${name}\\S* (\\d+)`, 'm').exec(text)?.[1]);
+}
+
+suite('a host with memory for two computes', () => {
+  let platform: TestPlatform;
+  before(async () => {
+    platform = await TestPlatform.start({ args: ['--compute-memory', '400MB'] });
+    await platform.psql('CREATE TABLE t (n int)');
+  });
+  after(() => platform?.destroy());
+
+  test('production wakes by suspending a branch with idle connections, and then a busy one', async () => {
+    const create = (name: string) => createBranch(platform, name);
+    const [idle, busy, staging] = [await create('idle'), await create('busy'), await create('staging')];
+    await staging.protect(true);
+    const [worker, idler] = [await platform.connect(busy.uri), await platform.connect(idle.uri)];
+    for (const session of [worker, idler]) await session.query('INSERT INTO t VALUES (1)');
+    const idlerEnded = new Promise<Error>((resolve) => idler.once('error', resolve));
+    let isWorking = true;
+    const work = assert.rejects(
+      worker.query('SELECT pg_sleep(600)').finally(() => (isWorking = false)),
+      ENDED,
+    );
+
+    const main = await platform.connect();
+    assert.equal((await idlerEnded).message, ENDED.message);
+    assert(isWorking);
+    assert.equal(await platform.psql('SELECT 1', staging.uri), '1');
+    await work;
+    await main.query('SELECT 1');
+    await main.end();
+
+    for (const { uri } of [idle, busy]) assert.equal(await platform.psql('TABLE t', uri), '1');
+    assert.equal(await metric(platform, 'strata_memory_evictions_total'), 2);
+    assert.match((await platform.cli(['status'])).stdout, /^memory .*; 2 suspends for production/m);
+    assert.match((await platform.cli(['doctor'])).stdout, /suspended so that production could wake \(2 times/);
+  });
+
+  test("the kernel's OOM killer prefers a branch until it is protected", async () => {
+    const branch = await createBranch(platform, 'promoted');
+    const [sandbox, production] = [1000, 500].map((increment) => Math.min(1000, scoreOf(platform.pid) + increment));
+    const first = await platform.connect(branch.uri);
+    const firstPid = await pidOf(first);
+    assert.equal(scoreOf(firstPid), sandbox);
+    await branch.protect(true);
+    await waitUntil(() => scoreOf(firstPid) === production, 'the session has the score of production');
+    const second = await platform.connect(branch.uri);
+    const secondPid = await pidOf(second);
+    await waitUntil(() => scoreOf(secondPid) === production, 'a new session has the score of production');
+    await Promise.all([first.end(), second.end()]);
+  });
+});
+
+const parentGroup = await ownMemoryGroupV1();
+const skip = parentGroup === undefined || process.getuid!() !== 0 ? 'needs root and cgroup v1' : false;
+
+suite('a host that runs out of memory', { skip }, () => {
+  const group = join(parentGroup ?? '', `strata-test-${process.pid}`);
+  const read = (name: string): string => readFileSync(join(group, name), 'utf8');
+  const setLimit = (bytes: number): void => writeFileSync(join(group, 'memory.limit_in_bytes'), String(bytes));
+  let platform: TestPlatform;
+  let sandbox: Awaited<ReturnType<typeof createBranch>>;
+
+  /** Lowers the cgroup's limit until `megabytes` are available, and runs `work` while production commits. */
+  async function withAvailable(megabytes: number, work: () => Promise<void>): Promise<void> {
+    const main = await platform.connect();
+    const statistics = read('memory.stat');
+    const cacheBytes = statistic(statistics, 'total_active_file') + statistic(statistics, 'total_inactive_file');
+    setLimit(Number(read('memory.usage_in_bytes')) - cacheBytes + megabytes * MB);
+    const done = new AbortController();
+    const commit = async (): Promise<void> => {
+      while (!done.signal.aborted) await Promise.all([main.query('INSERT INTO t VALUES (0)'), sleep(20)]);
+    };
+    try {
+      await Promise.all([commit(), work().finally(() => done.abort())]);
+    } finally {
+      setLimit(2048 * MB);
+      await main.end();
+    }
+    assert.equal(statistic(read('memory.oom_control'), 'oom_kill'), 0);
+  }
+
+  before(async () => {
+    mkdirSync(group);
+    setLimit(2048 * MB);
+    // The platform inherits the cgroup from this process.
+    writeFileSync(join(group, 'cgroup.procs'), String(process.pid));
+    try {
+      platform = await TestPlatform.start();
+    } finally {
+      writeFileSync(join(parentGroup!, 'cgroup.procs'), String(process.pid));
+    }
+    await platform.psql('CREATE TABLE t (n int)');
+    sandbox = await createBranch(platform, 'sandbox');
+  });
+  after(async () => {
+    await platform?.destroy();
+    await waitUntil(() => read('cgroup.procs') === '', 'the cgroup is empty');
+    rmdirSync(group);
+  });
+
+  test('a query that allocates without end loses its session, and other sessions continue', async () => {
+    const [runaway, bystander] = [await platform.connect(sandbox.uri), await platform.connect(sandbox.uri)];
+    await withAvailable(600, () => assert.rejects(runaway.query(ENDLESS), ENDED));
+    await bystander.query('SELECT 1');
+    await bystander.end();
+    assert.equal(await metric(platform, 'strata_memory_stops_total'), 1);
+    assert.match((await platform.cli(['status'])).stdout, /^memory .*; 1 stop in a shortage/m);
+    assert.match((await platform.cli(['doctor'])).stdout, /stopped because memory ran short \(1 time,/);
+    assert.match(platform.logs(), /memory ran short: ended sessions of a non-production compute/);
+  });
+
+  test('a client that connects without end loses sessions', async () => {
+    const sessions: Client[] = [];
+    const messages: string[] = [];
+    const note = ({ message }: Error): void => void messages.push(message);
+    await withAvailable(400, async () => {
+      while (messages.length === 0) {
+        const session = await platform.connect(sandbox.uri);
+        sessions.push(session.on('error', note));
+        await session.query(keep(8)).catch(note);
+      }
+    });
+    assert.equal(messages[0], ENDED.message);
+    await Promise.all(sessions.map((session) => session.end()));
+  });
+
+  test('a compute whose session does not end is killed, and keeps its commits', async () => {
+    const session = await platform.connect(sandbox.uri);
+    await session.query(`INSERT INTO t VALUES (7); ${keep(300)}`);
+    const ended = new Promise((resolve) => session.once('error', resolve));
+    process.kill(await pidOf(session), 'SIGSTOP');
+    await withAvailable(150, async () => void (await ended));
+    await waitUntil(() => /memory ran short: killed/.test(platform.logs()), 'the kill is logged');
+    await waitUntil(() => platform.postmasters().length === 1, 'the compute has exited');
+    assert.equal(await platform.psql('SELECT n FROM t WHERE n > 0', sandbox.uri), '7');
+  });
+
+  test('a branch that was protected while it ran is not stopped', async () => {
+    const session = await platform.connect(sandbox.uri);
+    const pid = await pidOf(session);
+    await sandbox.protect(true);
+    await waitUntil(() => scoreOf(pid) === Math.min(1000, scoreOf(platform.pid) + 500), 'the agent knows');
+    await session.query(keep(300));
+    await withAvailable(150, () => sleep(2000));
+    await session.query('SELECT 1');
+    await session.end();
+  });
+});
