@@ -86,6 +86,10 @@ async function checkContract(agent: Agent, local: LocalAgent, spec: ComputeSpec)
     (await computes.memory()).computes.map(({ endpointId }) => endpointId),
     [id],
   );
+  for (const isProduction of [true, false]) {
+    await computes.setProduction(id, isProduction);
+    assert.equal((await local.computes.memory()).computes[0]!.isProduction, isProduction);
+  }
   assert.equal(await computes.configure(id, { max_connections: '77' }), true);
   await assert.rejects(computeAdmin.changeCatalog(id, { kind: 'create-role', role: first.role }), { code: 'conflict' });
   await computeAdmin.changeCatalog(id, { kind: 'create-role', role: { name: 'reader', scramVerifier: '' } });
@@ -97,6 +101,7 @@ async function checkContract(agent: Agent, local: LocalAgent, spec: ComputeSpec)
 
   await computes.start(spec);
   assert((await computeAdmin.catalog(id)).roles.some(({ name }) => name === 'reader'));
+  await computes.prepareEviction(id);
   await computes.suspend(id);
   assert.equal(computes.running(id), undefined);
   await computeFiles.removeUnused(() => ({ kind: 'live', timelineId: spec.timelineId }));
