@@ -11,7 +11,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import type { ComputeFiles, FileOwner } from '../api/agent.ts';
-import type { HostCaches } from '../api/settings/host-resources.ts';
+import type { HostCaches, StoppedBranch } from '../api/settings/host-resources.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import type { Logger } from '../base/log.ts';
 import type { Bases } from '../compute/pgdata/bases.ts';
@@ -19,12 +19,15 @@ import { CACHE_FILE, listIfExists, putAside, readCacheMark } from '../compute/pg
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import type { ComputeDirectories } from './computes.ts';
 import type { DiskBudget } from './resources/disk-budget.ts';
+import type { DiskGuard } from './resources/disk-guard.ts';
 
 export interface LocalComputeFilesOptions {
   readonly directory: ComputeDirectories;
   readonly ownWal: OwnWal;
   readonly bases: Bases;
   readonly budget: DiskBudget;
+  /** Undefined on a platform for tests, which has no production. */
+  readonly guard: DiskGuard | undefined;
   readonly disk: DiskMonitor;
   /** Returns whether the endpoint's compute is starting, running or stopping. */
   readonly isInUse: (endpointId: string) => boolean;
@@ -45,6 +48,7 @@ export class LocalComputeFiles implements ComputeFiles {
   /** Call when the endpoint's compute has started, stopped or failed. */
   noteChange(endpointId: string): void {
     this.#options.budget.sizes.noteChange(endpointId);
+    this.#options.guard?.noteChange(endpointId);
     this.#unchecked.add(endpointId);
   }
 
@@ -56,7 +60,16 @@ export class LocalComputeFiles implements ComputeFiles {
     return this.#options.budget.use();
   }
 
+  stoppedBranches(): readonly StoppedBranch[] {
+    return this.#options.guard?.stopped ?? [];
+  }
+
+  async setYieldsDisk(endpointId: string, yieldsDisk: boolean): Promise<void> {
+    this.#options.guard?.setYields(endpointId, yieldsDisk);
+  }
+
   discardWal(timelineId: string): Promise<void> {
+    this.#options.guard?.forget(timelineId);
     return this.#options.ownWal.abandon(timelineId);
   }
 

@@ -30,6 +30,7 @@ import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-opti
 import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import { type Installations, makeDirectoryFor } from '../compute/process/installation.ts';
+import { setWriteLimit } from '../compute/process/write-limit.ts';
 import { Questions } from '../compute/admin/platform-requests.ts';
 import { Replica } from '../compute/replica.ts';
 import { sealWal } from '../compute/wal/seal.ts';
@@ -64,6 +65,8 @@ export interface LocalComputesOptions {
   readonly ownWal: OwnWal;
   readonly groups: Cgroups;
   readonly disk: DiskMonitor;
+  /** Rejects if the disk has no room for the compute. */
+  readonly admit: (spec: ComputeSpec) => Promise<void> | undefined;
   readonly installations: Installations;
   readonly certificates: CertificateSource;
   /** An endpoint has the host name `<endpoint id>.<domain>` for each of these domains. */
@@ -176,6 +179,7 @@ export class LocalComputes implements ComputeLifecycle {
     const existing = this.#computes.get(spec.endpointId);
     if (existing?.isStopping === false) return toRunning(spec.endpointId, existing);
     await existing?.exited;
+    await this.#options.admit(spec);
     const { environment, clusterStorage, groups } = this.#options;
     const access = await environment.tokens.hold(spec.timelineId, spec.tokens);
     let storage: ComputeStorage | undefined;
@@ -209,6 +213,8 @@ export class LocalComputes implements ComputeLifecycle {
     const socketDir = join(directory.runDir, spec.endpointId);
     makeDirectoryFor(environment.user, cacheDir);
     makeDirectoryFor(environment.user, socketDir);
+    // The steps of a start must be able to write. The limit is set again before clients connect.
+    setWriteLimit(socketDir, undefined);
     const certificate = certificates.for(this.#namesOf(spec));
     // Avoid an unhandled rejection if issuing the certificate fails. The compute's start awaits this promise later, and
     // handles the error there.

@@ -1,6 +1,7 @@
 /** The agent role: runs the computes of this host for the control plane (api/agent.ts). */
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
+import { addressesOf } from '../api/safekeeper-set.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { Cgroups } from '../compute/cgroups/cgroups.ts';
@@ -14,9 +15,10 @@ import { LogicalFollower } from './following/logical-follower.ts';
 import { LocalComputeMasker } from './masking/compute-masker.ts';
 import { mergeWorkers } from './merging/merge-workers.ts';
 import { DiskBudget } from './resources/disk-budget.ts';
+import { DiskGuard } from './resources/disk-guard.ts';
 import { LocalComputeShards } from './shards/compute-shards.ts';
 
-export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups'> {
+export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups' | 'admit'> {
   /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
   /** The disk limit for all compute caches together. Undefined means the default for this host. */
@@ -49,14 +51,17 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   // disk is full, the safekeepers cannot accept it, so each branch's WAL is sent only when its head is first needed.
   if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
   const groups = new Cgroups(directory.runDir, log, config.isInPod);
-  const computes = new LocalComputes({ ...config, ownWal, groups });
+  const computes: LocalComputes = new LocalComputes({ ...config, ownWal, groups, admit: (spec) => guard?.admit(spec) });
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());
   const { computesDir } = directory;
   const budget = new DiskBudget({ computesDir, limitBytes: config.diskLimitBytes, computes, ownWal, disk, log });
   const isInUse = (endpointId: string): boolean => computes.isInUse(endpointId);
-  const computeFiles = new LocalComputeFiles({ directory, ownWal, bases: computes.bases, budget, disk, log, isInUse });
+  const guard = environment.isForTests ? undefined : guardDisk(config, computes, budget);
+  cleanup.add(() => guard?.close());
+  const { bases } = computes;
+  const computeFiles = new LocalComputeFiles({ directory, ownWal, bases, budget, guard, disk, log, isInUse });
   computes.watchFiles((endpointId) => computeFiles.noteChange(endpointId));
   cleanup.add(() => budget.close());
   const workers = mergeWorkers(environment.processors, log);
@@ -75,4 +80,18 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     logicalFollower,
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };
+}
+
+function guardDisk(config: AgentConfig, computes: LocalComputes, { sizes }: DiskBudget): DiskGuard {
+  const { dataDirectory, directory, environment, clusterStorage, log } = config;
+  const { safekeepers, pageserver, tokens } = environment;
+  const isStorageHere = clusterStorage === undefined;
+  return new DiskGuard({
+    ...{ dataDirectory, computesDir: directory.computesDir, computes: computes.all, sizes, log },
+    // Each safekeeper has a copy, and so do the object store and the pageserver's layers.
+    walCopies: () => (isStorageHere ? addressesOf(safekeepers.current).length + 2 : 0),
+    hasWal: async (timelineId) =>
+      !isStorageHere ||
+      (await tokens.during(timelineId, ({ read }) => pageserver.withToken(read).timelineIdentity(timelineId))).hasWal,
+  });
 }

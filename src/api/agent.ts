@@ -22,7 +22,7 @@ import type { ComputeMasker } from './masker/masker.ts';
 import type { ImportedGrant } from './v2/imports.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { Extension } from './settings/extensions.ts';
-import type { HostCaches, HostMemory } from './settings/host-resources.ts';
+import type { HostCaches, HostMemory, StoppedBranch } from './settings/host-resources.ts';
 import type { PreloadLibrary } from './settings/preload-libraries.ts';
 import type {
   ComparedRange,
@@ -114,6 +114,10 @@ export interface ComputeFiles {
   cacheBytes(endpointId: string): Promise<number>;
   /** Returns the disk use of all endpoints' caches together. */
   cacheUse(): Promise<HostCaches>;
+  /** Lists the branches whose writes are rejected to keep disk space for production. It is cheap. */
+  stoppedBranches(): readonly StoppedBranch[];
+  /** Changes `ComputeSpec.yieldsDisk` of a running compute. Succeeds if it is not running. */
+  setYieldsDisk(endpointId: string, yieldsDisk: boolean): Promise<void>;
   /**
    * Discards the timeline's commits that are only on a compute's disk and have not reached the safekeepers. Use only if
    * the timeline's branch is permanently deleted.

@@ -20,6 +20,7 @@ import { ShardFence } from './pgdata/shard-fence.ts';
 import { watchForHang } from './process/hang-watch.ts';
 import type { PostgresProcess, PostgresProcessOptions } from './process/postgres-process.ts';
 import { reloadSettings } from './process/reloaded-settings.ts';
+import { setWriteLimit, type WriteLimit } from './process/write-limit.ts';
 import type { PostgresStatistics } from './admin/statistics.ts';
 import { Warming, warmPagesOf } from './pgdata/warm-pages.ts';
 import { type ComputeOptions, SOCKET_NAME } from './compute-options.ts';
@@ -50,6 +51,8 @@ export abstract class BaseCompute {
    * sharded.
    */
   readonly fence: ShardFence | undefined;
+  /** The current value of `spec.yieldsDisk`, which can change while the compute runs. */
+  yieldsDisk: boolean;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
   protected readonly postgres: PostgresProcess;
@@ -60,11 +63,14 @@ export abstract class BaseCompute {
   readonly #warming: Warming | undefined;
   readonly #closing = new AbortController();
   #nodes: string | undefined;
+  #writeLimit: WriteLimit | undefined;
+  #hasLimitFailed = false;
   #isStopping = false;
   #resolveExited: (reason: string | undefined) => void = () => {};
 
   protected constructor(options: ComputeOptions, running: RunningPostgres, { kind, prewarms }: ComputeTraits) {
     this.options = options;
+    this.yieldsDisk = options.spec.yieldsDisk === true;
     this.instanceDir = running.instanceDir;
     this.postgres = running.postgres;
     this.sessions = new AdminSessions({ socketDir: options.socketDir, password: options.environment.adminPassword });
@@ -173,6 +179,28 @@ export abstract class BaseCompute {
     const path = writeNodes(this.instanceDir, list, this.options.environment.user, copyPath);
     this.#nodes = list;
     return path;
+  }
+
+  get logFile(): string {
+    return this.options.logFile;
+  }
+
+  /** Sets or removes the limit on writes. After a failure, the next call tries again. */
+  limitWrites(limit: WriteLimit | undefined): void {
+    if (limit === this.#writeLimit || this.#isStopping) return;
+    try {
+      setWriteLimit(this.options.socketDir, limit);
+      this.#writeLimit = limit;
+    } catch (error) {
+      if (!this.#hasLimitFailed) this.options.log.warn({ err: error }, 'could not change the limit on writes');
+    }
+    this.#hasLimitFailed = limit !== this.#writeLimit;
+  }
+
+  /** Terminates the users' sessions that are running a statement. */
+  async endActiveSessions(): Promise<void> {
+    const active = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usesysid <> 10 AND state = 'active'";
+    await (await this.sessions.shared()).query(active);
   }
 
   get recordingFile(): string {

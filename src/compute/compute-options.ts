@@ -19,6 +19,7 @@ import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import { oomEnvironment } from './process/oom-score.ts';
+import { writeLimitFileOf } from './process/write-limit.ts';
 import type { LeaseFiles } from './wal/lease-files.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/platform-requests.ts';
@@ -138,6 +139,7 @@ export function shimEnvironment(
     ...(options.hasOneAutogroup === true ? { STRATA_ONE_AUTOGROUP: '1' } : {}),
     STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
     ...oomEnvironment(options.spec.isProduction !== false),
+    STRATA_WRITE_LIMIT: writeLimitFileOf(options.socketDir),
     STRATA_STORAGE_DIR: options.environment.storageDir,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),

@@ -273,6 +273,11 @@ export class Compute extends BaseCompute {
     return this.#wal.proposer?.unacknowledgedLsn;
   }
 
+  /** Returns the end of the WAL that Postgres has flushed, whether or not the safekeepers have it. */
+  flushLsn(): Promise<Lsn> {
+    return this.sessions.flushLsn();
+  }
+
   get walTransit(): WalStream['transit'] {
     return this.#wal.transit;
   }

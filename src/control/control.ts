@@ -32,6 +32,7 @@ import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';
+import { DiskPriority } from './disk-priority.ts';
 import { ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
@@ -116,6 +117,7 @@ export class Control implements WakeService {
   readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
   readonly #reclaimer: SpaceReclaimer;
+  readonly #diskPriority: DiskPriority;
   readonly #pastEndpoints: PastEndpoints;
   readonly #fallback: PrimaryFallback;
   #isClosed = false;
@@ -163,6 +165,7 @@ export class Control implements WakeService {
       'removal of unused shards': () => this.shards.sweep(),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
+    this.#diskPriority = new DiskPriority(context, this.endpoints, this.deletedBranches);
     this.#idleMonitor = new IdleMonitor(context, this.endpoints);
   }
 
@@ -234,21 +237,19 @@ export class Control implements WakeService {
     this.follows.reconciler.reconcile();
     this.shards.monitor.start();
     this.#reclaimer.start();
+    this.#diskPriority.start();
   }
 
   /** Stops all that writes branches, deletes data or reads a source, because a recovery has replaced the platform. */
   #stopWork(): void {
     if (this.#isClosed) return;
     this.dueWork.close();
+    this.#diskPriority.close();
     this.masks.close();
     this.shards.monitor.close();
     this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
     this.operations.inBackground('end of following', this.follows.reconciler.close());
-    const awake = db
-      .selectFrom('endpoints')
-      .selectAll()
-      .where((eb) => eb('state', '=', 'active').or('pending_state', '=', 'active'));
-    this.endpoints.lifecycle.suspendAll(this.context.metadata.all(awake));
+    this.endpoints.lifecycle.suspendAll(this.endpoints.records.awake());
   }
 
   /** Runs one check for idle endpoints. For tests. */
@@ -260,6 +261,7 @@ export class Control implements WakeService {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.dueWork.close();
+    this.#diskPriority.close();
     this.masks.close();
     await this.follows.reconciler.close();
     this.shards.monitor.close();

@@ -17,6 +17,7 @@ import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.t
 import { formatCount } from '../base/format.ts';
 import type { Access } from './access/access.ts';
 import { examineUploads } from './usage/upload-report.ts';
+import { examineStoppedBranches } from './admission/stopped-branches.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { ControlContext } from './core/context.ts';
 import { examineMasks } from './masks/mask-status.ts';
@@ -59,6 +60,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     `of project ${projects.get(row.project_id)!.name}`;
   return [
     ...examineDisk(parts.context),
+    ...examineStoppedBranches(parts.context),
     ...examineMemory(parts),
     ...examineMemoryStops(parts, memory),
     ...parts.endpoints.lifecycle.hangs.examine(),

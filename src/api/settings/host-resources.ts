@@ -1,4 +1,5 @@
 /** The memory and the disk space that the computes of one host may use, and what they use now. */
+import { formatBytes } from '../../base/format.ts';
 
 export interface HostMemory {
   /** The memory limit for all computes together. */
@@ -50,4 +51,33 @@ export interface HostCaches {
   readonly sharedBytes: number;
   /** Disk space used by the directories of running and suspended computes, including their WAL. */
   readonly privateBytes: number;
+}
+
+/** A non-production branch whose writes an agent rejects, to keep disk space for production. */
+export interface StoppedBranch {
+  readonly branchId: string;
+  readonly timelineId: string;
+  /** False if the branch has consumed little, and is stopped only because the disk is nearly full. */
+  readonly isCause: boolean;
+  /** An estimate of the space that the branch has recently consumed. */
+  readonly usedBytes: number;
+  /** The part of `usedBytes` that only the branch's permanent removal frees. */
+  readonly storedBytes: number;
+}
+
+/** A stopped branch as the API shows it. */
+export interface StoppedWrites {
+  readonly project_id: string;
+  readonly project_name: string;
+  readonly branch_id: string;
+  readonly branch_name: string;
+  readonly is_cause: boolean;
+  readonly used_size: number;
+}
+
+export const STOP_ADVICE = 'free some space, or delete the branch with "strata branches delete --now"';
+
+export function describeStop({ is_cause: isCause, used_size: size }: StoppedWrites): string {
+  const reason = isCause ? `it has recently used about ${formatBytes(size)}` : 'the disk is nearly full';
+  return `its writes are rejected to keep disk space for production: ${reason}`;
 }

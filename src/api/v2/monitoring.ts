@@ -85,20 +85,30 @@ export type Finding = Static<typeof finding>;
 const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;
 
-const computeResources = record({
-  memory: record(
-    {
+const stoppedBranch = record({
+  project_id: text,
+  project_name: text,
+  branch_id: text,
+  branch_name: text,
+  is_cause: flag,
+  used_size: bytes,
+});
+
+/** `stopped_branches` lists the branches whose writes are rejected to keep disk space for production, if any. */
+const computeResources = record(
+  {
+    memory: record({
       limit_size: bytes,
       reserved_size: bytes,
       used_size: bytes,
       waiting_wake_count: count,
       early_suspend_count: count,
       rejected_wake_count: count,
-    },
-    { eviction_count: count, stop_count: count },
-  ),
-  caches: record({ limit_size: bytes, shared_size: bytes, private_size: bytes }),
-});
+    }, { eviction_count: count, stop_count: count }),
+    caches: record({ limit_size: bytes, shared_size: bytes, private_size: bytes }),
+  },
+  { stopped_branches: list(stoppedBranch) },
+);
 export type ComputeResources = Static<typeof computeResources>;
 
 export const monitoringRoutes = {

@@ -21,6 +21,9 @@ export interface DiskSpace {
   readonly requiredInodes: number;
 }
 
+/** Below this multiple of the required space, only production may write (agent/resources/stop-decision.ts). */
+export const SHORT_FACTOR = 2;
+
 const MAX_REQUIRED_BYTES = 256 * 1024 * 1024;
 const MAX_REQUIRED_INODES = 1000;
 

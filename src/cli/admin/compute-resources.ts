@@ -1,10 +1,12 @@
 /** The memory and disk space of computes, as `strata status` and `strata storage` show them. */
+import { describeStop, STOP_ADVICE } from '../../api/settings/host-resources.ts';
 import type { ComputeResources } from '../../api/v2/monitoring.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import type { PlatformClient } from '../client/platform.ts';
 
 const TIMEOUT_MS = 3_000;
+const SHOWN_STOPS = 10;
 
 /**
  * Fetches the computes' memory and disk usage from the API. Returns undefined if the platform does not respond, or runs
@@ -25,6 +27,16 @@ export function describeCaches(caches: ComputeResources['caches']): string {
     `${formatBytes(shared + own)} of ${formatBytes(limit)} (${formatBytes(shared)} shared, ` +
     `${formatBytes(own)} private)`
   );
+}
+
+/** Returns the lines about branches whose writes are rejected to keep disk space for production. */
+export function stoppedFields({ stopped_branches: stopped = [] }: ComputeResources): [string, string][] {
+  const lines = stopped
+    .slice(0, SHOWN_STOPS)
+    .map((each) => `branch ${each.branch_name} of project ${each.project_name}: ${describeStop(each)}`);
+  if (stopped.length > SHOWN_STOPS) lines.push(`and ${stopped.length - SHOWN_STOPS} more`);
+  if (stopped.length > 0) lines.push(STOP_ADVICE);
+  return lines.map((line, index) => [index === 0 ? 'disk' : '', line]);
 }
 
 export function describeMemory(memory: ComputeResources['memory']): string {

@@ -15,7 +15,7 @@ import { type PlatformClient, isLocal, type RunningPlatform } from '../client/pl
 import { branchNames, listEndpoints, listProjects, ofAllProjects } from '../client/entities.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import { describeCaches, describeMemory, readComputeResources } from './compute-resources.ts';
+import { describeCaches, describeMemory, readComputeResources, stoppedFields } from './compute-resources.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
 import { followFields, listFollows } from '../client/follow-text.ts';
 import { maskedFields, readMasked } from '../masks/masking.ts';
@@ -83,6 +83,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         ...(follows.length > 0 && { follows }),
         ...(masked.length > 0 && { masked_branches: masked }),
         ...(resources === undefined ? {} : { compute_memory: resources.memory, compute_caches: resources.caches }),
+        ...(resources?.stopped_branches && { stopped_branches: resources.stopped_branches }),
         wal_limit_size: limits.keep.hardBytes,
         not_in_pages_limit_size: limits.ingest.hardBytes,
         wal: lags.map((lag) => ({
@@ -134,6 +135,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
             : [
                 ['memory', describeMemory(resources.memory)] as const,
                 ['caches', describeCaches(resources.caches)] as const,
+                ...stoppedFields(resources),
               ]),
           ...(lags.length === 0
             ? []

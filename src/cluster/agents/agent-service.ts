@@ -8,7 +8,7 @@ import type { LocalAgent } from '../../agent/main.ts';
 import type { FileOwner } from '../../api/agent.ts';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import type { InstalledPackage } from '../../api/settings/extensions.ts';
-import type { HostMemory } from '../../api/settings/host-resources.ts';
+import type { HostMemory, StoppedBranch } from '../../api/settings/host-resources.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { installedPackages } from '../../compute/packages/server-environment.ts';
@@ -30,6 +30,8 @@ export interface AgentReport {
   readonly exits: Readonly<Record<string, string>>;
   readonly memory: HostMemory;
   readonly isDiskFull: boolean;
+  /** Absent if there are none, and in the reports of earlier releases. */
+  readonly stoppedBranches?: readonly StoppedBranch[];
   readonly sizeRefusal?: string | undefined;
   /** Releases before 0.10.0 do not report their extension packages. */
   readonly packages?: readonly InstalledPackage[];
@@ -98,7 +100,11 @@ export class AgentService {
       this.#installed = { packages: installedPackages(), atMs: performance.now() };
     }
     const { packages } = this.#installed;
-    return { sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages };
+    const stoppedBranches = agent.computeFiles.stoppedBranches();
+    return {
+      ...{ sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages },
+      ...(stoppedBranches.length > 0 && { stoppedBranches }),
+    };
   }
 
   /**

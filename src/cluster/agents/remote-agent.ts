@@ -171,6 +171,13 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
         answers.reduce((total, answer) => total + (answer.status === 'fulfilled' ? answer.value[field] : 0), 0);
       return { limitBytes: sum('limitBytes'), sharedBytes: sum('sharedBytes'), privateBytes: sum('privateBytes') };
     },
+    // An agent stores no history, so its report is never a reason to remove a deleted branch.
+    stoppedBranches: () =>
+      up().flatMap((node) => reportOf(node)?.stoppedBranches?.map((each) => ({ ...each, storedBytes: 0 })) ?? []),
+    setYieldsDisk: async (endpointId, yieldsDisk) => {
+      const node = table.agentOf(endpointId);
+      if (node !== undefined) await filesOf(node).setYieldsDisk(endpointId, yieldsDisk);
+    },
     // Ignore failures on unreachable agents. In a cluster, the WAL and bases on an agent are only caches.
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),

@@ -7,7 +7,13 @@ import { type AuditEntry, NO_KEY_ID, STATUS_UNKNOWN } from '../core/audit-log.ts
 import type { ControlContext } from '../core/context.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 
-export type AutomaticCause = 'expiry' | 'end of recovery' | 'schedule' | 'unfinished import' | 'resumed operation';
+export type AutomaticCause =
+  | 'expiry'
+  | 'end of recovery'
+  | 'schedule'
+  | 'unfinished import'
+  | 'resumed operation'
+  | 'disk space';
 
 export interface AutomaticChange {
   readonly method: 'POST' | 'DELETE';

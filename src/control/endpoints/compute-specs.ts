@@ -83,6 +83,7 @@ export class ComputeSpecs {
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
       ...(endpoint.size_cu === null ? {} : { greatestCu: endpoint.autoscaling_limit_max_cu }),
+      ...(yieldsDisk(metadata, branch) ? { yieldsDisk: true } : {}),
       ...this.#shardOf(project, branch),
     };
   }
@@ -214,6 +215,16 @@ export class ComputeSpecs {
     const owner = { name: row.role_name, scramVerifier: row.scram_verifier };
     return { adoption: { owner, ...sourceStateOf(this.#context, branch) } };
   }
+}
+
+/**
+ * Returns true if the branch's writes may be stopped when disk space runs short. A temporary branch that replaces
+ * another one, as in an upgrade, can become production, and is never stopped.
+ */
+export function yieldsDisk(metadata: Metadata, branch: BranchRow): boolean {
+  const { kind, holder } = homeOf(metadata, branch) ?? branch;
+  const mayBecomeProduction = kind === 'temporary' && ['upgrade', 'follow', 'fast_forward'].includes(holder ?? '');
+  return !mayBecomeProduction && !isProduction(metadata, branch);
 }
 
 function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined): Row | undefined {

@@ -114,6 +114,12 @@ export class EndpointRecords {
     return this.#context.metadata.all(active());
   }
 
+  /** Returns the endpoints that are active or starting. */
+  awake(): EndpointRow[] {
+    const all = db.selectFrom('endpoints').selectAll();
+    return this.#context.metadata.all(all.where((eb) => eb('state', '=', 'active').or('pending_state', '=', 'active')));
+  }
+
   activeReplicas(): EndpointRow[] {
     return this.#context.metadata.all(activeReplicas());
   }

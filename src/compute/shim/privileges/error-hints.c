@@ -7,6 +7,7 @@
 
 #include "../server.h"
 #include "../sessions/hooks.h"
+#include "../wal/wal.h"
 #include "privileges.h"
 
 #define SCHEMAS_HINT                                                                                                  \
@@ -68,6 +69,7 @@ static const struct {
 
 static void on_error(ErrorData *error)
 {
+	disk_on_report(error);
 	/* The SQLSTATE stays, because drivers and pools know from it that the connection is lost. */
 	if (error->elevel == FATAL && error->sqlerrcode == ERRCODE_ADMIN_SHUTDOWN && memory_limit_is_ended()) {
 		error->message = MemoryContextStrdup(ErrorContext, SHORTAGE_MESSAGE);

@@ -12,9 +12,13 @@
  *
  * Until the disk is exhausted, a transaction that removes relation files can commit, and so can the platform's own
  * transactions. Only processes that run statements are affected: the checkpointer and WAL replay are not.
+ *
+ * The agent can also limit the writes of one compute, through the file that STRATA_WRITE_LIMIT names
+ * (process/write-limit.ts). The same places then fail with the file's message, and sessions log nothing.
  */
 #define _GNU_SOURCE
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/statvfs.h>
@@ -26,14 +30,18 @@
 
 #define MAX_REQUIRED_BYTES (256ull << 20)
 #define MAX_REQUIRED_INODES 1000
+#define SHORT_FACTOR 2
 #define CHECK_INTERVAL_MS 10
 /*
  * Relation files up to this size may still be extended on a nearly full disk, because TRUNCATE writes the first pages
  * of new indexes.
  */
 #define SMALL_FILE_BYTES (64 << 10)
+#define FULL_HINT \
+	"Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume automatically."
 
-enum level { OK, LOW, EXHAUSTED };
+/* SHORT matters only to the agent's limit. LIMITED means that this limit applies, and that the disk is not full. */
+enum level { OK, SHORT, LIMITED, LOW, EXHAUSTED };
 
 /* The platform's data directory, which can be on another file system than the compute's. */
 static char storage_dir[PATH_MAX];
@@ -45,11 +53,20 @@ static bool runs_statements;
  * is then allowed even on a full disk.
  */
 static bool must_commit;
+/* True if the current transaction has run a DROP command, which the agent's limit allows. */
+static bool has_dropped;
+static char limit_path[PATH_MAX];
+/* The lines of the agent's limit. The message is NULL if the limit did not apply at the last check. */
+static char limit_text[1024], *limit_message, *limit_hint;
+/* True if the agent's limit has failed a write, and Postgres has yet to report the error. */
+static bool has_limited_write;
 
 static enum level level_for(uint64_t free, uint64_t total, uint64_t most)
 {
 	uint64_t required = total / 10 < most ? total / 10 : most;
-	return free >= required ? OK : 2 * free >= required ? LOW : EXHAUSTED;
+	if (free >= SHORT_FACTOR * required)
+		return OK;
+	return free >= required ? SHORT : 2 * free >= required ? LOW : EXHAUSTED;
 }
 
 static enum level worse(enum level a, enum level b) { return a > b ? a : b; }
@@ -64,9 +81,26 @@ static enum level level_of(const char *path)
 	    level_for(disk.f_ffree, disk.f_files, MAX_REQUIRED_INODES));
 }
 
+/* Reads the agent's limit, and returns whether it applies to a disk at this level. */
+static bool read_limit(enum level disk)
+{
+	limit_message = NULL;
+	int fd = limit_path[0] == '\0' ? -1 : real.open(limit_path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0)
+		return false;
+	ssize_t length = real.read(fd, limit_text, sizeof limit_text - 1);
+	real.close(fd);
+	limit_text[length > 0 ? length : 0] = '\0';
+	char *rest = limit_text, *when = strsep(&rest, "\n"), *message = strsep(&rest, "\n");
+	limit_hint = strsep(&rest, "\n");
+	if (limit_hint != NULL && (disk != OK || strcmp(when, "always") == 0))
+		limit_message = message;
+	return limit_message != NULL;
+}
+
 /*
- * Returns the free space level (OK, LOW or EXHAUSTED) of the compute's disk or the platform's disk, whichever is worse.
- * Only OK is cached, so that writes resume as soon as space is freed.
+ * Returns the level of the compute's disk or the platform's disk, whichever is worse, but never SHORT. Only OK is
+ * cached, so that writes resume as soon as space is freed.
  */
 static enum level level(void)
 {
@@ -76,6 +110,9 @@ static enum level level(void)
 		return OK;
 	int error = errno;
 	enum level found = worse(level_of(config.data_dir), level_of(storage_dir));
+	bool is_limited = read_limit(found);
+	if (found < LOW)
+		found = is_limited ? LIMITED : OK;
 	errno = error;
 	if (found == OK)
 		ok_until_ms = now + CHECK_INTERVAL_MS;
@@ -87,13 +124,12 @@ static void reject_unless_allowed(bool frees_space)
 	enum level found = level();
 	if (found == OK || proc_exit_inprogress)
 		return;
-	if (found == LOW && (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || frees_space))
+	if (found != EXHAUSTED && (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || frees_space))
 		return;
 	if (errstart(ERROR, NULL)) {
 		errcode(ERRCODE_DISK_FULL);
-		errmsg("cannot write because the disk is full");
-		errhint("Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume "
-		        "automatically.");
+		errmsg("%s", found == LIMITED ? limit_message : "cannot write because the disk is full");
+		errhint("%s", found == LIMITED ? limit_hint : FULL_HINT);
 		errfinish(__FILE__, __LINE__, __func__);
 	}
 }
@@ -103,11 +139,11 @@ static void on_transaction(int event, void *argument)
 	(void)argument;
 	void *relations;
 	if (event < XACT_EVENT_PRE_COMMIT)
-		must_commit = false;
+		must_commit = has_dropped = has_limited_write = false;
 	if (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE)
 		return;
 	if (!must_commit && GetTopTransactionIdIfAny() != 0 && level() != OK)
-		reject_unless_allowed(smgrGetPendingDeletes(true, &relations) > 0);
+		reject_unless_allowed(smgrGetPendingDeletes(true, &relations) > 0 || (has_dropped && level() == LIMITED));
 }
 
 static void note_statement(void)
@@ -135,8 +171,12 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	    drops_database || strcmp(command, "CREATE DATABASE") == 0 || strstr(command, " SUBSCRIPTION") != NULL;
 	if (is_irreversible)
 		reject_unless_allowed(drops_database);
+	/* New relations start as small files, so nothing else would stop a transaction that creates them without end. */
+	else if (strncmp(command, "CREATE ", 7) == 0 && level() == LIMITED)
+		reject_unless_allowed(false);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	must_commit |= is_irreversible;
+	has_dropped |= strncmp(command, "DROP ", 5) == 0;
 }
 
 /* Returns whether the descriptor's file is below base/, where relations and temporary files are. */
@@ -153,12 +193,30 @@ static bool is_in_base(int fd)
 bool disk_may_write(int fd, off_t offset)
 {
 	struct stat status;
-	if (!runs_statements || offset < SMALL_FILE_BYTES || level() == OK)
+	enum level found = runs_statements && offset >= SMALL_FILE_BYTES ? level() : OK;
+	if (found == OK)
 		return true;
 	if (fstat(fd, &status) != 0 || offset < status.st_size || !is_in_base(fd))
 		return true;
+	has_limited_write = found == LIMITED;
 	errno = ENOSPC;
 	return false;
+}
+
+void disk_on_report(ErrorData *error)
+{
+	if (has_limited_write && limit_message != NULL && error->sqlerrcode == ERRCODE_DISK_FULL) {
+		error->message = MemoryContextStrdup(ErrorContext, limit_message);
+		error->hint = MemoryContextStrdup(ErrorContext, limit_hint);
+		has_limited_write = false;
+	}
+	bool is_session = runs_statements || MyProcPort != NULL;
+	if (limit_path[0] == '\0' || !is_session || error->elevel > FATAL || level() == OK || limit_message == NULL)
+		return;
+	static int64_t logged_ms;
+	if (runs_statements && log_is_due(&logged_ms))
+		shim_log("the messages of this session are not logged: %s", limit_message);
+	error->output_to_server = false;
 }
 
 void disk_load(void)
@@ -167,6 +225,8 @@ void disk_load(void)
 	if (path == NULL || &ExecutorStart_hook == NULL)
 		return;
 	snprintf(storage_dir, sizeof storage_dir, "%s", path);
+	const char *limit = getenv("STRATA_WRITE_LIMIT");
+	snprintf(limit_path, sizeof limit_path, "%s", limit == NULL ? "" : limit);
 	next_start = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor_start;
 	next_utility = hook_utility(on_utility);

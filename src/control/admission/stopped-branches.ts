@@ -1,0 +1,32 @@
+/** Reports the branches whose writes are stopped to keep disk space for production (agent/resources/disk-guard.ts). */
+import { describeStop, STOP_ADVICE, type StoppedWrites } from '../../api/settings/host-resources.ts';
+import type { Finding } from '../../api/v2/monitoring.ts';
+import type { ControlContext } from '../core/context.ts';
+import { isProduction } from '../core/production.ts';
+import { labelOf } from '../metadata/branch-labels.ts';
+
+/** Lists the largest consumer first. */
+export function readStoppedBranches({ computeFiles, metadata }: ControlContext): StoppedWrites[] {
+  return computeFiles
+    .stoppedBranches()
+    .toSorted((a, b) => b.usedBytes - a.usedBytes)
+    .flatMap(({ branchId, timelineId, isCause, usedBytes }) => {
+      const branch = metadata.byId('branches', branchId);
+      // After a reset, the branch has another timeline, which can write.
+      if (branch?.timeline_id !== timelineId || isProduction(metadata, branch)) return [];
+      const project = metadata.byId('projects', branch.project_id)!;
+      return {
+        ...{ project_id: project.id, project_name: project.name, branch_id: branchId },
+        ...{ branch_name: labelOf(metadata, branch), is_cause: isCause, used_size: usedBytes },
+      };
+    });
+}
+
+export function examineStoppedBranches(context: ControlContext): Finding[] {
+  return readStoppedBranches(context).map((stopped) => ({
+    about: `branch ${stopped.branch_name} of project ${stopped.project_name}`,
+    problem: describeStop(stopped),
+    next_step: STOP_ADVICE,
+    is_mended: false,
+  }));
+}
