@@ -21,11 +21,13 @@ import {
   rmSync,
 } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { freePort } from '../../src/base/net/free-port.ts';
+import { cacheDirectory } from '../../src/compute/packages/directories.ts';
+import type { UnixUser } from '../../src/compute/process/installation.ts';
 import { copyIn } from '../clients/copy-in.ts';
 import { fillTables, type LoadOptions, type LoadReport, runLoad } from '../clients/pgbench.ts';
 import { DEBIAN_BIN_DIR } from '../clients/programs.ts';
@@ -33,6 +35,8 @@ import { type CommandResult, executable, runCommand } from './cli.ts';
 import { cachePath } from './run-cache.ts';
 
 const START_TIMEOUT_MS = 60_000;
+/** The temporary directory of a platform that another user runs, who may not write to the test's own. */
+const SHARED_TMP = '/tmp';
 const run = promisify(execFile);
 
 /**
@@ -66,6 +70,8 @@ export interface PlatformOptions {
   readonly args?: readonly string[];
   /** Extra environment variables for the platform's processes. */
   readonly env?: Readonly<Record<string, string>>;
+  /** The user who runs the platform, if the test runs as root. That user must be able to create `dataDir`. */
+  readonly user?: UnixUser | undefined;
 }
 
 export class TestPlatform {
@@ -75,6 +81,7 @@ export class TestPlatform {
   readonly httpPort: number;
   readonly #args: readonly string[];
   readonly #env: Readonly<Record<string, string>>;
+  #user: UnixUser | undefined;
   #child: ChildProcess | undefined;
   #output = '';
 
@@ -101,6 +108,7 @@ export class TestPlatform {
     }
     const ports = [await unusedPort(), await unusedPort(), await unusedPort()] as const;
     const platform = new TestPlatform(dataDir, ports, args, options.env ?? {});
+    platform.#user = options.user;
     await platform.start();
     return platform;
   }
@@ -146,11 +154,17 @@ export class TestPlatform {
   async start(others: readonly string[] = this.#args, env: Readonly<Record<string, string>> = {}): Promise<void> {
     const ports = { '--pg-port': this.pgPort, '--pooled-port': this.pooledPort, '--http-port': this.httpPort };
     const args = ['start', '--data-dir', this.dataDir, ...Object.entries(ports).flat().map(String)];
+    const asUser = this.#user && {
+      HOME: dirname(this.dataDir),
+      TMPDIR: SHARED_TMP,
+      XDG_CACHE_HOME: dirname(cacheDirectory()),
+    };
     const child = spawn(executable, [...args, ...others], {
       stdio: ['ignore', 'pipe', 'pipe'],
       // Use a private XDG_STATE_HOME, where the platform registers itself, so that the developer's own commands do not
       // find it.
-      env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...this.#env, ...env },
+      env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...asUser, ...this.#env, ...env },
+      ...(this.#user && { uid: this.#user.uid, gid: this.#user.gid }),
     });
     this.#child = child;
     this.#output = '';
@@ -245,6 +259,7 @@ export class TestPlatform {
   /** The platform's run directory within the temporary directory (see platform-directory.ts). */
   get runDir(): string {
     const name = createHash('sha256').update(realpathSync(this.dataDir)).digest('hex').slice(0, 12);
+    if (this.#user !== undefined) return join(SHARED_TMP, `strata-${this.#user.uid}-${name}`);
     return join(tmpdir(), `strata-${process.geteuid?.() ?? 0}-${name}`);
   }
 
