@@ -10,7 +10,17 @@ import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { promisify } from 'node:util';
 
-async function reportOn(t: TestContext, code: string, { members, options = [], stallMs = 0 } = {}): Promise<string> {
+interface Run {
+  readonly members?: string[];
+  readonly options?: string[];
+  readonly stallMs?: number;
+}
+
+async function reportOn(
+  t: TestContext,
+  code: string,
+  { members, options = [], stallMs = 0 }: Run = {},
+): Promise<string> {
   const cwd = mkdtempSync(join(tmpdir(), 'strata-report-'));
   t.after(() => rmSync(cwd, { recursive: true }));
   writeFileSync(join(cwd, 'sample.mjs'), `import { after, describe, test } from 'node:test';\n${code}`);
