@@ -64,10 +64,6 @@ export class LocalComputeFiles implements ComputeFiles {
     return this.#options.guard?.stopped ?? [];
   }
 
-  async setYieldsDisk(endpointId: string, yieldsDisk: boolean): Promise<void> {
-    this.#options.guard?.setYields(endpointId, yieldsDisk);
-  }
-
   discardWal(timelineId: string): Promise<void> {
     this.#options.guard?.forget(timelineId);
     return this.#options.ownWal.abandon(timelineId);

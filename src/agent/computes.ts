@@ -452,12 +452,15 @@ export class LocalComputes implements ComputeLifecycle {
   }
 
   async memory(): Promise<HostMemory> {
-    return { ...this.#memory.read((compute) => this.#guard.isProduction(compute)), stops: this.#guard.stops };
+    return { ...this.#memory.read(), stops: this.#guard.stops };
   }
 
   async setProduction(endpointId: string, isProduction: boolean): Promise<void> {
     const compute = this.#computes.get(endpointId);
-    if (compute !== undefined) this.#guard.setProduction(compute, isProduction);
+    if (compute === undefined || compute.isProduction === isProduction) return;
+    compute.isProduction = isProduction;
+    this.#guard.noteChange(compute);
+    this.#filesChanged(endpointId);
   }
 
   async prepareEviction(endpointId: string): Promise<void> {

@@ -116,8 +116,6 @@ export interface ComputeFiles {
   cacheUse(): Promise<HostCaches>;
   /** Lists the branches whose writes are rejected to keep disk space for production. It is cheap. */
   stoppedBranches(): readonly StoppedBranch[];
-  /** Changes `ComputeSpec.yieldsDisk` of a running compute. Succeeds if it is not running. */
-  setYieldsDisk(endpointId: string, yieldsDisk: boolean): Promise<void>;
   /**
    * Discards the timeline's commits that are only on a compute's disk and have not reached the safekeepers. Use only if
    * the timeline's branch is permanently deleted.

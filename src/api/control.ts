@@ -386,11 +386,6 @@ export interface ComputeSpec {
    * (compute/pgdata/warm-pages.ts).
    */
   readonly hasNoClients?: true;
-  /**
-   * Present if the branch is not production, so that its writes may be stopped when disk space runs short. Earlier
-   * releases neither send nor read this.
-   */
-  readonly yieldsDisk?: true;
   /** Present if Postgres must not connect to other servers (compute/shim/privileges/outgoing.c). */
   readonly isIsolated?: true;
   /**

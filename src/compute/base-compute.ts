@@ -51,8 +51,8 @@ export abstract class BaseCompute {
    * sharded.
    */
   readonly fence: ShardFence | undefined;
-  /** The current value of `spec.yieldsDisk`, which can change while the compute runs. */
-  yieldsDisk: boolean;
+  /** The current value of `spec.isProduction`, which can change while the compute runs. */
+  isProduction: boolean;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
   protected readonly postgres: PostgresProcess;
@@ -70,7 +70,7 @@ export abstract class BaseCompute {
 
   protected constructor(options: ComputeOptions, running: RunningPostgres, { kind, prewarms }: ComputeTraits) {
     this.options = options;
-    this.yieldsDisk = options.spec.yieldsDisk === true;
+    this.isProduction = options.spec.isProduction !== false;
     this.instanceDir = running.instanceDir;
     this.postgres = running.postgres;
     this.sessions = new AdminSessions({ socketDir: options.socketDir, password: options.environment.adminPassword });

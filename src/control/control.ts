@@ -32,7 +32,7 @@ import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';
-import { DiskPriority } from './disk-priority.ts';
+import { ProductionPriority } from './production-priority.ts';
 import { ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
@@ -117,7 +117,7 @@ export class Control implements WakeService {
   readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
   readonly #reclaimer: SpaceReclaimer;
-  readonly #diskPriority: DiskPriority;
+  readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
   readonly #fallback: PrimaryFallback;
   #isClosed = false;
@@ -165,7 +165,7 @@ export class Control implements WakeService {
       'removal of unused shards': () => this.shards.sweep(),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
-    this.#diskPriority = new DiskPriority(context, this.endpoints, this.deletedBranches);
+    this.#priority = new ProductionPriority(context, this.endpoints, this.deletedBranches);
     this.#idleMonitor = new IdleMonitor(context, this.endpoints);
   }
 
@@ -237,14 +237,14 @@ export class Control implements WakeService {
     this.follows.reconciler.reconcile();
     this.shards.monitor.start();
     this.#reclaimer.start();
-    this.#diskPriority.start();
+    this.#priority.start();
   }
 
   /** Stops all that writes branches, deletes data or reads a source, because a recovery has replaced the platform. */
   #stopWork(): void {
     if (this.#isClosed) return;
     this.dueWork.close();
-    this.#diskPriority.close();
+    this.#priority.close();
     this.masks.close();
     this.shards.monitor.close();
     this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
@@ -261,7 +261,7 @@ export class Control implements WakeService {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.dueWork.close();
-    this.#diskPriority.close();
+    this.#priority.close();
     this.masks.close();
     await this.follows.reconciler.close();
     this.shards.monitor.close();

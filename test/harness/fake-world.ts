@@ -68,7 +68,6 @@ const NO_FILES: ComputeFiles = {
   cacheBytes: async () => 0,
   cacheUse: async () => ({ limitBytes: 10 * 1024 ** 3, sharedBytes: 3 * 1024 ** 3, privateBytes: 1024 ** 3 }),
   stoppedBranches: () => [],
-  setYieldsDisk: async () => {},
   discardWal: async () => {},
   removeUnused: async () => true,
   discardBases: async () => {},

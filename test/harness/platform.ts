@@ -375,10 +375,15 @@ export class TestPlatform {
     return JSON.parse(stdout) as T;
   }
 
-  async api(method: string, path: string, body?: unknown): Promise<{ status: number; body: unknown }> {
+  async api(
+    method: string,
+    path: string,
+    body?: unknown,
+    key = this.apiKey,
+  ): Promise<{ status: number; body: unknown }> {
     const response = await fetch(`http://127.0.0.1:${this.httpPort}/api/v2${path}`, {
       method,
-      headers: { authorization: `Bearer ${this.apiKey}`, 'content-type': 'application/json' },
+      headers: { authorization: `Bearer ${key}`, 'content-type': 'application/json' },
       ...(body === undefined ? {} : { body: JSON.stringify(body) }),
     });
     const text = await response.text();

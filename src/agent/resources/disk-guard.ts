@@ -109,8 +109,8 @@ export class DiskGuard {
   }
 
   /** Throws `disk-full` if the compute's start alone would use space that production needs. */
-  async admit({ yieldsDisk, hasNoClients, timelineId }: ComputeSpec): Promise<void> {
-    if (!this.#isWatching || yieldsDisk === undefined || hasNoClients) return;
+  async admit({ isProduction, hasNoClients, timelineId }: ComputeSpec): Promise<void> {
+    if (!this.#isWatching || isProduction !== false || hasNoClients) return;
     if (!this.#disks.some(({ path }) => isBelow(LAST_FACTOR, readDiskSpace(path)))) return;
     if (this.#stops.get(timelineId)?.wasKilled !== true && (await this.#options.hasWal(timelineId))) return;
     throw new StrataError(
@@ -120,17 +120,11 @@ export class DiskGuard {
     );
   }
 
-  setYields(endpointId: string, yieldsDisk: boolean): void {
-    const compute = this.#options.computes.get(endpointId);
-    if (compute !== undefined) compute.yieldsDisk = yieldsDisk;
-    this.noteChange(endpointId);
-  }
-
-  /** Call when the endpoint's compute has started. */
+  /** Call when the endpoint's compute has started, or its `isProduction` has changed. */
   noteChange(endpointId: string): void {
     const compute = this.#options.computes.get(endpointId);
     if (compute === undefined || !this.#isWatching) return;
-    if (!compute.yieldsDisk) this.forget(compute.timelineId);
+    if (compute.isProduction) this.forget(compute.timelineId);
     this.#limit(compute);
   }
 
@@ -167,7 +161,7 @@ export class DiskGuard {
   }
 
   #yielding(): GuardedCompute[] {
-    return [...this.#options.computes.values()].filter(({ yieldsDisk }) => yieldsDisk);
+    return [...this.#options.computes.values()].filter(({ isProduction }) => !isProduction);
   }
 
   async #measure(freeBytes: readonly number[]): Promise<void> {
@@ -232,7 +226,7 @@ export class DiskGuard {
 
   #limit(compute: GuardedCompute): void {
     const isCause = this.#stops.get(compute.timelineId)?.isCause === true;
-    compute.limitWrites(this.#isWatching && compute.yieldsDisk ? (isCause ? AS_CAUSE : AT_FLOOR) : undefined);
+    compute.limitWrites(this.#isWatching && !compute.isProduction ? (isCause ? AS_CAUSE : AT_FLOOR) : undefined);
   }
 
   #bytesOn({ hasCaches, hasData }: Omit<Disk, 'path'>, { walBytes, cacheBytes, logBytes }: Usage): number {

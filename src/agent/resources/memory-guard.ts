@@ -80,13 +80,10 @@ export class MemoryGuard {
     });
   }
 
-  isProduction(compute: MeteredCompute): boolean {
-    return (compute.spec.isProduction !== false) !== this.#changed.has(compute);
-  }
-
-  setProduction(compute: StoppableCompute, isProduction: boolean): void {
-    const postmaster = compute.processId;
-    if (postmaster === undefined || isProduction === this.isProduction(compute)) return;
+  /** Call when the compute's `isProduction` has changed. */
+  noteChange(compute: StoppableCompute): void {
+    const { processId: postmaster, isProduction } = compute;
+    if (postmaster === undefined) return;
     // The postmaster keeps giving new processes the OOM score with which it was started.
     const correct = (): void => setOomScores(postmaster, isProduction);
     if (this.#changed.has(compute)) this.#forgetChange(compute);
@@ -102,7 +99,7 @@ export class MemoryGuard {
 
   #update(postmaster: number, compute: StoppableCompute): void {
     const { memoryLimitFile } = compute;
-    this.#send({ postmaster, watched: this.isProduction(compute) ? undefined : { memoryLimitFile } });
+    this.#send({ postmaster, watched: compute.isProduction ? undefined : { memoryLimitFile } });
   }
 
   #send(request: GuardRequest): void {

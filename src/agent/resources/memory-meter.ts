@@ -12,7 +12,8 @@ import { memoryWithChildren, type ProcessMemory } from './process-usage.ts';
 import { SystemMemory } from './system-memory.ts';
 
 export interface MeteredCompute {
-  readonly spec: { readonly endpointId: string; readonly isProduction?: boolean };
+  readonly spec: { readonly endpointId: string };
+  readonly isProduction: boolean;
   readonly processId: number | undefined;
 }
 
@@ -83,14 +84,14 @@ export class MemoryMeter {
     void this.#keepMeasuring(signal);
   }
 
-  read(isProduction: (compute: MeteredCompute) => boolean): HostMemory {
+  read(): HostMemory {
     const { totalBytes, availableBytes } = this.#system.read();
     let growthBytes = 0;
     const computes = this.#computes().map((compute) => {
       const { sinceMs, memory } = this.#entryOf(compute);
       const [usedBytes, reservedBytes] = [memory.privateBytes + memory.sharedBytes, reservedBytesOf(memory)];
       if (performance.now() - sinceMs < GROWING_MS) growthBytes += reservedBytes - usedBytes;
-      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes, isProduction: isProduction(compute) };
+      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes, isProduction: compute.isProduction };
     });
     return {
       limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),

@@ -97,14 +97,17 @@ const stoppedBranch = record({
 /** `stopped_branches` lists the branches whose writes are rejected to keep disk space for production, if any. */
 const computeResources = record(
   {
-    memory: record({
-      limit_size: bytes,
-      reserved_size: bytes,
-      used_size: bytes,
-      waiting_wake_count: count,
-      early_suspend_count: count,
-      rejected_wake_count: count,
-    }, { eviction_count: count, stop_count: count }),
+    memory: record(
+      {
+        limit_size: bytes,
+        reserved_size: bytes,
+        used_size: bytes,
+        waiting_wake_count: count,
+        early_suspend_count: count,
+        rejected_wake_count: count,
+      },
+      { eviction_count: count, stop_count: count },
+    ),
     caches: record({ limit_size: bytes, shared_size: bytes, private_size: bytes }),
   },
   { stopped_branches: list(stoppedBranch) },

@@ -174,10 +174,6 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
     // An agent stores no history, so its report is never a reason to remove a deleted branch.
     stoppedBranches: () =>
       up().flatMap((node) => reportOf(node)?.stoppedBranches?.map((each) => ({ ...each, storedBytes: 0 })) ?? []),
-    setYieldsDisk: async (endpointId, yieldsDisk) => {
-      const node = table.agentOf(endpointId);
-      if (node !== undefined) await filesOf(node).setYieldsDisk(endpointId, yieldsDisk);
-    },
     // Ignore failures on unreachable agents. In a cluster, the WAL and bases on an agent are only caches.
     discardWal: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardWal(id)))),
     discardBases: async (id) => void (await Promise.allSettled(shared().map((node) => filesOf(node).discardBases(id)))),

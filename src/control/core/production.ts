@@ -10,3 +10,10 @@ export function isProduction(metadata: Metadata, branch: BranchRow): boolean {
   const home = homeOf(metadata, branch) ?? branch;
   return home.is_default === 1 || home.protected === 1 || home.follow_method !== null;
 }
+
+/** Like `isProduction`, but includes the temporary branches that can replace production's data, as in an upgrade. */
+export function runsAsProduction(metadata: Metadata, branch: BranchRow): boolean {
+  const { kind, holder } = homeOf(metadata, branch) ?? branch;
+  const mayBecomeProduction = kind === 'temporary' && ['upgrade', 'follow', 'fast_forward'].includes(holder ?? '');
+  return mayBecomeProduction || isProduction(metadata, branch);
+}

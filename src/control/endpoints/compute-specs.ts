@@ -5,7 +5,7 @@ import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
-import { isProduction } from '../core/production.ts';
+import { runsAsProduction } from '../core/production.ts';
 import { db, lit } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
@@ -83,7 +83,6 @@ export class ComputeSpecs {
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
       ...(endpoint.size_cu === null ? {} : { greatestCu: endpoint.autoscaling_limit_max_cu }),
-      ...(yieldsDisk(metadata, branch) ? { yieldsDisk: true } : {}),
       ...this.#shardOf(project, branch),
     };
   }
@@ -217,16 +216,6 @@ export class ComputeSpecs {
   }
 }
 
-/**
- * Returns true if the branch's writes may be stopped when disk space runs short. A temporary branch that replaces
- * another one, as in an upgrade, can become production, and is never stopped.
- */
-export function yieldsDisk(metadata: Metadata, branch: BranchRow): boolean {
-  const { kind, holder } = homeOf(metadata, branch) ?? branch;
-  const mayBecomeProduction = kind === 'temporary' && ['upgrade', 'follow', 'fast_forward'].includes(holder ?? '');
-  return !mayBecomeProduction && !isProduction(metadata, branch);
-}
-
 function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined): Row | undefined {
   return row?.deleted_at === null ? row : undefined;
 }
@@ -240,7 +229,7 @@ function commonSpecOf(metadata: Metadata, project: ProjectRow, branch: BranchRow
     tenantId: project.tenant_id,
     timelineId: branch.timeline_id,
     pgVersion: branch.pg_version,
-    isProduction: isProduction(metadata, branch),
+    isProduction: runsAsProduction(metadata, branch),
     ...preloadLibrariesOf(project),
     ...(hasLogicalReplication(project) ? { hasLogicalReplication: true } : {}),
   };

@@ -172,20 +172,6 @@ export class EndpointLifecycle {
     return [...operationIds, ...others.flat()];
   }
 
-  /** Tells the agents which of these endpoints have become or ceased to be production while their computes ran. */
-  async updateProduction(active: readonly EndpointRow[]): Promise<void> {
-    if (active.length === 0) return;
-    const { computes, log } = this.#context;
-    const known = new Map((await computes.memory()).computes.map((each) => [each.endpointId, each.isProduction]));
-    for (const row of active) {
-      const isNow = this.#isProduction(row);
-      if (known.get(row.id) !== !isNow) continue;
-      computes
-        .setProduction(row.id, isNow)
-        .catch((error: unknown) => log.warn({ endpointId: row.id, err: error }, 'could not update a priority'));
-    }
-  }
-
   /** Applies the compute size that is stored in the endpoint's metadata to its running compute. */
   async resize(endpointId: string, reason?: string): Promise<void> {
     await this.#locks.run(endpointId, () => this.#applySize(endpointId, reason));

@@ -72,9 +72,6 @@ export class IdleMonitor {
     this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
     this.#endpoints.nodes.push(active);
-    this.#endpoints.lifecycle
-      .updateProduction(active)
-      .catch((error: unknown) => this.#context.log.warn({ err: error }, 'could not update the priorities of computes'));
     const ids = new Set(active.map((endpoint) => endpoint.id));
     for (const known of [this.#lastActiveMs, this.#catalogLooks]) {
       for (const id of known.keys()) if (!ids.has(id)) known.delete(id);

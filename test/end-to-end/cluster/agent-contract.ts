@@ -79,8 +79,6 @@ async function checkContract(agent: Agent, local: LocalAgent, spec: ComputeSpec)
   await computeAdmin.prefetch(id, (await computeAdmin.hotPages(id))!);
   assert.deepEqual(computes.running(id), running);
   assert.deepEqual(await computes.start(spec), running);
-  await computeFiles.setYieldsDisk(id, true);
-  assert.equal(local.computes.all.get(id)?.yieldsDisk, true);
   assert.deepEqual(computeFiles.stoppedBranches(), []);
   assert.deepEqual(await computeAdmin.catalog(id), catalog);
   assert.equal((await computes.activity(id)).clientCount, 0);

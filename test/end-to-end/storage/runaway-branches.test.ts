@@ -49,9 +49,9 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
     (await get<ComputeResources>('/compute_resources')).stopped_branches?.map((each) => each.branch_name) ?? [];
   const untilStopped = (name: string) => waitUntil(async () => (await stopped()).includes(name), `${name} is stopped`);
   const platformLog = (): string => readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8');
-  const createBranch = async (name: string): Promise<Branch> => {
+  const createBranch = async (name: string, key?: string): Promise<Branch> => {
     const request = { branch: { name }, endpoints: [{ type: 'read_write' }] };
-    const { body } = await platform.api('POST', `${project}/branches`, request);
+    const { body } = await platform.api('POST', `${project}/branches`, request, key);
     const created = body as {
       branch: { id: string };
       endpoints: [{ id: string }];
@@ -126,10 +126,13 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
       unmount(disk);
     });
 
-    test('endless commits are stopped', () =>
-      runaway('commits', ({ uri }) =>
-        assert.rejects(platform.psql(forever(`INSERT INTO big ${ROWS}; COMMIT`), uri), STOPPED),
-      ));
+    test('endless commits are stopped, and the branch can be recovered after its deletion', () =>
+      runaway('commits', async ({ id, uri }) => {
+        await assert.rejects(platform.psql(forever(`INSERT INTO big ${ROWS}; COMMIT`), uri), STOPPED);
+        await platform.api('DELETE', `${project}/branches/${id}`);
+        await sleep(1500);
+        assert.equal((await platform.api('POST', `${project}/branches/${id}/recover`)).status, 200);
+      }));
 
     test('one endless transaction is stopped', () =>
       runaway('transaction', ({ uri }) =>
@@ -186,15 +189,17 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         await assert.rejects(platform.psql(forever(emit), uri), { code: '57P01' });
       }));
 
-    test('deleted branches that have filled the disk are removed, and other deleted branches are kept', async () => {
-      const kept = await createBranch('kept');
+    test("a sandbox's deleted branches are removed if they have filled the disk, and kept otherwise", async () => {
+      const { stdout } = await platform.cli(['api-keys', 'create', 'ci', '--sandbox', 'innocent']);
+      const key = /strata_\S+/.exec(stdout)![0];
+      const kept = await createBranch('kept', key);
       await platform.psql('INSERT INTO t VALUES (1)', kept.uri);
       await platform.api('DELETE', `${project}/branches/${kept.id}`);
       const filled: Branch[] = [];
       await besideOthers(async () => {
         while (!platformLog().includes('permanently removing a deleted branch')) {
           assert(filled.length < 30, 'the disk has run short');
-          const branch = await createBranch(`loop-${filled.length}`);
+          const branch = await createBranch(`loop-${filled.length}`, key);
           filled.push(branch);
           const fill = forever(`INSERT INTO big ${ROWS}; COMMIT; EXIT WHEN pg_table_size('big') > ${60 * MB}`);
           await platform.psql(fill, branch.uri).catch((error: { code: string }) => assert.equal(error.code, '53100'));

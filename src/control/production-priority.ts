@@ -1,30 +1,28 @@
 /**
- * The control plane's part in keeping disk space for production. Agents stop the other branches by themselves
- * (agent/resources/disk-guard.ts). This tells them when a running branch becomes production or ceases to be, and
- * removes the deleted branches that have caused a shortage.
+ * The control plane's part in keeping disk space and memory for production. Agents stop the other branches by
+ * themselves (agent/resources/disk-guard.ts and memory-guard.ts). This tells them when a running branch becomes
+ * production or ceases to be, and removes the deleted sandbox branches that have filled the disk.
  */
 import { toStrataError } from '../base/errors.ts';
 import { auditAutomaticChange, branchDeletion } from './audit/automatic-changes.ts';
 import type { ControlContext } from './core/context.ts';
-import { yieldsDisk } from './endpoints/compute-specs.ts';
+import { runsAsProduction } from './core/production.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
 import type { DeletedBranches } from './history/deleted-branches.ts';
 import type { BranchRow } from './metadata/metadata.ts';
 import { homeOf, servingShards } from './metadata/shard-layouts.ts';
 
 const TICK_MS = 500;
-/** An older branch can have work that its owner needs to recover, unless a sandbox key created it. */
-const DISPOSABLE_AGE_MS = 24 * 3600_000;
 /** A branch that has stored less than this is not worth the loss of its recovery. */
 const STORED_BYTES_MIN = 4 * 1024 ** 2;
 
-export class DiskPriority {
+export class ProductionPriority {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #deleted: DeletedBranches;
   /** The IDs of changed branches. Undefined stands for all branches. */
   readonly #changedIds = new Set<string | undefined>([undefined]);
-  /** The endpoints whose computes may have an outdated `yieldsDisk`. */
+  /** The endpoints whose computes may have an outdated `isProduction`. */
   readonly #outdatedIds = new Set<string>();
   /** What each endpoint's compute was last told. It saves repeated calls to agents. */
   #told = new Map<string, boolean>();
@@ -48,7 +46,7 @@ export class DiskPriority {
         if (!this.#isTelling) this.#tellOutdated();
         this.#removeDeletedCauses();
       } catch (error) {
-        this.#context.log.error({ err: error }, 'could not keep disk space for production');
+        this.#context.log.error({ err: error }, 'could not give production priority');
       }
     }, TICK_MS).unref();
   }
@@ -72,7 +70,7 @@ export class DiskPriority {
   }
 
   #tellOutdated(): void {
-    const { metadata, computes, computeFiles, log } = this.#context;
+    const { metadata, computes, log } = this.#context;
     const calls: Promise<void>[] = [];
     for (const id of this.#outdatedIds) {
       const row = metadata.byId('endpoints', id);
@@ -84,13 +82,13 @@ export class DiskPriority {
         continue;
       }
       this.#outdatedIds.delete(id);
-      const yields = yieldsDisk(metadata, branch);
-      if (this.#told.get(id) === yields) continue;
-      this.#told.set(id, yields);
-      const call = computeFiles.setYieldsDisk(id, yields).catch((error: unknown) => {
+      const isProduction = runsAsProduction(metadata, branch);
+      if (this.#told.get(id) === isProduction) continue;
+      this.#told.set(id, isProduction);
+      const call = computes.setProduction(id, isProduction).catch((error: unknown) => {
         // An agent of an earlier release rejects the call, and stops no branch.
         if (!['unavailable', 'timeout'].includes(toStrataError(error).code)) return;
-        log.debug({ endpointId: id, err: error }, 'could not update the disk priority of a compute yet');
+        log.debug({ endpointId: id, err: error }, 'could not update the priority of a compute yet');
         this.#told.delete(id);
         this.#outdatedIds.add(id);
       });
@@ -113,10 +111,9 @@ export class DiskPriority {
     }
   }
 
+  /** Only a sandbox loses the recovery of its deleted branches. A user may have deleted another one by mistake. */
   #isDisposable(branch: BranchRow): boolean {
-    const { metadata, now } = this.#context;
-    if (branch.recoverable_until === null || branch.kind !== 'branch') return false;
-    if (metadata.byId('projects', branch.project_id)?.deleted_at !== null) return false;
-    return branch.owner_key_id !== null || now() - branch.created_at < DISPOSABLE_AGE_MS;
+    if (branch.recoverable_until === null || branch.kind !== 'branch' || branch.owner_key_id === null) return false;
+    return this.#context.metadata.byId('projects', branch.project_id)?.deleted_at === null;
   }
 }
