@@ -11,6 +11,7 @@ import type { MemoryStops } from '../../api/settings/host-resources.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { Logger } from '../../base/log.ts';
 import { counters } from '../../base/metrics.ts';
+import { inRequest } from '../../base/request-id.ts';
 import { setOomScores } from '../../compute/process/oom-score.ts';
 import type { MeteredCompute } from './memory-meter.ts';
 
@@ -106,7 +107,7 @@ export class MemoryGuard {
     if (this.#isInPod || this.#signal.aborted) return;
     if (this.#thread === undefined && request.watched !== undefined) {
       this.#thread = new Worker(new URL('shortage-thread.ts', import.meta.url));
-      this.#thread.on('message', (report: StopReport) => this.#noteStop(report));
+      this.#thread.on('message', (report: StopReport) => inRequest(undefined, () => this.#noteStop(report)));
       this.#thread.on('error', (error) => this.#log.error({ err: error }, 'memory shortages are no longer detected'));
       this.#thread.unref();
     }
