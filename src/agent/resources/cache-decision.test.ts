@@ -52,7 +52,7 @@ test('over the disk budget, the caches of idle computes shrink before those of b
 test('cleanup keeps the newest unused compute cache unless the disk is completely full', () => {
   const caches = [cache('unused', 100, 100), cache('unused', 100, 0), cache('unused', 100, 50), cache('in use', 500)];
   assert.deepEqual(decide(caches, { freeBytes: 4950 * MB }).removed, [0]);
-  assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [588] });
+  assert.deepEqual(decide(caches, { freeBytes: 300 * MB }), { removed: [0, 2], limits: [332] });
   assert.deepEqual(decide(caches, { freeBytes: 100 * MB, isFull: true }).removed, [0, 2, 1]);
   assert.deepEqual(decide(caches, { isFull: true }).removed, [0, 2, 1], 'it has no inodes');
 });

@@ -58,6 +58,8 @@ const IN_USE_SHARE = 0.9;
  * are within their disk budget.
  */
 const FREE_SHARE = 0.05;
+/** Caches leave this multiple of the required space free, so that they stop no branch's writes (stop-decision.ts). */
+const FREE_FACTOR = 3;
 const IDLE_MS = 60_000;
 
 /** `otherBytes` is the size of further caches, which are neither removed nor limited. */
@@ -70,7 +72,7 @@ export function decideCaches<Cache extends CacheState>(
   const oldestFirst = caches.toSorted((a, b) => a.usedAtMs - b.usedAtMs);
   const { unused = [], 'in use': inUse = [] } = Object.groupBy(oldestFirst, ({ state }) => state);
   const totalBytes = sum(caches, 'bytes') + otherBytes;
-  const reachableBytes = totalBytes + disk.freeBytes - 2 * disk.requiredBytes;
+  const reachableBytes = totalBytes + disk.freeBytes - FREE_FACTOR * disk.requiredBytes;
   const fixedBytes = sum(inUse, 'bytes') - sum(inUse, 'pageBytes');
   const roomBytes = Math.min(disk.budgetBytes * IN_USE_SHARE, reachableBytes) - fixedBytes;
   const removed = chooseRemovals(unused, totalBytes - sum(caches, 'unconfirmedBytes'), disk);
@@ -83,7 +85,7 @@ export function hasRoomFor(caches: readonly CacheState[], otherBytes: number, di
 }
 
 function shortageOf(disk: DiskState): number {
-  return Math.max(disk.totalBytes * FREE_SHARE, disk.requiredBytes) - disk.freeBytes;
+  return Math.max(disk.totalBytes * FREE_SHARE, FREE_FACTOR * disk.requiredBytes) - disk.freeBytes;
 }
 
 function chooseRemovals<Cache extends CacheState>(unused: Cache[], totalBytes: number, disk: DiskState): Cache[] {
