@@ -10,11 +10,11 @@ import { runsAsProduction } from './core/production.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
 import type { DeletedBranches } from './history/deleted-branches.ts';
 import type { BranchRow } from './metadata/metadata.ts';
-import { homeOf, servingShards } from './metadata/shard-layouts.ts';
+import { branchOfTimeline, homeOf, servingShards } from './metadata/shard-layouts.ts';
 
 const TICK_MS = 500;
-/** A branch that has stored less than this is not worth the loss of its recovery. */
-const STORED_BYTES_MIN = 4 * 1024 ** 2;
+/** Deleted branches that together hold less than this are not worth the loss of their recovery. */
+const STORED_BYTES_MIN = 128 * 1024 ** 2;
 
 export class ProductionPriority {
   readonly #context: ControlContext;
@@ -44,7 +44,7 @@ export class ProductionPriority {
       try {
         this.#takeChanges();
         if (!this.#isTelling) this.#tellOutdated();
-        this.#removeDeletedCauses();
+        this.#removeDeletedCause();
       } catch (error) {
         this.#context.log.error({ err: error }, 'could not give production priority');
       }
@@ -98,17 +98,20 @@ export class ProductionPriority {
     if (this.#isTelling) void Promise.all(calls).then(() => (this.#isTelling = false));
   }
 
-  #removeDeletedCauses(): void {
+  /** Removes only the largest, because that may end the shortage. */
+  #removeDeletedCause(): void {
     const { metadata, computeFiles, log } = this.#context;
-    for (const { branchId, timelineId, isCause, storedBytes } of computeFiles.stoppedBranches()) {
-      const stopped = isCause && storedBytes >= STORED_BYTES_MIN ? metadata.byId('branches', branchId) : undefined;
-      const branch = stopped?.timeline_id === timelineId ? homeOf(metadata, stopped) : undefined;
-      if (branch === undefined || !this.#isDisposable(branch)) continue;
-      const { project_id: projectId, id, name } = branch;
-      log.warn({ projectId, branchId: id, name }, 'permanently removing a deleted branch: it has filled the disk');
-      const change = { ...branchDeletion(branch), isForGood: true } as const;
-      auditAutomaticChange(this.#context, 'disk space', change, () => this.#deleted.remove(projectId, id));
-    }
+    const causes = computeFiles.stoppedBranches().flatMap(({ timelineId, isCause, storedBytes }) => {
+      const stopped = isCause ? metadata.get(branchOfTimeline(timelineId)) : undefined;
+      const branch = stopped && homeOf(metadata, stopped);
+      return branch !== undefined && this.#isDisposable(branch) ? { branch, storedBytes } : [];
+    });
+    if (causes.reduce((sum, { storedBytes }) => sum + storedBytes, 0) < STORED_BYTES_MIN) return;
+    const { branch } = causes.sort((a, b) => b.storedBytes - a.storedBytes)[0]!;
+    const { project_id: projectId, id, name } = branch;
+    log.warn({ projectId, branchId: id, name }, 'permanently removing a deleted branch to free disk space');
+    const change = { ...branchDeletion(branch), isForGood: true } as const;
+    auditAutomaticChange(this.#context, 'disk space', change, () => this.#deleted.remove(projectId, id));
   }
 
   /** Only a sandbox loses the recovery of its deleted branches. A user may have deleted another one by mistake. */

@@ -35,6 +35,10 @@ export interface Usage {
 interface Reading {
   readonly usage: Usage;
   atMs: number;
+  /** True while a requested measurement of the directory has yet to begin. */
+  isDue: boolean;
+  /** No measurement of the directory begins before this time. It is infinite while one is in progress. */
+  pausedUntilMs: number;
   lsn: Lsn;
   cacheBytes?: number;
   logBytes?: number;
@@ -42,6 +46,8 @@ interface Reading {
 
 /** How long one round of measurements may take. The computes that have waited longest go first. */
 const ROUND_MS = 50;
+/** The pause after a slow measurement of a directory is at most this long. */
+const PAUSE_MS_MAX = 1_000;
 /** Consumption counts half after this time, because it then says little about who is filling the disk. */
 const HALF_LIFE_MS = 3600_000;
 const FORGOTTEN_BYTES = 64 * 1024;
@@ -71,31 +77,40 @@ export class BranchUsage {
       const { timelineId, branchId } = compute.spec;
       const usage = this.#usages.get(timelineId) ?? { timelineId, branchId, walBytes: 0, cacheBytes: 0, logBytes: 0 };
       this.#usages.set(timelineId, usage);
-      this.#readings.set(compute, { usage, atMs: 0, lsn: compute.commitLsn ?? 0 });
+      this.#readings.set(compute, { usage, atMs: 0, isDue: true, pausedUntilMs: 0, lsn: compute.commitLsn ?? 0 });
     }
   }
 
   /** Measures the computes whose last measurement is older than `ageMs`. */
   async measure(ageMs: number): Promise<void> {
     const startMs = performance.now();
-    const due = [...this.#readings].filter(([, { atMs }]) => atMs === 0 || startMs - atMs >= ageMs);
+    for (const reading of this.#readings.values()) reading.isDue ||= startMs - reading.atMs >= ageMs;
+    const due = [...this.#readings].filter(([, { isDue }]) => isDue);
     for (const [compute, reading] of due.sort(([, a], [, b]) => a.atMs - b.atMs)) {
       if (performance.now() - startMs > ROUND_MS) break;
       if (compute.isStopping) continue;
       reading.atMs = performance.now();
-      // The commit LSN can be hundreds of megabytes behind. A late response counts when it arrives.
+      // The commit LSN can be hundreds of megabytes behind. Late results count when they arrive.
       const asked = compute.flushLsn?.().then((lsn) => advance(reading, lsn));
-      const [directoryBytes] = await Promise.all([
-        this.#sizes.bytesOf(compute.spec.endpointId),
-        asked && within(ROUND_MS, asked).catch(() => {}),
-      ]);
-      const cacheBytes = directoryBytes - (compute.cacheUse()?.pages ?? 0) * BLOCK_SIZE;
-      const logBytes = sizeOf(compute.logFile) + sizeOf(compute.logFile + OLD_LINES);
-      const { usage } = reading;
-      usage.cacheBytes = Math.max(0, usage.cacheBytes + cacheBytes - (reading.cacheBytes ?? cacheBytes));
-      usage.logBytes = Math.max(0, usage.logBytes + logBytes - (reading.logBytes ?? logBytes));
-      Object.assign(reading, { cacheBytes, logBytes });
+      const measured = reading.pausedUntilMs <= reading.atMs && this.#measureFiles(compute, reading);
+      await within(ROUND_MS, Promise.allSettled([asked, measured])).catch(() => {});
     }
+  }
+
+  /** A directory with many files is measured at most half of the time, and delays no other compute's measurement. */
+  async #measureFiles(compute: MeasuredCompute, reading: Reading): Promise<void> {
+    const startMs = performance.now();
+    Object.assign(reading, { isDue: false, pausedUntilMs: Infinity });
+    const directoryBytes = await this.#sizes.bytesOf(compute.spec.endpointId).finally(() => {
+      reading.pausedUntilMs = performance.now() + Math.min(PAUSE_MS_MAX, performance.now() - startMs);
+    });
+    if (compute.isStopping) return;
+    const cacheBytes = directoryBytes - (compute.cacheUse()?.pages ?? 0) * BLOCK_SIZE;
+    const logBytes = sizeOf(compute.logFile) + sizeOf(compute.logFile + OLD_LINES);
+    const { usage } = reading;
+    usage.cacheBytes = Math.max(0, usage.cacheBytes + cacheBytes - (reading.cacheBytes ?? cacheBytes));
+    usage.logBytes = Math.max(0, usage.logBytes + logBytes - (reading.logBytes ?? logBytes));
+    Object.assign(reading, { cacheBytes, logBytes });
   }
 
   /** Reduces the counts by the time that has passed, except for the timelines in `kept`. */

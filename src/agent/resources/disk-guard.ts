@@ -44,8 +44,8 @@ interface Stop {
   readonly usage: Usage;
   /** False if the branch has consumed little, and is stopped only because the disk has reached the floor. */
   isCause: boolean;
-  /** The count of WAL from which the next `OVERRUN_BYTES` are measured. */
-  walBytes: number;
+  /** The branch's lowest use since it was stopped, or since its sessions were last terminated. */
+  lowestBytes: number;
   wasKilled: boolean;
 }
 
@@ -58,9 +58,12 @@ const STEP_BYTES = 4 * 1024 ** 2;
 const MEASURE_AGAIN_MS = 30_000;
 /** A branch that has consumed less than this is not the cause of a shortage. One WAL segment is half of it. */
 const CAUSE_BYTES_MIN = 32 * 1024 ** 2;
-/** Some statements write WAL without passing a check of the shim. They are terminated after this much. */
-const OVERRUN_BYTES = 32 * 1024 ** 2;
-/** Below this multiple of the required space, even the WAL of a first start or of an overrun is too much. */
+/**
+ * Some statements use space without passing a check of the shim: they write only WAL, notifications or small files.
+ * All stopped branches together may grow by this much, before the sessions of the one that grew most are terminated.
+ */
+const OVERRUN_BYTES = 96 * 1024 ** 2;
+/** Below this multiple of the required space, even the WAL of a first start, or an overrun, is too much. */
 const LAST_FACTOR = 1.5;
 
 const RESUMES = 'Writes resume automatically when the disk has space.';
@@ -195,12 +198,19 @@ export class DiskGuard {
     for (const [usage, isCause] of decided) {
       const stop = this.#stops.get(usage.timelineId) ?? this.#stop(usage, isCause, spaces);
       stop.isCause = isCause;
-      if (usage.walBytes - stop.walBytes > OVERRUN_BYTES) this.#endOverrun(stop, running.get(usage.timelineId), spaces);
+      stop.lowestBytes = Math.min(stop.lowestBytes, this.#usedBytes(usage));
     }
+    const overruns = [...this.#stops.values()]
+      .filter(({ usage }) => running.has(usage.timelineId))
+      .map((stop) => ({ stop, bytes: this.#usedBytes(stop.usage) - stop.lowestBytes }))
+      .sort((a, b) => b.bytes - a.bytes);
+    if (overruns.reduce((sum, { bytes }) => sum + bytes, 0) <= OVERRUN_BYTES) return;
+    const { stop } = overruns[0]!;
+    this.#endOverrun(stop, running.get(stop.usage.timelineId)!, spaces);
   }
 
   #stop(usage: Usage, isCause: boolean, spaces: readonly DiskSpace[]): Stop {
-    const stop = { usage, isCause, walBytes: usage.walBytes, wasKilled: false };
+    const stop = { usage, isCause, lowestBytes: this.#usedBytes(usage), wasKilled: false };
     this.#stops.set(usage.timelineId, stop);
     stopCount.value++;
     const { branchId, usedBytes } = this.#describe(usage, isCause);
@@ -210,18 +220,19 @@ export class DiskGuard {
     return stop;
   }
 
-  #endOverrun(stop: Stop, computes: readonly GuardedCompute[] | undefined, spaces: readonly DiskSpace[]): void {
+  #endOverrun(stop: Stop, computes: readonly GuardedCompute[], spaces: readonly DiskSpace[]): void {
     const { log } = this.#options;
-    const { branchId, walBytes } = stop.usage;
-    stop.walBytes = walBytes;
-    const primary = computes?.find(({ spec }) => spec.readOnly === undefined);
-    if (primary === undefined) return;
+    const { branchId } = stop.usage;
+    stop.lowestBytes = this.#usedBytes(stop.usage);
     if (spaces.some((space) => isBelow(LAST_FACTOR, space))) {
       stop.wasKilled = true;
-      return primary.die('the branch kept writing WAL to a nearly full disk');
+      for (const compute of computes) compute.die('the branch kept writing to a nearly full disk');
+      return;
     }
-    log.warn({ branchId }, 'terminating the active sessions of a stopped branch that keeps writing WAL');
-    primary.endActiveSessions().catch((err: unknown) => log.warn({ branchId, err }, 'could not terminate sessions'));
+    log.warn({ branchId }, 'terminating the active sessions of a stopped branch that keeps writing');
+    for (const compute of computes) {
+      compute.endActiveSessions().catch((err: unknown) => log.warn({ branchId, err }, 'could not terminate sessions'));
+    }
   }
 
   #limit(compute: GuardedCompute): void {
@@ -233,8 +244,12 @@ export class DiskGuard {
     return (hasCaches ? cacheBytes : 0) + (hasData ? walBytes * this.#options.walCopies() + logBytes : 0);
   }
 
+  #usedBytes(usage: Usage): number {
+    return Math.round(this.#bytesOn({ hasCaches: true, hasData: true }, usage));
+  }
+
   #describe(usage: Usage, isCause: boolean): StoppedBranch {
-    const usedBytes = Math.round(this.#bytesOn({ hasCaches: true, hasData: true }, usage));
+    const usedBytes = this.#usedBytes(usage);
     const storedBytes = Math.round(this.#bytesOn({ hasCaches: false, hasData: true }, usage));
     return { branchId: usage.branchId, timelineId: usage.timelineId, isCause, usedBytes, storedBytes };
   }

@@ -4,19 +4,20 @@ import type { Finding } from '../../api/v2/monitoring.ts';
 import type { ControlContext } from '../core/context.ts';
 import { isProduction } from '../core/production.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
+import { branchOfTimeline } from '../metadata/shard-layouts.ts';
 
 /** Lists the largest consumer first. */
 export function readStoppedBranches({ computeFiles, metadata }: ControlContext): StoppedWrites[] {
   return computeFiles
     .stoppedBranches()
     .toSorted((a, b) => b.usedBytes - a.usedBytes)
-    .flatMap(({ branchId, timelineId, isCause, usedBytes }) => {
-      const branch = metadata.byId('branches', branchId);
-      // After a reset, the branch has another timeline, which can write.
-      if (branch?.timeline_id !== timelineId || isProduction(metadata, branch)) return [];
+    .flatMap(({ timelineId, isCause, usedBytes }) => {
+      // After a reset or a restore, the timeline belongs to the backup branch.
+      const branch = metadata.get(branchOfTimeline(timelineId));
+      if (branch === undefined || isProduction(metadata, branch)) return [];
       const project = metadata.byId('projects', branch.project_id)!;
       return {
-        ...{ project_id: project.id, project_name: project.name, branch_id: branchId },
+        ...{ project_id: project.id, project_name: project.name, branch_id: branch.id },
         ...{ branch_name: labelOf(metadata, branch), is_cause: isCause, used_size: usedBytes },
       };
     });

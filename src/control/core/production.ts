@@ -1,6 +1,10 @@
 /** Defines which branches are *production*. They have priority when a host runs short of disk space or memory. */
+import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
+
+/** The purposes of the temporary branches that produce a branch's new data. */
+const REPLACING: readonly Purpose[] = ['upgrade', 'follow', 'fast_forward', 'mask', 'schema_reset'];
 
 /**
  * Returns true for a default, protected or followed branch, and for the shards of one. A branch that a maintainer has
@@ -11,9 +15,18 @@ export function isProduction(metadata: Metadata, branch: BranchRow): boolean {
   return home.is_default === 1 || home.protected === 1 || home.follow_method !== null;
 }
 
-/** Like `isProduction`, but includes the temporary branches that can replace production's data, as in an upgrade. */
+/**
+ * Like `isProduction`, but includes the temporary branches that can replace production's data, as in an upgrade. Those
+ * of a sandbox's branch do not count.
+ */
 export function runsAsProduction(metadata: Metadata, branch: BranchRow): boolean {
-  const { kind, holder } = homeOf(metadata, branch) ?? branch;
-  const mayBecomeProduction = kind === 'temporary' && ['upgrade', 'follow', 'fast_forward'].includes(holder ?? '');
-  return mayBecomeProduction || isProduction(metadata, branch);
+  let origin: BranchRow | undefined = homeOf(metadata, branch) ?? branch;
+  const { kind, holder } = origin;
+  if (kind !== 'temporary' || !REPLACING.some((purpose) => purpose === holder)) return isProduction(metadata, branch);
+  const seen = new Set<string>();
+  while (origin?.kind === 'temporary' && !seen.has(origin.id)) {
+    seen.add(origin.id);
+    origin = metadata.byId('branches', origin.parent_id);
+  }
+  return origin === undefined || origin.owner_key_id === null || isProduction(metadata, origin);
 }

@@ -42,7 +42,7 @@ const newestFirst = (timelineId: Parameter<string>) =>
   db.selectFrom('shard_layouts').selectAll().where('timeline_id', '=', timelineId).orderBy('version', 'desc');
 const allOfTimeline = prepared(newestFirst);
 const lastOfTimeline = prepared((timelineId: Parameter<string>) => newestFirst(timelineId).limit(lit(1)));
-const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
+export const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
 );
 const shardsOfTimeline = prepared((timelineId: Parameter<string>) => heldBy('shard', timelineId));

@@ -189,6 +189,15 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         await assert.rejects(platform.psql(forever(emit), uri), { code: '57P01' });
       }));
 
+    test('notifications that a listener never reads are terminated', () =>
+      runaway('notify', async ({ uri }) => {
+        const listener = await platform.connect(uri);
+        await listener.query('LISTEN c');
+        await listener.query('BEGIN; SELECT 1');
+        const notify = "PERFORM pg_notify('c', i || repeat('x', 7000)) FROM generate_series(1, 500) AS i; COMMIT";
+        await assert.rejects(platform.psql(forever(notify), uri), { code: '57P01' }).finally(() => listener.end());
+      }));
+
     test("a sandbox's deleted branches are removed if they have filled the disk, and kept otherwise", async () => {
       const { stdout } = await platform.cli(['api-keys', 'create', 'ci', '--sandbox', 'innocent']);
       const key = /strata_\S+/.exec(stdout)![0];
