@@ -66,6 +66,7 @@ export abstract class BaseCompute {
   #writeLimit: WriteLimit | undefined;
   #hasLimitFailed = false;
   #isStopping = false;
+  #deathReason: string | undefined;
   #resolveExited: (reason: string | undefined) => void = () => {};
 
   protected constructor(options: ComputeOptions, running: RunningPostgres, { kind, prewarms }: ComputeTraits) {
@@ -97,6 +98,11 @@ export abstract class BaseCompute {
       endWatch();
       this.die(signal === null ? `Postgres exited with code ${code}` : `Postgres was killed by ${signal}`);
     });
+  }
+
+  /** The reason that was passed to `die`. It is known before `exited` resolves. */
+  get deathReason(): string | undefined {
+    return this.#deathReason;
   }
 
   get spec(): ComputeSpec {
@@ -276,6 +282,7 @@ export abstract class BaseCompute {
   die(reason: string): void {
     if (this.#isStopping) return;
     this.#isStopping = true;
+    this.#deathReason = reason;
     this.options.log.warn({ reason }, `${this.#kind} has stopped`);
     this.postgres.kill();
     void this.postgres.exited.then(() => this.close()).finally(() => this.#resolveExited(reason));

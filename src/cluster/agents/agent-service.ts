@@ -90,6 +90,8 @@ export class AgentService {
     const memory = await agent.computes.memory();
     const exits = this.#exits;
     this.#exits = {};
+    // A dying compute is already missing from this report, and the control plane reads the reason only then.
+    for (const [endpointId, { deathReason }] of agent.computes.all) if (deathReason) exits[endpointId] = deathReason;
     const reported = ({ spec }: AnyCompute): ReportedCompute[] => {
       const running = agent.computes.running(spec.endpointId);
       return running === undefined ? [] : [reportedCompute(spec, running)];

@@ -57,6 +57,15 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     await context.test('a remote agent satisfies the agent contract', async () =>
       checkContract(remoteAgent({ link, table, log }), agent, await newSpec()),
     );
+    await context.test('the first report without a dying compute has the reason of its exit', async () => {
+      const spec = await newSpec();
+      await remoteAgent({ link, table, log }).computes.start(spec);
+      const compute = agent.computes.require(spec.endpointId);
+      compute.die('a test');
+      const { computes, exits } = await new AgentService({ agent, isDiskFull: () => false, notify: () => {} }).report();
+      assert.deepEqual([computes, exits[spec.endpointId]], [[], 'a test']);
+      await compute.exited;
+    });
   } finally {
     await cleanup.run();
   }
