@@ -18,6 +18,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   10: 48,
   11: 51,
   12: 51,
+  13: 51,
 };
 
 /**
