@@ -136,6 +136,7 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #lenders: Lenders;
   readonly #memory: MemoryMeter;
   readonly #guard: MemoryGuard;
+  readonly #limitsWal: () => boolean;
   readonly #evicted = new WeakSet<AnyCompute>();
   readonly #remover = new Remover();
   #filesChanged: (endpointId: string) => void = () => {};
@@ -171,7 +172,7 @@ export class LocalComputes implements ComputeLifecycle {
     const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
     const postmasters = () =>
       withoutCgroup().flatMap(({ processId: pid, isProduction }) => (pid === undefined ? [] : { pid, isProduction }));
-    adjustQueryPriority(postmasters, options.log, this.#closing.signal);
+    this.#limitsWal = adjustQueryPriority(postmasters, options.log, this.#closing.signal);
     options.certificates.watch(() => {
       for (const compute of this.#computes.values()) void this.#renewCertificate(compute);
     });
@@ -233,6 +234,7 @@ export class LocalComputes implements ComputeLifecycle {
       spec,
       cacheDir,
       socketDir,
+      isYielding: () => this.#limitsWal() && this.#computes.get(spec.endpointId)?.isProduction === false,
       lenderDirs: environment.isForTests || !baseGroupOf(spec, environment) ? [] : this.#lenders.directoriesFor(spec),
       logFile: join(directory.logsDir, `${spec.endpointId}.log`),
       cgroup: await groups.prepare(spec.endpointId, spec.greatestCu),

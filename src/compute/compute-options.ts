@@ -88,6 +88,8 @@ export interface ComputeOptions {
   readonly cacheDir: string;
   /** The socket directory, whose path must be short. It must exist and belong to the Postgres user. */
   readonly socketDir: string;
+  /** Returns true while the compute's WAL yields to that of production. */
+  readonly isYielding?: () => boolean;
   /**
    * The `cacheDir` of each endpoint from which this compute may borrow pages. The compute only reads them. They existed
    * when the start began, but can be deleted at any time.

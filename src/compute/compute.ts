@@ -206,6 +206,7 @@ export class Compute extends BaseCompute {
         user: ADMIN_ROLE,
         password: adminPasswordOf(options),
         slotName: PROPOSER_SLOT,
+        isYielding: options.isYielding,
         hasExited: () => postgres.hasExited,
         proposer: proposer ?? (async (closing) => electLate(options, await timeline, instanceDir, closing)),
         delayMs: proposer === undefined ? DEFERRED_ELECTION_MS : waitMs,

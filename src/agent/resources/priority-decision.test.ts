@@ -6,6 +6,7 @@ import {
   NO_LOAD,
   type QueryLoad,
   SAMPLE_MS,
+  shouldLimitWal,
   withSample,
   yieldingIncrements,
 } from './priority-decision.ts';
@@ -56,4 +57,14 @@ test('a compute counts as busy after four samples with runnable backends, but no
 test('when a starved agent samples late, a compute counts as busy after two samples, but never after one', () => {
   assert.equal(isBusyAfter([1, 1], 1000), true);
   assert.equal(isBusyAfter([50], 60_000), false);
+});
+
+test('the WAL of other branches yields only while production is in use and the CPUs are short', () => {
+  const beside = (load: QueryLoad) => [
+    { load, isProduction: true },
+    { load: busy(1), isProduction: false },
+  ];
+  assert.equal(shouldLimitWal(beside(busy(1)), busy(1)), true);
+  assert.equal(shouldLimitWal(beside(NO_LOAD), busy(1)), false);
+  assert.equal(shouldLimitWal(beside(busy(1)), withSample(NO_LOAD, 5, SAMPLE_MS)), false);
 });

@@ -13,6 +13,11 @@ export interface QueryLoad {
   readonly busyShare: number;
 }
 
+interface SampledCompute {
+  readonly load: QueryLoad;
+  readonly isProduction: boolean;
+}
+
 export const NO_LOAD: QueryLoad = { runnableCount: 0, busyShare: 0 };
 export const NICE_MAX = 19;
 export const SAMPLE_MS = 250;
@@ -75,9 +80,21 @@ export function niceIncrements(loads: readonly QueryLoad[], cpuCount: number, is
  * Returns the nice increments with which other busy computes yield to production while it is in use. That needs no
  * overload, because one backend that writes also keeps the safekeepers and the pageserver busy.
  */
-export function yieldingIncrements(computes: readonly { load: QueryLoad; isProduction: boolean }[]): number[] {
-  const isInUse = computes.some(({ load, isProduction }) => isProduction && load.busyShare >= IN_USE_SHARE);
+export function yieldingIncrements(computes: readonly SampledCompute[]): number[] {
+  const isInUse = isProductionInUse(computes);
   return computes.map(({ load, isProduction }) =>
     isInUse && !isProduction && load.busyShare >= YIELDING_SHARE ? YIELDING_INCREMENT : 0,
   );
+}
+
+/**
+ * Returns true if the WAL of other branches should yield to production too. A nice value does not slow the storage
+ * processes, which all branches share. `excess` samples the number of runnable threads beyond the host's CPUs.
+ */
+export function shouldLimitWal(computes: readonly SampledCompute[], excess: QueryLoad): boolean {
+  return excess.busyShare >= YIELDING_SHARE && isProductionInUse(computes);
+}
+
+function isProductionInUse(computes: readonly SampledCompute[]): boolean {
+  return computes.some(({ load, isProduction }) => isProduction && load.busyShare >= IN_USE_SHARE);
 }

@@ -1,8 +1,11 @@
-/** The thread that adjusts the CPU priority of queries. Each message lists the host's postmasters. */
+/** The thread that adjusts the CPU priority of queries. Each message lists the host's postmasters. Each answer is a change of `limitsWal`. */
 import { parentPort } from 'node:worker_threads';
 import { HostPriority, type Postmaster } from './query-priority.ts';
 
 let postmasters: readonly Postmaster[] = [];
 parentPort!.on('message', (current: readonly Postmaster[]) => (postmasters = current));
 const host = new HostPriority();
-for (;;) await host.update(postmasters);
+for (let limitsWal = false; ;) {
+  await host.update(postmasters);
+  if (host.limitsWal !== limitsWal) parentPort!.postMessage((limitsWal = !limitsWal), []);
+}

@@ -24,6 +24,7 @@ import {
   NO_LOAD,
   overloadCount,
   SAMPLE_MS,
+  shouldLimitWal,
   withSample,
   yieldingIncrements,
 } from './priority-decision.ts';
@@ -77,15 +78,22 @@ interface AutogroupChange {
 /**
  * Adjusts the priorities of the computes that `postmasters` returns, until `signal` is aborted. The
  * work runs in a thread of its own, because during an overload each iteration of the agent's event loop takes seconds.
- * The thread starts with the second compute.
+ * The thread starts with the second compute. The returned function tells whether other branches' WAL should yield to
+ * production.
  */
-export function adjustQueryPriority(postmasters: () => readonly Postmaster[], log: Logger, signal: AbortSignal): void {
+export function adjustQueryPriority(
+  postmasters: () => readonly Postmaster[],
+  log: Logger,
+  signal: AbortSignal,
+): () => boolean {
   let thread: Worker | undefined;
+  let limitsWal = false;
   const timer = setInterval(() => {
     const current = postmasters();
     if (thread === undefined && current.length > 1) {
       thread = new Worker(new URL('priority-thread.ts', import.meta.url));
       thread.on('error', (error) => log.warn({ err: error }, 'the CPU priority of queries is no longer adjusted'));
+      thread.on('message', (value: boolean) => (limitsWal = value)).on('exit', () => (limitsWal = false));
       thread.unref();
     }
     thread?.postMessage(current, []);
@@ -94,6 +102,7 @@ export function adjustQueryPriority(postmasters: () => readonly Postmaster[], lo
     clearInterval(timer);
     void thread?.terminate();
   });
+  return () => limitsWal;
 }
 
 /**
@@ -119,6 +128,11 @@ export class HostPriority {
   #sampledAtMs = performance.now();
   /** Whether any priority is lowered because of an overload, or still has to be restored. */
   #isAdjusting = false;
+  #excess = NO_LOAD;
+
+  get limitsWal(): boolean {
+    return shouldLimitWal([...this.#computes.values()], this.#excess);
+  }
 
   /** Samples the computes and changes their priorities. Resolves when the next sample is due. */
   async update(postmasters: readonly Postmaster[]): Promise<void> {
@@ -127,16 +141,18 @@ export class HostPriority {
     const computes = [...this.#computes.values()];
     const elapsedMs = performance.now() - this.#sampledAtMs;
     this.#sampledAtMs += elapsedMs;
-    if (this.#isAdjusting || this.#mayBeOverloaded(computes)) await this.#adjust(computes, elapsedMs);
+    const runnableCount = computes.length > 1 ? machineRunnableCount() : 0;
+    this.#excess = withSample(this.#excess, Math.max(0, runnableCount - CPU_COUNT), elapsedMs);
+    if (this.#isAdjusting || this.#mayBeOverloaded(computes, runnableCount)) await this.#adjust(computes, elapsedMs);
     else for (const compute of computes) compute.load = withSample(compute.load, 0, elapsedMs);
     await sleep(SAMPLE_MS);
   }
 
   /** A cheap check of the whole machine, which avoids reading the state of every backend on a host with idle CPUs. */
-  #mayBeOverloaded(computes: readonly ComputePriority[]): boolean {
+  #mayBeOverloaded(computes: readonly ComputePriority[], runnableCount: number): boolean {
     const isAnyLowered = computes.some(({ isLowered }) => isLowered);
     const isMixed = new Set(computes.map(({ isProduction }) => isProduction)).size > 1;
-    return computes.length > 1 && machineRunnableCount() > overloadCount(CPU_COUNT, isAnyLowered || isMixed);
+    return runnableCount > overloadCount(CPU_COUNT, isAnyLowered || isMixed);
   }
 
   async #adjust(computes: readonly ComputePriority[], elapsedMs: number): Promise<void> {

@@ -35,6 +35,8 @@ export interface WalPushOptions extends Omit<ReplicationOptions, 'applicationNam
    * replicas, WAL is also requested between batches, so that they do not lag (shim/wal/walsender.c).
    */
   readonly isFollowed?: () => boolean;
+  /** Returns true while this branch's WAL yields to that of production. */
+  readonly isYielding?: (() => boolean) | undefined;
   readonly onFlushed?: ReplicationHandlers['onFlushed'];
 }
 
@@ -48,6 +50,8 @@ const STATUS_INTERVAL_MS = 10_000;
  * timer.
  */
 const SLOW_MS_MIN = 1;
+/** The bytes of WAL per second that a branch may send while it yields to production. */
+const YIELDING_RATE = 16 * 1024 ** 2;
 const FOLLOWED_MS = 5;
 /**
  * When commits do not wait for the safekeepers, Postgres sends WAL in batches: at this interval, and whenever it gets a
@@ -158,7 +162,8 @@ export class WalPush {
           this.#heardAtMs = performance.now();
           this.#askSoon();
           if (!proposer.append(lsn, bytes)) this.#isFull = true;
-          const waitMs = delayMs(bytes.length, proposer.allowedRate);
+          const rate = Math.min(proposer.allowedRate, this.#options.isYielding?.() ? YIELDING_RATE : Infinity);
+          const waitMs = delayMs(bytes.length, rate);
           if (waitMs >= SLOW_MS_MIN) this.#slow(waitMs);
           if (this.#isFull || this.#slowTimer !== undefined) client.pause();
         },
