@@ -7,6 +7,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import type { CacheSharing } from '../../api/control.ts';
+import { isProductionHome } from '../core/production.ts';
 import type { BranchRow, FormerBranches, Metadata } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
@@ -59,6 +60,20 @@ export function renewCacheGroups(metadata: Metadata, former: FormerBranches): vo
   for (const id of projectIds) new Settings(metadata).set(suffixNameOf(id), randomBytes(6).toString('hex'));
 }
 
+/**
+ * Returns those of the `running` branches whose computes have to stop, so that none shares files across the restriction
+ * after `moved` has changed sides. It prefers the computes that are not production.
+ */
+export function sharingAcross(metadata: Metadata, moved: BranchRow, running: readonly BranchRow[]): BranchRow[] {
+  const across = running.filter(({ restricted }) => restricted !== moved.restricted);
+  const itself = running.filter(({ id }) => id === moved.id);
+  // An opened branch could read the bases of all restricted branches, even of those that are not running.
+  const isOpened = moved.restricted === 0 && metadata.has(restrictedBranchOf(moved.project_id));
+  const borrowers = across.filter((row) => [...ancestorsOf(metadata, row)].some(({ id }) => id === moved.id));
+  if (isOpened || !isProductionHome(moved)) return [...(isOpened || across.length > 0 ? itself : []), ...borrowers];
+  return itself.length > 0 ? across : borrowers;
+}
+
 /** Call when the project's row is deleted. */
 export function forgetCacheGroups(metadata: Metadata, projectId: string): void {
   metadata.run(db.deleteFrom('settings').where('name', '=', suffixNameOf(projectId)));
@@ -67,16 +82,21 @@ export function forgetCacheGroups(metadata: Metadata, projectId: string): void {
 /** Returns the read-write endpoints of the branch's nearest ancestors, up to the first on the other side. */
 function lendersOf(metadata: Metadata, branch: BranchRow): string[] {
   const endpointIds: string[] = [];
-  let child = branch;
-  for (let depth = 0; depth < ANCESTORS_MAX && child.ancestor_timeline_id !== child.timeline_id; depth++) {
-    const ancestor = metadata.get(ownerOfTimeline(child.ancestor_timeline_id));
-    if (ancestor?.project_id !== branch.project_id) break;
+  for (const ancestor of ancestorsOf(metadata, branch)) {
     if (ancestor.restricted !== branch.restricted || ancestor.pg_version !== branch.pg_version) break;
     const writer = homeOf(metadata, ancestor)?.kind === 'branch' ? metadata.get(writerOf(ancestor.id)) : undefined;
     if (writer !== undefined) endpointIds.push(writer.id);
-    child = ancestor;
   }
   return endpointIds;
+}
+
+function* ancestorsOf(metadata: Metadata, branch: BranchRow): Generator<BranchRow, void> {
+  let child = branch;
+  for (let depth = 0; depth < ANCESTORS_MAX && child.ancestor_timeline_id !== child.timeline_id; depth++) {
+    const ancestor = metadata.get(ownerOfTimeline(child.ancestor_timeline_id));
+    if (ancestor?.project_id !== branch.project_id) return;
+    yield (child = ancestor);
+  }
 }
 
 function suffixNameOf(projectId: string) {

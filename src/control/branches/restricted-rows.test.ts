@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
-import { addBranch, team } from '../../../test/harness/team.ts';
+import { addBranch, type Place, team } from '../../../test/harness/team.ts';
 import type { AuditLogEntry } from '../../api/v2/accounts.ts';
 import type { Branch, Exposure } from '../../api/v2/branches.ts';
 import { Access } from '../access/access.ts';
@@ -169,4 +169,27 @@ test('a recovery warns of a password whose holder has lost access', async () => 
   await api.ok(200, 'DELETE', `/api_keys/${maintainer.keyId}`);
   await api.ok(200, 'PATCH', `${at}/branches/${main.branch}`, { branch: { restricted: false, protected: false } });
   assert.match(await recover(at), /reset-password old/);
+});
+
+test('a change of sides stops the computes that share files across it, but never those of production', async () => {
+  await using api = new Api();
+  const { at, project, main, staging, row } = await setUp(api, false);
+  const { metadata, control } = api.world;
+  const child = await addBranch(api, project, { name: 'child', parent_id: staging.branch });
+  const places = { main, staging, child, other: await addBranch(api, project, { name: 'other' }) };
+  const change = async (place: Place, branch: Json) => {
+    for (const { endpoint } of Object.values(places)) await control.endpoints.lifecycle.wake(endpoint);
+    const answer = await api.ok(200, 'PATCH', `${at}/branches/${place.branch}`, { branch });
+    const idle = Object.entries(places).filter(
+      ([, each]) => metadata.byId('endpoints', each.endpoint)!.state === 'idle',
+    );
+    const warned = String(answer['restriction_warnings']).matchAll(/branch (\w+) shares cached pages/g);
+    return { stopped: idle.map(([name]) => name), warned: Array.from(warned, (match) => match[1]) };
+  };
+  assert.deepEqual(await change(staging, { restricted: true }), { stopped: ['child', 'other'], warned: [] });
+  assert.equal(row(staging.branch).protected, 1);
+  assert.deepEqual(await change(staging, { restricted: false }), { stopped: [], warned: ['staging'] });
+  assert.deepEqual(await change(child, { restricted: true }), { stopped: ['other'], warned: ['staging'] });
+  assert.deepEqual(await change(child, { restricted: false, protected: false }), { stopped: ['child'], warned: [] });
+  assert.deepEqual(await change(child, { name: 'renamed' }), { stopped: [], warned: [] });
 });

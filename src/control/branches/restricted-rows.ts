@@ -20,14 +20,15 @@ import { resumedEntry } from '../audit/automatic-changes.ts';
 import type { Entity } from '../audit/request-audit.ts';
 import type { AuditEntry } from '../core/audit-log.ts';
 import type { ControlContext } from '../core/context.ts';
-import { renewCacheGroups } from '../access/cache-sharing.ts';
+import { renewCacheGroups, sharingAcross } from '../access/cache-sharing.ts';
+import { isProductionHome } from '../core/production.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { ownerOfTimeline } from '../metadata/conditions.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import type { BranchRow, FormerBranches } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
-import { isShard, servingShards } from '../metadata/shard-layouts.ts';
+import { homeOf, isShard, servingShards } from '../metadata/shard-layouts.ts';
 import type { MergedPair } from './merge-records.ts';
 
 /** What the rule knows of the current API request, and what it reports to it. */
@@ -56,6 +57,7 @@ export class RestrictedRows {
     context.metadata.guardBranches((former) => {
       this.#enforce(former);
       renewCacheGroups(context.metadata, former);
+      for (const before of former.values()) if (before?.kind === 'branch') this.#separateCaches(before);
     });
   }
 
@@ -217,13 +219,34 @@ export class RestrictedRows {
 
   /** Replaces the branch's passwords. Its computes stop, because a running compute still accepts the old ones. */
   #lockOut(row: BranchRow): void {
-    const { metadata, operations } = this.#context;
     this.#catalog.isolate(row.id, 'all', () => false);
     if (this.#endpoints.records.allOfBranch(row.id).length === 0) return;
     this.#warn(row, 'has new passwords, and its connections are closed');
+    this.#stopAfterCommit(row);
+  }
+
+  /** A running compute keeps the files with which it started. Only its maintainer decides when production restarts. */
+  #separateCaches(before: BranchRow): void {
+    const { metadata } = this.#context;
+    const moved = metadata.byId('branches', before.id);
+    if (moved === undefined || moved.restricted === before.restricted) return;
+    const running = new Map<string, BranchRow>();
+    for (const endpoint of this.#endpoints.records.awake()) {
+      if (endpoint.project_id !== moved.project_id) continue;
+      const home = homeOf(metadata, this.#row(endpoint.branch_id));
+      if (home?.kind === 'branch' || (home && endpoint.type === 'read_only')) running.set(home.id, home);
+    }
+    for (const row of sharingAcross(metadata, moved, [...running.values()])) {
+      if (!isProductionHome(row)) this.#stopAfterCommit(row);
+      else this.#warn(row, 'shares cached pages across the restriction until you restart its endpoints');
+    }
+  }
+
+  #stopAfterCommit(row: BranchRow): void {
+    const { metadata, operations } = this.#context;
     metadata.afterCommit(() => {
       const stop = this.#whileStopped(row, () => {});
-      operations.inBackground(`suspension of the restricted branch ${row.id}`, stop);
+      operations.inBackground(`suspension of branch ${row.id} for a restriction`, stop);
       this.requests.getStore()?.stops.push(stop);
     });
   }

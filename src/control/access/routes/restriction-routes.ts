@@ -22,8 +22,9 @@ export function registerRestriction({ server, serve, control: { projects, branch
     running.delete(request);
     // Background work that the request has started keeps the state, but must open nothing.
     state.openedName = undefined;
-    if (state.warnings.size === 0) return done(null, payload);
-    const respond = () => done(null, { ...payload, restriction_warnings: [...state.warnings] });
+    if (state.warnings.size + state.stops.length === 0) return done(null, payload);
+    const respond = () =>
+      done(null, { ...payload, ...(state.warnings.size > 0 && { restriction_warnings: [...state.warnings] }) });
     const fail = (error: Error) => done(error);
     void Promise.all(state.stops).then(respond, fail);
   });
