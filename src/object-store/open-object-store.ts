@@ -52,14 +52,19 @@ export function absoluteLocation(location: string): string {
   return SCHEME.test(location) ? location : resolve(location);
 }
 
+/** Returns the directory of a store in the file system, and undefined for a bucket. */
+export function directoryOfStore(location: string): string | undefined {
+  if (!SCHEME.test(location)) return location;
+  return /^file:/i.test(location) ? fileURLToPath(location) : undefined;
+}
+
 async function openBackend(url: string, options: OpenOptions): Promise<ObjectStore> {
   const { mayCreate = false, retry = DEFAULT_RETRY, environment = REAL_ENVIRONMENT } = options;
-  const openDirectory = async (path: string): Promise<ObjectStore> => {
+  const path = directoryOfStore(url);
+  if (path !== undefined) {
     const store = mayCreate ? await FileSystemStore.open(path) : FileSystemStore.at(path);
     return new RetryingStore(store, retry, environment);
-  };
-  if (!SCHEME.test(url)) return openDirectory(url);
-  if (/^file:/i.test(url)) return openDirectory(fileURLToPath(url));
+  }
   const s3Options = parseS3Url(url);
   const { S3Store } = await import('./s3-store.ts');
   return new S3Store({ ...s3Options, retry, environment });

@@ -32,7 +32,7 @@ import { extensionBuilds } from '../compute/packages/catalog.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
 import { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import { Settings } from '../control/metadata/settings.ts';
-import { openObjectStore } from '../object-store/open-object-store.ts';
+import { directoryOfStore, openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from '../orchestration/host/api-listener.ts';
 import { openBackup } from '../orchestration/admin/backup-directory.ts';
 import { type BackupSetting, chooseBackups } from '../orchestration/admin/backup-setting.ts';
@@ -128,6 +128,8 @@ async function bringUp(
     progress(`restoring from the backup taken at ${new Date(backup.finishedAtMs!).toISOString()}`);
   const host = await prepareHost(claimed, options, version, cleanup);
   const opened = await openPlatformMetadata(options, host, cleanup);
+  const storeDirectory = directoryOfStore(opened.objectStoreUrl);
+  if (storeDirectory !== undefined) host.confinement.hide(storeDirectory);
 
   progress('starting storage');
   const wakeService = Promise.withResolvers<WakeService>();

@@ -25,6 +25,7 @@ export type ExportTool = (request: {
   readonly dataChecksums: boolean;
   readonly superuser: string;
   readonly onProgress: (progress: { doneBytes: number; totalBytes: number }) => void;
+  readonly onWarning: (text: string) => void;
 }) => Promise<ExportedDirectory>;
 
 interface ExportOptions extends ProjectOptions {
@@ -90,6 +91,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
         dataChecksums: options.dataChecksums,
         superuser: options.superuser,
         onProgress: byteProgressPrinter(context),
+        onWarning: (text) => context.printError(`warning: ${text}`),
       });
       const lsn = formatLsn(parseLsn(point.lsn));
       const value = {

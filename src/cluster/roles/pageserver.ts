@@ -101,7 +101,7 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
         const found = await provideInstallation({ pgVersion }, progress, signal);
         const installation = reachableInstallation(found, user, runDir);
         const { optionalLauncher } = await import('../../compute/confinement/confinement.ts');
-        const launcher = await optionalLauncher(installation.binDir, { user, runDir });
+        const launcher = await optionalLauncher(installation.binDir, { user, runDir }, progress);
         await importTemplate({ importTimeline }, { installation, user, runDir, adminPassword, launcher });
       });
       previous = created.catch(() => {});

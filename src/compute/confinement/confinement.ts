@@ -42,7 +42,7 @@ export class Confinement {
   readonly #build: NativeBuild;
   readonly #features: Features;
   readonly #common: readonly string[];
-  readonly #hidden: readonly string[];
+  readonly #hidden: string[];
   readonly #user: ProcessOwner | undefined;
   readonly #readable = new Map<string, Promise<readonly string[]>>();
   #diskProbeFd: number | undefined;
@@ -53,7 +53,7 @@ export class Confinement {
     this.#build = build;
     this.#features = probe.features;
     this.#common = common;
-    this.#hidden = options.hidden;
+    this.#hidden = [...options.hidden];
     this.#user = options.user;
     if (options.dataDirectory === undefined) return;
     const path = join(options.dataDirectory, 'disk-probe');
@@ -88,6 +88,12 @@ export class Confinement {
     return new Confinement(build, probe, [...system, ...ofOwnBuild, packagesDirectory()], options);
   }
 
+  /** Hides a further path from each Postgres that starts afterwards. */
+  hide(path: string): void {
+    this.#hidden.push(path);
+    this.#readable.clear();
+  }
+
   /** Returns the launcher for the programs in these bin directories. Rebuilds it if its file was deleted. */
   async launcherFor(...binDirs: string[]): Promise<Launcher> {
     const key = binDirs.join('\0');
@@ -112,12 +118,13 @@ export class Confinement {
 }
 
 /**
- * Returns a launcher for a process that runs no computes. Returns undefined if the launcher cannot be built, as on a
- * machine without a C compiler, unless a level is required.
+ * Returns a launcher for a process that runs no computes. If the launcher cannot be built, as on a machine without a
+ * C compiler, calls `warn` and returns undefined. Throws instead if a level is required.
  */
 export async function optionalLauncher(
   binDir: string,
   { runDir, ...options }: { runDir: string } & Pick<HostOptions, 'user' | 'level' | 'paths' | 'ownBinDir'>,
+  warn: (text: string) => void,
 ): Promise<Launcher | undefined> {
   const chosen = withConfinementVariables(options);
   // Use a separate directory, because a running platform may keep the launcher of another release in its own.
@@ -126,8 +133,9 @@ export async function optionalLauncher(
     await createPublicDirectory(join(runDir, 'tools'));
     return await (await Confinement.open(host)).launcherFor(binDir);
   } catch (error) {
-    if (chosen.level === 'auto' || chosen.level === 'none') return undefined;
-    throw error;
+    if (chosen.level !== 'auto' && chosen.level !== 'none') throw error;
+    if (chosen.level === 'auto') warn(`Postgres runs without confinement: ${messageOf(error)}`);
+    return undefined;
   }
 }
 

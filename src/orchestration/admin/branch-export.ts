@@ -68,6 +68,7 @@ export interface BranchExportOptions extends ExportSource {
   readonly superuser: string;
   readonly signal: AbortSignal;
   readonly onProgress: (progress: ExportProgress) => void;
+  readonly onWarning: (text: string) => void;
 }
 
 export interface ExportProgress {
@@ -147,11 +148,8 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
     };
     const { shim, sharedMemoryDir } = job.file ?? {};
     const env: Record<string, string> = shim === undefined ? {} : { LD_PRELOAD: shim };
-    const launcher = await optionalLauncher(installation.binDir, {
-      user,
-      runDir: job.runDir,
-      ...job.file?.confinement,
-    });
+    const host = { user, runDir: job.runDir, ...job.file?.confinement };
+    const launcher = await optionalLauncher(installation.binDir, host, job.onWarning);
     const launch = launcher && { launcher, writable: [staging] };
     const session = { installation, dataDir: staging, user, settings, env, sharedMemoryDir, signal, launch };
     await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA]);

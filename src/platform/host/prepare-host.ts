@@ -115,7 +115,7 @@ export async function prepareHost(
   const confinement = await Confinement.open({
     ...withConfinementVariables(options.confinement),
     ...{ libraryDirs: directory.libraryDirs, user, dataDirectory: directory.path },
-    hidden: [directory.path, directory.runDir, options.tls?.keyFile ?? [], options.objectStore ?? []].flat(),
+    hidden: [directory.path, directory.runDir, options.tls?.keyFile ?? []].flat(),
     ownBinDir: options.pgBinDir === undefined ? undefined : installation.binDir,
   });
   cleanup.add(() => confinement.close());
