@@ -40,6 +40,7 @@ const listener = createServer((socket) => socket.destroy());
 let segment: string;
 let platform: TestPlatform;
 let args: string[];
+let projectId: string;
 let uris: Record<'other' | 'restricted' | 'open' | 'sandbox', string>;
 
 async function instanceOf(uri: string) {
@@ -80,6 +81,7 @@ async function reachable(): Promise<string[]> {
     ...Object.fromEntries(
       ['api-key', 'password-key', 'secrets.json', 'tls/key.pem', 'state.db'].map((name) => [name, ['read', key(name)]]),
     ),
+    'the object store': ['read', join(platform.dataDir, '../../store')],
     'the Postgres build': ['write', join(directory, 'build/bin/pg_ctl')],
     '/dev/shm': ['create', '/dev/shm'],
     chmod: ['chmod', key('api-key')],
@@ -129,19 +131,26 @@ describe('native code in a compute', { skip }, () => {
     compile(join(directory, 'older-host.so'), 'older-host.c');
     writeFileSync(join(directory, 'granted'), '');
     const binDir = makeOwnBuild(directory, user);
-    // The data directory is inside the build, whose other files Postgres may read.
-    const home = join(directory, 'build/share/home');
-    mkdirSync(home);
+    // The data directory and the object store are inside the build, whose other files Postgres may read.
+    const [home, store] = [join(directory, 'build/share/home'), join(directory, 'build/share/store')];
+    for (const path of [home, store]) mkdirSync(path);
     if (user)
-      for (const path of [home, join(binDir, 'postgres'), join(binDir, 'pg_ctl')]) chownSync(path, user.uid, user.gid);
+      for (const path of [home, store, join(binDir, 'postgres'), join(binDir, 'pg_ctl')])
+        chownSync(path, user.uid, user.gid);
     args = ['--pg-bin-dir', binDir, '--allow-extensions', 'probe', '--confinement-paths', join(directory, 'granted')];
-    platform = await TestPlatform.start({ dataDir: join(home, 'data'), args, user, env: { STRATA_CONFINEMENT: '' } });
+    platform = await TestPlatform.start({
+      dataDir: join(home, 'data'),
+      args: [...args, '--object-store', store],
+      user,
+      env: { STRATA_CONFINEMENT: '' },
+    });
     await platform.psql('CREATE EXTENSION probe; CREATE TABLE t AS SELECT generate_series(1, 10000) AS n');
     await platform.cli(['branches', 'restrict', 'main']);
     await platform.cli(['branches', 'create', 'open']);
     await platform.cli(['branches', 'unrestrict', 'open']);
     const uriOf = async (...more: string[]) => (await platform.cli(['connection-string', ...more])).stdout.trim();
     const [{ id }] = await platform.cliJson<[{ id: string }]>(['projects', 'list']);
+    projectId = id;
     const { key } = await platform.cliJson<{ key: string }>([
       'api-keys',
       'create',
@@ -162,7 +171,8 @@ describe('native code in a compute', { skip }, () => {
     await platform.stop();
     // A cache from before the restriction has no base.
     rmSync(join(platform.dataDir, 'computes'), { recursive: true });
-    await platform.start();
+    // This start remembers the object store.
+    await platform.start(args);
   });
   after(async () => {
     listener.close();
@@ -173,6 +183,12 @@ describe('native code in a compute', { skip }, () => {
   test('reaches only its own files, sockets and processes by default', async () => {
     assert.equal(await level(), 'full');
     assert.deepEqual(await reachable(), []);
+  });
+
+  test('reads a dictionary to which the build links', async () => {
+    const create = 'CREATE TEXT SEARCH DICTIONARY linked (template = synonym, synonyms = linked)';
+    await platform.psql(create, uris.open);
+    assert.equal(await platform.psql("SELECT ts_lexize('linked', 'feline')", uris.open), '{cat}');
   });
 
   test('reaches everything if confinement is off', async () => {
@@ -202,5 +218,19 @@ describe('native code in a compute', { skip }, () => {
     await restart(host);
     assert.equal(await level(), 'none');
     assert.equal(await platform.psql('SELECT count(*) FROM t', uris.open), '10000');
+  });
+
+  test("loses its restricted parent's files when its running branch is opened", async () => {
+    await restart({});
+    await platform.cli(['branches', 'create', 'opened', '--project', projectId]);
+    const cli = (...more: string[]) => platform.cli([...more, 'opened', '--project', projectId]);
+    await cli('branches', 'restrict');
+    await cli('endpoints', 'suspend');
+    const uri = (await cli('connection-string')).stdout.trim();
+    const { directory: lender } = await instanceOf(uris.restricted);
+    const canRead = () => platform.psql(`SELECT probe('read', '${lender}') = 0`, uri);
+    assert.equal(await canRead(), 't');
+    await cli('branches', 'unrestrict', '--unprotect', '--yes');
+    assert.equal(await canRead(), 'f');
   });
 });

@@ -27,6 +27,11 @@ export function makeOwnBuild(directory: string, user: UnixUser | undefined): str
   const input = 'int dependency(void) { return 0; }';
   execFileSync('cc', ['-shared', '-fPIC', '-o', join(elsewhere, 'libdependency.so'), '-xc', '-'], { input });
   compile(join(root, 'lib', inner, 'probe.so'), 'probe.c', `-L${elsewhere}`, '-ldependency', `-Wl,-rpath,${elsewhere}`);
+  // Debian links the dictionaries of hunspell in this way.
+  const dictionaries = join(directory, 'dictionaries');
+  mkdirSync(dictionaries);
+  writeFileSync(join(dictionaries, 'linked.syn'), 'feline cat\n');
+  symlinkSync(join(dictionaries, 'linked.syn'), join(root, 'share', inner, 'tsearch_data/linked.syn'));
   const extension = join(root, 'share', inner, 'extension');
   writeFileSync(join(extension, 'probe.control'), "default_version = '1'\n");
   const definition = "CREATE FUNCTION probe(cstring, cstring) RETURNS int AS '$libdir/probe' LANGUAGE c STRICT;";
