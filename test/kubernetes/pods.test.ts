@@ -52,6 +52,13 @@ test('a wake claims a spare pod, and a new spare pod replaces it', async () => {
   assert.equal((await release.spares()).length, spares.length);
 });
 
+test('Postgres is confined inside its pod', async (t) => {
+  await createWithRow('confined');
+  const { confinement } = JSON.parse(await release.cli('status', '-o', 'json')) as { confinement: { level: string } };
+  t.diagnostic(JSON.stringify(confinement));
+  assert.match(confinement.level, /^(full|namespaces|landlock)$/);
+});
+
 test('a compute pod never serves more than one project', async () => {
   const [first, second] = [await createWithRow('first'), await createWithRow('second')];
   const used = [nameOf(await release.podOf(first)), nameOf(await release.podOf(second))];
