@@ -105,6 +105,15 @@ test('a test template is discarded if an input file changes during its setup', a
   }
 });
 
+test('a setup function loads a fixture file with COPY', async (t) => {
+  const file = join(tmpdir(), `strata-fixture-${process.pid}`);
+  writeFileSync(file, '7\n', { mode: 0o644 });
+  t.after(() => rmSync(file));
+  const load = (url: string) => column(url, `CREATE TABLE loaded (n int); COPY loaded FROM '${file}'`);
+  const template = strata.template({ setup: load, poolSize: 0 });
+  assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE loaded')), [7]);
+});
+
 test('building a test template fails if its setup function leaves a connection open', { skip: unlessAll }, async () => {
   const uncommitted = async (url: string): Promise<void> => {
     const client = new Client(url).on('error', () => {});
