@@ -44,6 +44,11 @@ void tunnel_closed(int fd);
 
 /* Installs the hooks of shard.c. Must be called after `owner_load`. */
 void shard_load(void);
+/*
+ * Whether a function of `strata_shards` is running for the router in a client's session. Returns false in the code of
+ * users that such a function calls, because that never runs as the superuser.
+ */
+bool shard_is_bookkeeping(void);
 
 /* --- catalog.c --- */
 

@@ -77,6 +77,8 @@ static struct fence *fence;
 static _Atomic uint64_t *slot;
 static struct entry entry;
 static bool is_entered, is_privileged, fires_as_client;
+/* True from a successful REQUIRE_ROUTER until the end of its statement. */
+static bool is_routers_call;
 /*
  * Used to detect that this shard has gained buckets during the transaction: the end of its bucket range when the
  * transaction began. Undoing a split adds buckets, and the transaction's snapshot might lack their rows.
@@ -202,10 +204,12 @@ void shard_receive(char kind, const char *payload)
 		is_privileged = true;
 }
 
+bool shard_is_bookkeeping(void) { return is_routers_call && GetUserId() == BOOTSTRAP_SUPERUSERID; }
+
 void shard_before_message(char type, const char *body)
 {
 	if (type == 'Z' || type == 'E') {
-		is_privileged = fires_as_client = false;
+		is_privileged = is_routers_call = fires_as_client = false;
 		guard_end_exchange();
 		snapshot_end_exchange();
 	}
@@ -384,6 +388,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (strcmp(query, REQUIRE_ROUTER) == 0) {
 		if (!was_privileged)
 			raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, "only the router can call this function");
+		is_routers_call = true;
 		return;
 	}
 	/*

@@ -16,7 +16,8 @@
  * The agent can also limit the writes of one compute, through the file that STRATA_WRITE_LIMIT names
  * (process/write-limit.ts). The same places then fail with the file's message, and so do queries that change or lock
  * rows. A limit that protects the disk also stops the sessions' log messages. A quota does not, and allows the
- * temporary files of queries.
+ * temporary files of queries. A quota also allows the shard router's bookkeeping, which every DROP needs. That does not
+ * entitle its transaction to commit.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -28,6 +29,7 @@
 
 #include "../pages/pages.h"
 #include "../server.h"
+#include "../sessions/hooks.h"
 #include "wal.h"
 
 #define MAX_REQUIRED_BYTES (256ull << 20)
@@ -127,10 +129,12 @@ static enum level level(void)
 	return found;
 }
 
+static bool is_quota(enum level found) { return found == LIMITED && limit_is_quota; }
+
 static void reject_unless_allowed(bool frees_space)
 {
 	enum level found = level();
-	if (found == OK || proc_exit_inprogress)
+	if (found == OK || proc_exit_inprogress || (is_quota(found) && shard_is_bookkeeping()))
 		return;
 	if (found != EXHAUSTED && (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || frees_space))
 		return;
@@ -225,7 +229,7 @@ bool disk_may_write(int fd, off_t offset)
 		return true;
 	if (fstat(fd, &status) != 0 || offset < status.st_size || !is_below(fd, "/base/"))
 		return true;
-	if (found == LIMITED && limit_is_quota && is_below(fd, "/base/pgsql_tmp/"))
+	if (is_quota(found) && (shard_is_bookkeeping() || is_below(fd, "/base/pgsql_tmp/")))
 		return true;
 	has_limited_write = found == LIMITED;
 	errno = ENOSPC;
