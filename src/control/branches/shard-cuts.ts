@@ -179,15 +179,21 @@ export class ShardCuts {
     });
     const heads = async () => (await Promise.all(asleep.map((home) => storage.headLsn(home.timeline_id)))).join();
     let done: { result: T } | undefined;
+    let isHeld = false;
     const unlessWritten = async (): Promise<void> => {
+      isHeld = true;
       const before = await heads();
       const result = await work();
       if (before === (await heads())) done = { result };
     };
-    await awake.reduceRight(
+    const hold = awake.reduceRight(
       (inner, home) => () => lifecycle.withAwakeCompute(home, ({ id }) => computeShards.holdingCommits(id, inner)),
       unlessWritten,
-    )();
+    );
+    await hold().catch((error: unknown) => {
+      // A home shard that was starting or stopping may get no room in its quota. The next attempt finds it suspended.
+      if (isHeld || !(error instanceof StrataError) || error.code !== 'quota-exceeded') throw error;
+    });
     const restored = homes.find((home) => metadata.byId('branches', home.id)?.timeline_id !== home.timeline_id);
     if (restored === undefined) return done;
     throw new StrataError('unavailable', `branch ${restored.name} was restored meanwhile: try again`);

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { fails } from '../../../test/harness/fake-world.ts';
+import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { addBranch, type Caller, callerOf, type Place, team } from '../../../test/harness/team.ts';
 import type { Quota } from '../../api/v2/team/quotas.ts';
 import { Settings } from '../metadata/settings.ts';
@@ -83,6 +84,34 @@ test('a restart keeps its place in the quota of active computes', async () => {
   await assert.rejects(wake(second), fails('quota-exceeded'));
   await wake(first);
   assert.deepEqual([first, second].map(isRunning), [true, false]);
+});
+
+test('reset and deletion need no room in the quota of active computes', async () => {
+  await using api = new Api();
+  const { add, at, staging, sandboxKey, limitKey, use, isRunning } = await setUp(api);
+  const [busy, other] = [await add(sandboxKey), await add(sandboxKey)];
+  await limitKey({ active_computes: 1 });
+  await use(busy);
+  const path = `${at}/branches/${other.branch}`;
+  await api.ok(200, 'POST', `${path}/restore`, { source_branch_id: staging.branch }, sandboxKey.headers);
+  await api.ok(200, 'DELETE', path, undefined, sandboxKey.headers);
+  assert.equal(isRunning(busy), true);
+});
+
+test('at the quota of active computes, a reset works while its sharded source is being suspended', async () => {
+  await using api = new Api();
+  const { control, computes } = api.world;
+  const { project, homeId } = await shardedShop(api.world, 's1');
+  const at = `/projects/${project.id}`;
+  const source = await addBranch(api, project.id, {});
+  const child = await addBranch(api, project.id, { parent_id: source.branch });
+  await control.endpoints.lifecycle.wake(source.endpoint);
+  computes.samples.set(homeId, BUSY);
+  computes.samples.set(child.endpoint, BUSY);
+  await api.ok(200, 'PATCH', at, { project: { settings: { quota: { active_computes: 1 } } } });
+  control.endpoints.lifecycle.suspend(project.id, source.endpoint);
+  await control.restores.restore(project, child.branch, { source_branch_id: source.branch });
+  assert.equal(computes.running(source.endpoint), undefined);
 });
 
 test("other branches cannot use up production's share of a project's quota", async () => {
