@@ -16,6 +16,8 @@ const ROWS = 'SELECT gen_random_bytes(1000) FROM generate_series(1, 1000)';
 /** Ends after 150 MB, so that a quota that fails does not fill the disk. */
 const filling = (table: string, end = 'COMMIT'): string =>
   `DO $$ BEGIN FOR i IN 1..150 LOOP INSERT INTO ${table} ${ROWS}; ${end}; PERFORM pg_sleep(0.2); END LOOP; END $$`;
+/** Writes about this much WAL, and extends no file. */
+const logging = (sizeMb: number): string => `SELECT count(setval('s', 1)) FROM generate_series(1, ${sizeMb * 10_000})`;
 
 let platform: Deployment;
 let project: string;
@@ -113,6 +115,58 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await untilWritable(uri);
     const recovery = await platform.api('POST', `${project}/branches/${backup.id}/recover`);
     assert.equal(recovery.status, 404, 'the deleted backup was purged');
+  });
+
+  test('at the storage quota, statements that evade the check of writes stop after an allowance of WAL', async () => {
+    const { id, call, branch } = await sandbox('allowance');
+    const limit = (size: string) => cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', size);
+    const full = { code: '53100', message: /has reached its storage quota/ };
+    const { path, uri } = await branch();
+    const run = (sql: string) => platform.psql(sql, uri);
+    const walBytes = async () => Number(await run("SELECT pg_current_wal_insert_lsn() - '0/0'"));
+    await run(`CREATE SEQUENCE s; SELECT lo_from_bytea(1000, 'x'); INSERT INTO big ${ROWS}`);
+    const repeat = (sql: string, end: string) =>
+      `DO $$ BEGIN FOR i IN 1..70 LOOP ${sql}; PERFORM (${logging(1)}); ${end}; END LOOP; END $$`;
+    const overwrite = "DROP TABLE IF EXISTS nothing; SELECT lo_put(1000, 0, 'y')";
+    const endless = [
+      repeat('TRUNCATE t', 'COMMIT'),
+      repeat(overwrite.replace('SELECT', 'PERFORM'), 'ROLLBACK'),
+      logging(70),
+    ];
+    for (const sql of endless) {
+      await limit('none');
+      await run('INSERT INTO t VALUES (2)');
+      await limit('1MB');
+      await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
+      const start = await walBytes();
+      await assert.rejects(run(sql), full, sql);
+      const writtenMb = ((await walBytes()) - start) / MB;
+      assert(writtenMb > 31 && writtenMb < 40, `${sql} wrote ${writtenMb} MB`);
+    }
+    const spent = ['TRUNCATE t', 'BEGIN READ WRITE; DROP TABLE t; ROLLBACK', "SELECT nextval('s')", 'ANALYZE t'];
+    for (const sql of [...spent, overwrite, "SELECT pg_logical_emit_message(false, 'a', 'b')"]) {
+      await assert.rejects(run(sql), full, sql);
+    }
+    await assert.rejects(run('DROP TABLE t'), { hint: /restart its endpoint/ });
+    assert.equal(await run('BEGIN; SELECT count(*) FROM big; COMMIT'), '1000');
+    const { parent_id: parentId } = (await call('GET', path))['branch'];
+    await call('POST', `${path}/restore`, { source_branch_id: parentId });
+    await run('DROP TABLE big');
+    await call('DELETE', path);
+  });
+
+  test('a write that is running when the quota is reached does not spend the allowance', async () => {
+    const { id, branch } = await sandbox('running');
+    const { uri } = await branch();
+    await platform.psql(`INSERT INTO big ${ROWS}; INSERT INTO big ${ROWS}; CREATE SEQUENCE s`, uri);
+    const client = await platform.connect(uri);
+    await client.query('BEGIN');
+    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', '1MB');
+    await waitUntil(() => platform.psql('DELETE FROM t', uri).then(() => false, Boolean), 'the quota applies');
+    const write = client.query(logging(70));
+    await assert.rejects(write, { code: '53100' });
+    await client.end();
+    await platform.psql('DROP TABLE big', uri);
   });
 
   test('unlogged tables count, and a higher quota applies at once', async () => {

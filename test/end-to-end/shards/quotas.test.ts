@@ -15,6 +15,7 @@ before(async () => {
   await shop.start();
   await shop.change('s1/split');
   await shop.sql('CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial PRIMARY KEY)');
+  await shop.sql('CREATE SEQUENCE counter MAXVALUE 2 CYCLE');
   await limit({ storage_bytes: 1 });
 });
 after(() => shop.destroy());
@@ -40,4 +41,11 @@ test("a client's writes fail at the storage quota, even after a DROP in their tr
   }
   await assert.rejects(shop.sql(`SELECT strata_shards.call('{"action":"decide","name":"x"}')`), /router|ST-S/);
   assert.equal(await shop.sql('SELECT count(*) FROM totals WHERE tenant_id = 1'), '0');
+});
+
+test('past the allowance of WAL, DROP fails too, and reads work', async () => {
+  const write = "SELECT count(nextval('counter')) FROM generate_series(1, 1400000)";
+  await assert.rejects(shop.sql(write), FULL);
+  await assert.rejects(shop.sql('DROP TABLE IF EXISTS nothing'), { ...FULL, hint: /restart its endpoint/ });
+  assert.equal(await shop.sql('SET strata.scatter = on; SELECT count(*) FROM accounts'), '24');
 });

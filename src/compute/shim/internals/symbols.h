@@ -385,6 +385,7 @@ FUNCTION(uint64_t, GetXLogInsertRecPtr, (void))
 FUNCTION(uint64_t, GetFlushRecPtr, (uint32_t *timeline))
 FUNCTION(uint64_t, GetXLogReplayRecPtr, (uint32_t *timeline))
 VARIABLE(uint64_t, XactLastCommitEnd)
+VARIABLE(WalUsage, pgWalUsage)
 
 VARIABLE(bool, am_walsender)
 VARIABLE(bool, am_db_walsender)

@@ -18,12 +18,17 @@
  * rows. A limit that protects the disk also stops the sessions' log messages. A quota does not, and allows the
  * temporary files of queries. A quota also allows the shard router's bookkeeping, which every DROP needs. That does not
  * entitle its transaction to commit.
+ *
+ * Those checks still let a client write WAL at a quota, for example by repeating TRUNCATE or by rolling back. The
+ * compute's sessions therefore share an allowance of WAL, which ends with the quota or the compute. Once it is spent,
+ * their transactions are read-only. Only transactions with an ID count, because reads write WAL too, to prune pages.
  */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
 
@@ -41,6 +46,11 @@
  * of new indexes.
  */
 #define SMALL_FILE_BYTES (64 << 10)
+/* Enough to drop several thousand tables. */
+#define WAL_ALLOWANCE_BYTES (32 << 20)
+#define SPENT_HINT                                                                                            \
+	"DROP and TRUNCATE fail too, because the compute has written too much WAL at the quota. Reset or delete " \
+	"the branch, restart its endpoint, or have the quota raised."
 #define FULL_HINT \
 	"Free some space, or delete unused branches with \"strata branches delete --now\". Writes resume automatically."
 
@@ -67,6 +77,17 @@ static char limit_text[2048], *limit_message, *limit_hint;
 static bool limit_is_quota;
 /* True if the agent's limit has failed a write, and Postgres has yet to report the error. */
 static bool has_limited_write;
+/* The part of the WAL allowance that is spent, in shared memory. */
+static _Atomic uint64_t *spent_bytes;
+/*
+ * A transaction that began before the quota has an allowance of its own. Otherwise the large write that reaches the
+ * quota would leave nothing for DROP.
+ */
+static bool predates_quota;
+static uint64_t own_spent_bytes;
+/* True if the spent allowance has made the current transaction read-only. */
+static bool is_made_read_only;
+static object_access_hook_type next_access;
 
 static enum level level_for(uint64_t free, uint64_t total, uint64_t most)
 {
@@ -131,6 +152,11 @@ static enum level level(void)
 
 static bool is_quota(enum level found) { return found == LIMITED && limit_is_quota; }
 
+static bool is_client_at_quota(enum level found)
+{
+	return is_quota(found) && GetSessionUserId() != BOOTSTRAP_SUPERUSERID;
+}
+
 static void reject_unless_allowed(bool frees_space)
 {
 	enum level found = level();
@@ -146,12 +172,58 @@ static void reject_unless_allowed(bool frees_space)
 	}
 }
 
+/* Rejects pg_logical_emit_message(), because it writes WAL without an ID, and even in a read-only transaction. */
+static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
+{
+	if (access == OAT_FUNCTION_EXECUTE && (object == EMIT_TEXT_MESSAGE || object == EMIT_BYTEA_MESSAGE))
+		reject_unless_allowed(false);
+	if (next_access != NULL)
+		next_access(access, catalog, object, part, argument);
+}
+
+/* Charges the WAL that this process has written since the last call. Returns true if the allowance is spent. */
+static bool charge_wal(void)
+{
+	static uint64_t charged_bytes;
+	uint64_t bytes = pgWalUsage.wal_bytes - charged_bytes;
+	charged_bytes += bytes;
+	enum level found = level();
+	if (found == OK && *spent_bytes != 0)
+		*spent_bytes = 0;
+	if (!is_client_at_quota(found)) {
+		predates_quota = true;
+		return false;
+	}
+	if (GetTopTransactionIdIfAny() != 0 && predates_quota)
+		own_spent_bytes += bytes;
+	else if (GetTopTransactionIdIfAny() != 0)
+		*spent_bytes += bytes;
+	return *spent_bytes + own_spent_bytes >= WAL_ALLOWANCE_BYTES;
+}
+
+/* Never raises an error, so it is safe while Postgres writes WAL. */
+static void enforce_allowance(void)
+{
+	if (charge_wal() && !XactReadOnly)
+		XactReadOnly = is_made_read_only = true;
+}
+
+/* The end of a subtransaction restores XactReadOnly, so each new one must be checked. */
+static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
+{
+	(void)event, (void)id, (void)parent, (void)argument;
+	enforce_allowance();
+}
+
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
 	void *relations;
-	if (event < XACT_EVENT_PRE_COMMIT)
-		must_commit = has_dropped = has_limited_write = false;
+	if (event < XACT_EVENT_PRE_COMMIT) {
+		charge_wal();
+		must_commit = has_dropped = has_limited_write = predates_quota = is_made_read_only = false;
+		own_spent_bytes = 0;
+	}
 	if (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE)
 		return;
 	if (must_commit || GetTopTransactionIdIfAny() == 0 || level() == OK)
@@ -162,9 +234,19 @@ static void on_transaction(int event, void *argument)
 
 static void note_statement(void)
 {
-	if (!runs_statements)
+	if (!runs_statements) {
 		RegisterXactCallback(on_transaction, NULL);
+		RegisterSubXactCallback(on_subtransaction, NULL);
+	}
 	runs_statements = true;
+	enforce_allowance();
+	/* The hook is avoided before a quota, because it makes Postgres recompute the search path on every use. */
+	static bool is_hooked;
+	if (!is_hooked && is_client_at_quota(level())) {
+		next_access = object_access_hook;
+		object_access_hook = on_access;
+		is_hooked = true;
+	}
 }
 
 static void on_executor_start(void *query, int flags)
@@ -204,6 +286,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	else if (adds_data(command, planned) && level() == LIMITED)
 		reject_unless_allowed(false);
 	is_vacuuming = strcmp(command, "VACUUM") == 0;
+	/* Postgres allows these in a read-only transaction. */
+	if ((is_vacuuming || strcmp(command, "ANALYZE") == 0) && charge_wal())
+		reject_unless_allowed(false);
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	is_vacuuming = false;
 	must_commit |= is_irreversible;
@@ -227,6 +312,8 @@ bool disk_may_write(int fd, off_t offset)
 	enum level found = runs_statements && offset >= SMALL_FILE_BYTES ? level() : OK;
 	if (found == OK)
 		return true;
+	/* A statement that writes much WAL gets here, because it must write the WAL buffers itself. */
+	enforce_allowance();
 	if (fstat(fd, &status) != 0 || offset < status.st_size || !is_below(fd, "/base/"))
 		return true;
 	if (is_quota(found) && (shard_is_bookkeeping() || is_below(fd, "/base/pgsql_tmp/")))
@@ -242,6 +329,11 @@ void disk_on_report(ErrorData *error)
 		error->message = MemoryContextStrdup(ErrorContext, limit_message);
 		error->hint = MemoryContextStrdup(ErrorContext, limit_hint);
 		has_limited_write = false;
+	}
+	if (is_made_read_only && limit_message != NULL && error->sqlerrcode == ERRCODE_READ_ONLY_SQL_TRANSACTION) {
+		error->sqlerrcode = ERRCODE_DISK_FULL;
+		error->message = MemoryContextStrdup(ErrorContext, limit_message);
+		error->hint = MemoryContextStrdup(ErrorContext, SPENT_HINT);
 	}
 	bool is_session = runs_statements || MyProcPort != NULL;
 	if (limit_path[0] == '\0' || !is_session || error->elevel > FATAL || level() == OK || limit_message == NULL)
@@ -262,6 +354,11 @@ void disk_load(void)
 	snprintf(storage_dir, sizeof storage_dir, "%s", path);
 	const char *limit = getenv("STRATA_WRITE_LIMIT");
 	snprintf(limit_path, sizeof limit_path, "%s", limit == NULL ? "" : limit);
+	spent_bytes = mmap(NULL, sizeof *spent_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+	if (spent_bytes == MAP_FAILED) {
+		shim_log("could not allocate shared memory: %s", strerror(errno));
+		_exit(1);
+	}
 	next_start = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor_start;
 	next_utility = hook_utility(on_utility);
