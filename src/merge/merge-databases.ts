@@ -10,7 +10,7 @@ import type { ComparedCluster } from './diff/compare-databases.ts';
 import { withLockYielding, type Watch } from './lock-yielding.ts';
 import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
-import { LOCK_FAILURES } from './core/attempt.ts';
+import { DISK_FULL, LOCK_FAILURES } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';
 import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
 import { withDataStepAdvice } from './rowless/findings.ts';
@@ -157,6 +157,9 @@ async function tryMerge(
     await ours.rights?.dropRoles(openOurs).catch(() => {});
     return committed.map((each, at) => (at === 0 ? { ...each, notes: [...each.notes, ...waited] } : each));
   } catch (error) {
+    if (error instanceof DatabaseError && error.code === DISK_FULL) {
+      throw new StrataError('disk-full', `${error.message}. ${error.hint ?? ''}`.trim(), { cause: error });
+    }
     if (!LOCK_FAILURES.has((error as DatabaseError).code ?? '')) throw error;
     const message = 'other sessions hold locks that the merge needs, so nothing was merged: try again';
     throw new StrataError('unavailable', message, { cause: error });

@@ -5,6 +5,9 @@ import type { MergeConflictKind } from '../../api/row-comparison.ts';
 /** The SQLSTATEs lock_not_available and deadlock_detected. */
 export const LOCK_FAILURES: ReadonlySet<string> = new Set(['55P03', '40P01']);
 
+/** The SQLSTATE disk_full, which a quota raises too. */
+export const DISK_FULL = '53100';
+
 /** The kind of merge conflict for each SQLSTATE that writing a row can raise. */
 export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
   // SQLSTATEs 22001 and 22026 mean that a value is too long for its type, and that a bit string has the wrong length.
@@ -18,8 +21,8 @@ export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
 };
 
 /**
- * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout or a deadlock is
- * thrown instead.
+ * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout, a deadlock or a lack
+ * of space is thrown instead, because it is no conflict.
  */
 export async function attempt(client: Client, work: () => Promise<unknown>): Promise<DatabaseError | undefined> {
   await client.query('SAVEPOINT changing');
@@ -28,7 +31,8 @@ export async function attempt(client: Client, work: () => Promise<unknown>): Pro
     await client.query('RELEASE changing');
     return undefined;
   } catch (error) {
-    if (LOCK_FAILURES.has((error as DatabaseError).code ?? '')) throw error;
+    const { code = '' } = error as DatabaseError;
+    if (LOCK_FAILURES.has(code) || code === DISK_FULL) throw error;
     await client.query('ROLLBACK TO changing; RELEASE changing');
     return error as DatabaseError;
   }
