@@ -103,7 +103,7 @@ function orNone(parse: (text: string) => number): (text: string) => number {
 
 function computeUnits(text: string): number {
   if (/^\d{1,2}(\.\d{1,3})?$/.test(text) && Number(text) % 0.25 === 0) return Number(text);
-  throw new InvalidArgumentError('It must be a multiple of 0.25.');
+  throw new InvalidArgumentError('It must be a multiple of 0.25, and below 100.');
 }
 
 function tableOf(quotas: readonly Quota[]): string {

@@ -78,7 +78,7 @@ export class ComputeQuotas {
     return new StrataError(
       'quota-exceeded',
       `cannot wake endpoint ${id} because ${holderLabel(this.#metadata, quota)} has reached its quota of ${limit}: ` +
-        'close the connections to another endpoint, or suspend it',
+        'close the connections to another endpoint, or suspend it (the pool closes an idle one after 10 seconds)',
     );
   }
 }
