@@ -16,6 +16,6 @@ test("a copy that replaces a branch's data has priority, unless it is a sandbox'
   assert(!runsAsProduction(metadata, add('job', { owner_key_id: 7 })));
   assert(runsAsProduction(metadata, add('refresh', { kind: 'temporary', holder: 'mask', parent_id: 'masked' })));
   assert(!runsAsProduction(metadata, add('past', { kind: 'temporary', holder: 'read', parent_id: 'masked' })));
-  assert(!runsAsProduction(metadata, add('source', { kind: 'temporary', holder: 'upgrade', parent_id: 'job' })));
-  assert(!runsAsProduction(metadata, add('copy', { kind: 'temporary', holder: 'upgrade', parent_id: 'source' })));
+  assert(!runsAsProduction(metadata, add('source', { kind: 'temporary', holder: 'fast_forward', parent_id: 'job' })));
+  assert(!runsAsProduction(metadata, add('copy', { kind: 'temporary', holder: 'fast_forward', parent_id: 'source' })));
 });

@@ -4,7 +4,7 @@ import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 
 /** The purposes of the temporary branches that produce a branch's new data. */
-const REPLACING: readonly Purpose[] = ['upgrade', 'follow', 'fast_forward', 'mask', 'schema_reset'];
+const REPLACING: readonly Purpose[] = ['follow', 'fast_forward', 'mask', 'schema_reset'];
 
 /**
  * Returns true for a default, protected or followed branch, and for the shards of one. A branch that a maintainer has
@@ -20,8 +20,8 @@ export function isProductionHome(home: Pick<BranchRow, 'is_default' | 'protected
 }
 
 /**
- * Like `isProduction`, but includes the temporary branches that can replace production's data, as in an upgrade. Those
- * of a sandbox's branch do not count.
+ * Like `isProduction`, but includes the temporary branches that can replace production's data, as in a merge. Those
+ * of a sandbox's branch do not count. An upgrade decides for its own computes (upgrade/upgraded-copies.ts).
  */
 export function runsAsProduction(metadata: Metadata, branch: BranchRow): boolean {
   let origin: BranchRow | undefined = homeOf(metadata, branch) ?? branch;

@@ -284,3 +284,31 @@ test('a cluster accepts no quota, and creates no limited key, before its upgrade
   assert.equal(api.world.control.apiKeys.list().length, keyCount);
   await limitProject({ logical_size_bytes: 0 });
 });
+
+test("a sandbox's upgraded copy of production has the sandbox's priority, isolation and storage quota", async (t) => {
+  await using api = new Api();
+  const { at, project, main, staging } = await setUp(api);
+  await api.ok(200, 'PATCH', `${at}/branches/${staging.branch}`, { branch: { protected: true } });
+  const sandbox = { branch_id: staging.branch, outbound_connections: false };
+  const key = callerOf(await api.ok(200, 'POST', '/api_keys', { key_name: 'closed', project_id: project, sandbox }));
+  const { mock } = t.mock.method(api.world.computes, 'start');
+  const takeUpgradeSpecs = () => {
+    const specs = mock.calls.map((call) => call.arguments[0]).filter((spec) => spec.endpointId.startsWith('ep-br-'));
+    mock.resetCalls();
+    return [...new Set(specs.map((spec) => `production ${spec.isProduction}, isolated ${spec.isIsolated}`))];
+  };
+  const upgrade = { pg_version: 18, upgrade_method: 'dump' };
+  await api.ok(201, 'POST', `${at}/branches`, { branch: upgrade }, key.headers);
+  assert.deepEqual(takeUpgradeSpecs(), ['production false, isolated true']);
+  await api.ok(200, 'PATCH', `/api_keys/${key.keyId}/quota`, { quota: { storage_bytes: STORED_BYTES + 1 } });
+  await api.refused(
+    422,
+    ['cannot store a copy of', '(closed)'],
+    'POST',
+    `${at}/branches`,
+    { branch: upgrade },
+    key.headers,
+  );
+  await api.ok(200, 'POST', `${at}/branches/${main.branch}/upgrade`, { pg_version: 18 });
+  assert.deepEqual(takeUpgradeSpecs(), ['production true, isolated undefined']);
+});

@@ -14,7 +14,14 @@ import { isProductionHome } from '../core/production.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
-import { coveredBranches, deleteUnusedQuotas, holderLabel, type QuotaRow, quotasCovering } from './quota-records.ts';
+import {
+  coveredBranches,
+  deleteUnusedQuotas,
+  holderLabel,
+  type Ownership,
+  type QuotaRow,
+  quotasCovering,
+} from './quota-records.ts';
 import { StorageMeter, type StorageUse } from './storage-meter.ts';
 
 const TICK_MS = 1_000;
@@ -92,6 +99,22 @@ export class StorageQuotas {
     // If storage cannot be measured, the next round decides.
     const decided = this.#decide(endpoint, new Map()).catch(() => undefined);
     return decided.then((refusal) => this.#note(endpoint, refusal));
+  }
+
+  /** Throws `quota-exceeded` unless the branch's storage quotas have room for a copy. Production always has room. */
+  async assertRoomForCopy(home: Ownership, sizeOfCopy: () => Promise<number>): Promise<void> {
+    const { metadata } = this.#context;
+    const quotas = isProductionHome(home) ? [] : quotasCovering(metadata, home);
+    for (const quota of quotas.filter((each) => each.storage_bytes > 0)) {
+      const [{ totalBytes }, bytes] = await Promise.all([this.#useAfterPurge(quota), sizeOfCopy()]);
+      if (totalBytes + bytes < quota.storage_bytes) continue;
+      throw new StrataError(
+        'quota-exceeded',
+        `cannot store ${bytes > 0 ? `a copy of ${formatBytes(bytes)}` : 'a copy'} because ` +
+          `${holderLabel(metadata, quota)} uses ${formatBytes(totalBytes)} of its storage quota of ` +
+          `${formatBytes(quota.storage_bytes)}: delete unused branches, or have the quota raised`,
+      );
+    }
   }
 
   use(quota: QuotaRow): Promise<StorageUse> {

@@ -11,6 +11,8 @@ import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { recordTransfer } from '../access/lineage.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
+import { isProductionHome } from '../core/production.ts';
+import { type Ownership, quotasCovering } from '../quotas/quota-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
@@ -36,10 +38,13 @@ export class UpgradedCopies implements Disposable {
   readonly #parts: CopyParts;
   readonly #upgrade: Upgrade;
   readonly #scope: TemporaryScope;
+  readonly #result: Ownership;
   #extensions: UpgradeInventory['extensions'] = [];
   #roleWarnings: readonly string[] = [];
 
-  constructor(parts: CopyParts, upgrade: Upgrade) {
+  /** `result` describes the upgraded branch. The computes of the upgrade get its priority and its quotas. */
+  constructor(parts: CopyParts, upgrade: Upgrade, result: Ownership = upgrade.branch) {
+    this.#result = result;
     this.#parts = parts;
     this.#upgrade = upgrade;
     this.#scope = parts.branches.temporary.scope('upgrade');
@@ -48,6 +53,14 @@ export class UpgradedCopies implements Disposable {
   /** The warnings about role privileges from the latest inspection of the cluster to upgrade. */
   get roleWarnings(): readonly string[] {
     return this.#roleWarnings;
+  }
+
+  /** Throws if a storage quota has no room for the upgraded branch. pg_upgrade shares the pages of user tables. */
+  async assertRoom(timelineId: string): Promise<void> {
+    const { context, endpoints } = this.#parts;
+    await endpoints.lifecycle.storageQuotas.assertRoomForCopy(this.#result, async () =>
+      this.#upgrade.method === 'dump' ? ((await context.storage.sizes([timelineId], true))[0]?.logicalBytes ?? 0) : 0,
+    );
   }
 
   /**
@@ -170,7 +183,12 @@ export class UpgradedCopies implements Disposable {
    * modify the Postgres roles.
    */
   #specOf(hidden: BranchRow): ComputeSpec {
-    const project = this.#parts.context.metadata.byId('projects', hidden.project_id)!;
-    return this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`);
+    const { metadata } = this.#parts.context;
+    const project = metadata.byId('projects', hidden.project_id)!;
+    return {
+      ...this.#parts.endpoints.specs.specOf(project, { ...hidden, catalog_is_seen: 1 }, `ep-${hidden.id}`),
+      isProduction: isProductionHome(this.#result),
+      ...(quotasCovering(metadata, this.#result).some((quota) => quota.is_isolated === 1) && { isIsolated: true }),
+    };
   }
 }

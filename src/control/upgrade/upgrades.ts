@@ -64,6 +64,7 @@ export class Upgrades {
     this.#running.add(branch.id);
     const work = async (job: Job) => {
       using copies = new UpgradedCopies(this.#parts, upgrade);
+      await copies.assertRoom(branch.timeline_id);
       const warnings = await this.#inspect(upgrade, copies);
       await copies.rehearse(job, await this.#headOf(branch));
       const { id, notes } = await this.#switch(job, upgrade, copies, options.preserve_under_name);
@@ -107,8 +108,10 @@ export class Upgrades {
     await endpoints.catalogSync.look(parent.id);
 
     return operations.perform('upgraded_copy', { projectId: project.id, branchId: parent.id }, async (job) => {
-      using copies = new UpgradedCopies(this.#parts, upgrade);
+      const traits = { project_id: project.id, is_default: 0, protected: 0, follow_method: null };
+      using copies = new UpgradedCopies(this.#parts, upgrade, { ...traits, ...ownerOf(options.owner ?? parent) });
       const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
+      await copies.assertRoom(source.timelineId);
       // Check the source for obstacles to the upgrade. With dump and restore, `create` does this itself.
       if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
       const { id, notes } = await copies.create(job, source);
