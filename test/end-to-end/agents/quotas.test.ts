@@ -3,9 +3,11 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, createServer } from 'node:net';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Quota } from '../../../src/api/v2/team/quotas.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { waitUntil } from '../../harness/platform.ts';
+import { noSubscriptions, Publisher } from '../../harness/scarcity/publisher.ts';
 import { launchBrowser, openPage } from '../platform/console-browser.ts';
 import { cli, type Deployment, send, startDeployment } from '../platform/deployment.ts';
 import { Agent } from './agent.ts';
@@ -167,6 +169,45 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await assert.rejects(write, { code: '53100' });
     await client.end();
     await platform.psql('DROP TABLE big', uri);
+  });
+
+  test('a subscription stops at the quota, and later catches up exactly', { skip: noSubscriptions }, async () => {
+    const { id, branch } = await sandbox('subscriber', '--max-storage', '5MB');
+    const limit = (size: string) => cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', size);
+    const { uri } = await branch();
+    const run = (sql: string) => platform.psql(sql, uri);
+    const count = async () => Number(await run('SELECT count(*) FROM big'));
+    await using publisher = await Publisher.start();
+    await run(`${publisher.subscription} WITH (disable_on_error)`);
+    await publisher.insert(8);
+    await waitUntil(async () => (await count()) === 8000, 'the first rows have arrived');
+    await waitUntil(() => run('DELETE FROM t WHERE false').then(() => false, Boolean), 'the quota applies');
+    const start = await run('SELECT pg_current_wal_insert_lsn()');
+    for (const sizeMb of [0.001, 5]) await publisher.insert(sizeMb);
+    await sleep(6000); // Postgres restarts the worker after five seconds.
+    assert.equal(await count(), 8000);
+    assert(Number(await run(`SELECT pg_current_wal_insert_lsn() - '${start}'`)) < MB / 4);
+    await limit('none');
+    await waitUntil(async () => (await count()) >= 13_001, 'the subscription has caught up');
+    assert.equal(await count(), 13_001);
+
+    await limit('5MB');
+    await waitUntil(() => run('DELETE FROM t WHERE false').then(() => false, Boolean), 'the quota applies again');
+    for (const sql of ['ALTER SUBSCRIPTION s DISABLE', 'DROP SUBSCRIPTION s']) await run(sql);
+  });
+
+  test('every kind of DROP works at the quota', async () => {
+    const { id, branch } = await sandbox('dropping');
+    const { uri } = await branch();
+    const run = (sql: string) => platform.psql(sql, uri);
+    await run(`CREATE PUBLICATION p FOR TABLE t; CREATE ROLE r; GRANT SELECT ON t TO r; GRANT r TO CURRENT_USER;
+      CREATE SCHEMA s; CREATE FUNCTION f() RETURNS int RETURN 1; CREATE TYPE e AS ENUM (); CREATE INDEX i ON t (n);
+      INSERT INTO big ${ROWS}; INSERT INTO big ${ROWS}`);
+    await run('CREATE DATABASE d');
+    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', '1MB');
+    await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
+    const objects = ['PUBLICATION p', 'OWNED BY r', 'ROLE r', 'EXTENSION dblink', 'SCHEMA s', 'FUNCTION f', 'TYPE e'];
+    for (const object of [...objects, 'INDEX CONCURRENTLY i', 'DATABASE d']) await run(`DROP ${object}`);
   });
 
   test('unlogged tables count, and a higher quota applies at once', async () => {

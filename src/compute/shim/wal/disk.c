@@ -16,8 +16,14 @@
  * The agent can also limit the writes of one compute, through the file that STRATA_WRITE_LIMIT names
  * (process/write-limit.ts). The same places then fail with the file's message, and so do queries that change or lock
  * rows. A limit that protects the disk also stops the sessions' log messages. A quota does not, and allows the
- * temporary files of queries. A quota also allows the shard router's bookkeeping, which every DROP needs. That does not
- * entitle its transaction to commit.
+ * temporary files of queries. Both allow the shard router's bookkeeping, which every DROP needs. That does not entitle
+ * its transaction to commit.
+ *
+ * The agent's limit also applies to background workers that have a user's role, even if they run no statements. The
+ * workers of a subscription are terminated instead of getting an error, which a trigger could catch and
+ * disable_on_error would act on. Postgres restarts them every few seconds, and they exit again before they write or
+ * connect. The publisher resends what they have not committed. A small transaction in progress may finish, because a
+ * table's synchronization cannot resume if it ends between dropping its slot and committing.
  *
  * Those checks still let a client write WAL at a quota, for example by repeating TRUNCATE or by rolling back. The
  * compute's sessions therefore share an allowance of WAL, which ends with the quota or the compute. Once it is spent,
@@ -26,6 +32,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -48,6 +55,8 @@
 #define SMALL_FILE_BYTES (64 << 10)
 /* Enough to drop several thousand tables. */
 #define WAL_ALLOWANCE_BYTES (32 << 20)
+/* More than a subscription's worker writes to change the state of a table. */
+#define SMALL_TRANSACTION_BYTES (256 << 10)
 #define SPENT_HINT                                                                                            \
 	"DROP and TRUNCATE fail too, because the compute has written too much WAL at the quota. Reset or delete " \
 	"the branch, restart its endpoint, or have the quota raised."
@@ -61,7 +70,13 @@ enum level { OK, SHORT, LIMITED, LOW, EXHAUSTED };
 static char storage_dir[PATH_MAX];
 static ExecutorStart_hook_type next_start;
 static ProcessUtility_hook_type next_utility;
+static shmem_startup_hook_type next_startup;
 static bool runs_statements;
+/* True in a background worker whose role is not the bootstrap superuser. */
+static bool is_users_worker;
+static bool is_terminated;
+/* The WAL that this worker had written when its last transaction ended. */
+static uint64_t finished_wal_bytes;
 /*
  * True if the current transaction has done something that a rollback does not undo, such as DROP DATABASE. Its commit
  * is then allowed even on a full disk.
@@ -69,6 +84,8 @@ static bool runs_statements;
 static bool must_commit;
 /* True if the current transaction has run a DROP command, which the agent's limit allows. */
 static bool has_dropped;
+/* True during DROP INDEX, which commits several times if it is concurrent. */
+static bool is_dropping_index;
 /* True during VACUUM. VACUUM FULL removes relation files too, but only after it has copied them. */
 static bool is_vacuuming;
 static char limit_path[PATH_MAX];
@@ -152,15 +169,38 @@ static enum level level(void)
 
 static bool is_quota(enum level found) { return found == LIMITED && limit_is_quota; }
 
+static bool is_subscriber(void) { return is_users_worker && IsLogicalWorker(); }
+
+/* Whether the agent's limit applies at this level, even if the disk is full as well. */
+static bool has_limit(enum level found) { return found == LIMITED || (found != OK && limit_message != NULL); }
+
+static bool is_limited_worker(void) { return is_users_worker && has_limit(level()); }
+
 static bool is_client_at_quota(enum level found)
 {
-	return is_quota(found) && GetSessionUserId() != BOOTSTRAP_SUPERUSERID;
+	return is_quota(found) && GetSessionUserId() != BOOTSTRAP_SUPERUSERID && !is_subscriber();
+}
+
+/* The process exits at its next check for interrupts, so this is safe anywhere. */
+static void terminate(void)
+{
+	is_terminated = true;
+	raise(SIGTERM);
+}
+
+void disk_check_subscriber(void)
+{
+	if (is_subscriber() && has_limit(level()) &&
+	    (!IsTransactionState() || pgWalUsage.wal_bytes - finished_wal_bytes > SMALL_TRANSACTION_BYTES))
+		terminate();
 }
 
 static void reject_unless_allowed(bool frees_space)
 {
 	enum level found = level();
-	if (found == OK || proc_exit_inprogress || (is_quota(found) && shard_is_bookkeeping()))
+	if (found == OK || proc_exit_inprogress || (found == LIMITED && shard_is_bookkeeping()))
+		return;
+	if (is_subscriber() && has_limit(found))
 		return;
 	if (found != EXHAUSTED && (GetSessionUserId() == BOOTSTRAP_SUPERUSERID || frees_space))
 		return;
@@ -204,6 +244,7 @@ static bool charge_wal(void)
 /* Never raises an error, so it is safe while Postgres writes WAL. */
 static void enforce_allowance(void)
 {
+	disk_check_subscriber();
 	if (charge_wal() && !XactReadOnly)
 		XactReadOnly = is_made_read_only = true;
 }
@@ -212,6 +253,7 @@ static void enforce_allowance(void)
 static void on_subtransaction(int event, uint32_t id, uint32_t parent, void *argument)
 {
 	(void)event, (void)id, (void)parent, (void)argument;
+	is_dropping_index = false;
 	enforce_allowance();
 }
 
@@ -219,6 +261,9 @@ static void on_transaction(int event, void *argument)
 {
 	(void)argument;
 	void *relations;
+	if (event == XACT_EVENT_ABORT)
+		is_dropping_index = false;
+	has_dropped |= is_dropping_index;
 	if (event < XACT_EVENT_PRE_COMMIT) {
 		charge_wal();
 		must_commit = has_dropped = has_limited_write = predates_quota = is_made_read_only = false;
@@ -230,6 +275,38 @@ static void on_transaction(int event, void *argument)
 		return;
 	bool removes_files = smgrGetPendingDeletes(true, &relations) > 0;
 	reject_unless_allowed(level() == LIMITED ? has_dropped || (removes_files && !is_vacuuming) : removes_files);
+}
+
+/* Runs in every process. A worker's first transaction is the one that sets its role. */
+static void on_any_transaction(int event, void *argument)
+{
+	(void)argument;
+	static bool is_classified;
+	if (!is_classified && event == XACT_EVENT_COMMIT) {
+		is_classified = true;
+		is_users_worker = strcmp(GetBackendTypeDesc(MyBackendType), BACKGROUND_WORKER) == 0 &&
+		                  GetSessionUserId() != BOOTSTRAP_SUPERUSERID;
+	}
+	if (!is_users_worker)
+		return;
+	if (event < XACT_EVENT_PRE_COMMIT) {
+		finished_wal_bytes = pgWalUsage.wal_bytes;
+		disk_check_subscriber();
+	}
+	bool commits = event == XACT_EVENT_PRE_COMMIT || event == XACT_EVENT_PRE_PREPARE;
+	if (commits && !runs_statements && GetTopTransactionIdIfAny() != 0 && is_limited_worker())
+		reject_unless_allowed(false);
+}
+
+static void on_startup(void)
+{
+	if (next_startup != NULL)
+		next_startup();
+	/* This hook runs again after a crash. */
+	static bool is_registered;
+	if (!is_registered)
+		RegisterXactCallback(on_any_transaction, NULL);
+	is_registered = true;
 }
 
 static void note_statement(void)
@@ -281,16 +358,19 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	bool drops_database = strcmp(command, "DROP DATABASE") == 0;
 	bool is_irreversible =
 	    drops_database || strcmp(command, "CREATE DATABASE") == 0 || strstr(command, " SUBSCRIPTION") != NULL;
+	/* A subscription may have to be altered before it can be dropped. */
+	bool ends_subscription = strcmp(command, "DROP SUBSCRIPTION") == 0 || strcmp(command, "ALTER SUBSCRIPTION") == 0;
 	if (is_irreversible)
-		reject_unless_allowed(drops_database);
+		reject_unless_allowed(drops_database || (ends_subscription && level() == LIMITED));
 	else if (adds_data(command, planned) && level() == LIMITED)
 		reject_unless_allowed(false);
 	is_vacuuming = strcmp(command, "VACUUM") == 0;
 	/* Postgres allows these in a read-only transaction. */
 	if ((is_vacuuming || strcmp(command, "ANALYZE") == 0) && charge_wal())
 		reject_unless_allowed(false);
+	is_dropping_index = strcmp(command, "DROP INDEX") == 0;
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
-	is_vacuuming = false;
+	is_vacuuming = is_dropping_index = false;
 	must_commit |= is_irreversible;
 	has_dropped |= strncmp(command, "DROP ", 5) == 0;
 }
@@ -309,15 +389,19 @@ static bool is_below(int fd, const char *directory)
 bool disk_may_write(int fd, off_t offset)
 {
 	struct stat status;
-	enum level found = runs_statements && offset >= SMALL_FILE_BYTES ? level() : OK;
+	enum level found = offset >= SMALL_FILE_BYTES && (runs_statements || is_limited_worker()) ? level() : OK;
 	if (found == OK)
 		return true;
 	/* A statement that writes much WAL gets here, because it must write the WAL buffers itself. */
 	enforce_allowance();
 	if (fstat(fd, &status) != 0 || offset < status.st_size || !is_below(fd, "/base/"))
 		return true;
-	if (is_quota(found) && (shard_is_bookkeeping() || is_below(fd, "/base/pgsql_tmp/")))
+	if ((found == LIMITED && shard_is_bookkeeping()) || (is_quota(found) && is_below(fd, "/base/pgsql_tmp/")))
 		return true;
+	if (is_subscriber() && has_limit(found)) {
+		terminate();
+		return true;
+	}
 	has_limited_write = found == LIMITED;
 	errno = ENOSPC;
 	return false;
@@ -325,6 +409,15 @@ bool disk_may_write(int fd, off_t offset)
 
 void disk_on_report(ErrorData *error)
 {
+	if (is_terminated && error->elevel == FATAL) {
+		/* In some releases, a parallel apply worker's abort would otherwise mark its transaction as applied. */
+		if (&replorigin_session_origin != NULL)
+			replorigin_session_origin = 0;
+		if (limit_message != NULL) {
+			error->message = MemoryContextStrdup(ErrorContext, limit_message);
+			error->hint = MemoryContextStrdup(ErrorContext, limit_hint);
+		}
+	}
 	if (has_limited_write && limit_message != NULL && error->sqlerrcode == ERRCODE_DISK_FULL) {
 		error->message = MemoryContextStrdup(ErrorContext, limit_message);
 		error->hint = MemoryContextStrdup(ErrorContext, limit_hint);
@@ -362,4 +455,6 @@ void disk_load(void)
 	next_start = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor_start;
 	next_utility = hook_utility(on_utility);
+	next_startup = shmem_startup_hook;
+	shmem_startup_hook = on_startup;
 }

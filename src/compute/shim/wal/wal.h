@@ -22,6 +22,8 @@ bool wal_is_segment(const char *path, uint64_t *start);
 void disk_load(void);
 /* Returns false, with errno ENOSPC, if a statement would extend a relation or temporary file on a nearly full disk. */
 bool disk_may_write(int fd, off_t offset);
+/* Call before receiving from a socket. Terminates a subscription's worker if the agent limits writes. */
+void disk_check_subscriber(void);
 /*
  * Call before Postgres reports a message. Under the agent's limit on writes, it names that limit in the error of a
  * failed write, and keeps the message out of the log.

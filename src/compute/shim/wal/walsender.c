@@ -137,6 +137,7 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 EXPORT ssize_t recv(int fd, void *bytes, size_t length, int flags)
 {
 	ready();
+	disk_check_subscriber();
 	ssize_t got = handoff_read(fd, bytes, length, flags);
 	if (channel_reads(fd, got > 0))
 		return channel_read(fd, bytes, length, flags);
