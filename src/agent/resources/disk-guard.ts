@@ -46,6 +46,8 @@ interface Stop {
   isCause: boolean;
   /** The branch's lowest use since it was stopped, or since its sessions were last terminated. */
   lowestBytes: number;
+  /** The branch's lowest use since it was stopped and a disk has been below the floor. */
+  floorBytes: number;
   wasKilled: boolean;
 }
 
@@ -63,7 +65,12 @@ const CAUSE_BYTES_MIN = 32 * 1024 ** 2;
  * All stopped branches together may grow by this much, before the sessions of the one that grew most are terminated.
  */
 const OVERRUN_BYTES = 96 * 1024 ** 2;
-/** Below this multiple of the required space, even the WAL of a first start, or an overrun, is too much. */
+/**
+ * Below the floor, they may grow only by this share of the required space, before the computes of the one that grew
+ * most are stopped. Terminating sessions is not enough there, because a writer can reconnect or be restarted.
+ */
+const FLOOR_OVERRUN_SHARE = 0.25;
+/** Below this multiple of the required space, even the WAL of a first start is too much. */
 const LAST_FACTOR = 1.5;
 
 const RESUMES = 'Writes resume automatically when the disk has space.';
@@ -114,8 +121,9 @@ export class DiskGuard {
   /** Throws `disk-full` if the compute's start alone would use space that production needs. */
   async admit({ isProduction, hasNoClients, timelineId }: ComputeSpec): Promise<void> {
     if (!this.#isWatching || isProduction !== false || hasNoClients) return;
-    if (!this.#disks.some(({ path }) => isBelow(LAST_FACTOR, readDiskSpace(path)))) return;
-    if (this.#stops.get(timelineId)?.wasKilled !== true && (await this.#options.hasWal(timelineId))) return;
+    const wasKilled = this.#stops.get(timelineId)?.wasKilled === true;
+    if (!this.#disks.some(({ path }) => isBelow(wasKilled ? SHORT_FACTOR : LAST_FACTOR, readDiskSpace(path)))) return;
+    if (!wasKilled && (await this.#options.hasWal(timelineId))) return;
     throw new StrataError(
       'disk-full',
       'cannot start the branch because the remaining disk space is reserved for production: ' +
@@ -195,22 +203,25 @@ export class DiskGuard {
       this.#stops.delete(timelineId);
       if (running.has(timelineId)) log.info({ branchId: usage.branchId }, 'the branch can write again');
     }
+    const short = spaces.find((space) => isBelow(SHORT_FACTOR, space));
     for (const [usage, isCause] of decided) {
       const stop = this.#stops.get(usage.timelineId) ?? this.#stop(usage, isCause, spaces);
       stop.isCause = isCause;
       stop.lowestBytes = Math.min(stop.lowestBytes, this.#usedBytes(usage));
+      stop.floorBytes = Math.min(short ? stop.floorBytes : Infinity, this.#usedBytes(usage));
     }
+    const allowedBytes = short ? Math.max(CAUSE_BYTES_MIN, FLOOR_OVERRUN_SHARE * short.requiredBytes) : OVERRUN_BYTES;
     const overruns = [...this.#stops.values()]
       .filter(({ usage }) => running.has(usage.timelineId))
-      .map((stop) => ({ stop, bytes: this.#usedBytes(stop.usage) - stop.lowestBytes }))
+      .map((stop) => ({ stop, bytes: this.#usedBytes(stop.usage) - (short ? stop.floorBytes : stop.lowestBytes) }))
       .sort((a, b) => b.bytes - a.bytes);
-    if (overruns.reduce((sum, { bytes }) => sum + bytes, 0) <= OVERRUN_BYTES) return;
+    if (overruns.reduce((sum, { bytes }) => sum + bytes, 0) <= allowedBytes) return;
     const { stop } = overruns[0]!;
-    this.#endOverrun(stop, running.get(stop.usage.timelineId)!, spaces);
+    this.#endOverrun(stop, running.get(stop.usage.timelineId)!, short !== undefined);
   }
 
   #stop(usage: Usage, isCause: boolean, spaces: readonly DiskSpace[]): Stop {
-    const stop = { usage, isCause, lowestBytes: this.#usedBytes(usage), wasKilled: false };
+    const stop = { usage, isCause, lowestBytes: Infinity, floorBytes: Infinity, wasKilled: false };
     this.#stops.set(usage.timelineId, stop);
     stopCount.value++;
     const { branchId, usedBytes } = this.#describe(usage, isCause);
@@ -220,11 +231,11 @@ export class DiskGuard {
     return stop;
   }
 
-  #endOverrun(stop: Stop, computes: readonly GuardedCompute[], spaces: readonly DiskSpace[]): void {
+  #endOverrun(stop: Stop, computes: readonly GuardedCompute[], isBelowFloor: boolean): void {
     const { log } = this.#options;
     const { branchId } = stop.usage;
-    stop.lowestBytes = this.#usedBytes(stop.usage);
-    if (spaces.some((space) => isBelow(LAST_FACTOR, space))) {
+    stop.lowestBytes = stop.floorBytes = this.#usedBytes(stop.usage);
+    if (isBelowFloor) {
       stop.wasKilled = true;
       for (const compute of computes) compute.die('the branch kept writing to a nearly full disk');
       return;

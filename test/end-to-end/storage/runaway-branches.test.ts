@@ -10,6 +10,7 @@ import type { OperationList } from '../../../src/api/v2/operations.ts';
 import { isReachableBy, type UnixUser } from '../../../src/compute/process/installation.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { noSubscriptions, Publisher } from '../../harness/scarcity/publisher.ts';
 import { canMount, mount, unmount } from '../../harness/scarcity/small-disk.ts';
 
 const MB = 1024 ** 2;
@@ -188,6 +189,38 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         const emit = "PERFORM pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
         await assert.rejects(platform.psql(forever(emit), uri), { code: '57P01' });
       }));
+
+    test('a subscription stops with its branch, and later catches up exactly', { skip: noSubscriptions }, async () => {
+      const branch = await createBranch('subscriber');
+      const count = async () => Number(await platform.psql('SELECT count(*) FROM big', branch.uri));
+      await using publisher = await Publisher.start();
+      await publisher.insert(1);
+      await platform.psql(publisher.subscription, branch.uri);
+      await waitUntil(async () => (await count()) === 1000, 'the table is copied');
+      fillUpTo(1.7 * REQUIRED_MB);
+      await untilStopped('subscriber');
+      await publisher.insert(5);
+      await sleep(2000);
+      assert.equal(await count(), 1000);
+      removeBallast();
+      await waitUntil(async () => (await count()) >= 6000, 'the subscription has caught up');
+      assert.equal(await count(), 6000);
+      await remove(branch);
+    });
+
+    test('below the floor, a compute is stopped if a process that no check covers keeps writing', async () => {
+      const branch = await createBranch('unchecked');
+      await platform.psql('SELECT', branch.uri);
+      const admin = await platform.connectAdmin(branch.endpointId);
+      fillUpTo(1.95 * REQUIRED_MB);
+      await untilStopped('unchecked');
+      const emit = "PERFORM pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
+      await assert.rejects(admin.query(forever(emit, 0.1)));
+      assert(freeMb() > 1.5 * REQUIRED_MB, `${freeMb()} MB are free`);
+      await assert.rejects(platform.psql('SELECT', branch.uri), { code: '53100' });
+      removeBallast();
+      await remove(branch);
+    });
 
     test('notifications that a listener never reads are terminated', () =>
       runaway('notify', async ({ uri }) => {
