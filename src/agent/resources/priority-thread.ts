@@ -1,4 +1,4 @@
-/** The thread that adjusts the CPU priority of queries. Each message lists the host's postmasters. Each answer is a change of `limitsWal`. */
+/** The thread that adjusts the CPU priority of queries. It gets the host's postmasters, and reports `limitsWal`. */
 import { parentPort } from 'node:worker_threads';
 import { HostPriority, type Postmaster } from './query-priority.ts';
 
