@@ -21,8 +21,8 @@ export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
 };
 
 /**
- * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout, a deadlock or a lack
- * of space is thrown instead, because it is no conflict.
+ * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout, a deadlock or a
+ * lack of space is thrown instead, because it is no conflict.
  */
 export async function attempt(client: Client, work: () => Promise<unknown>): Promise<DatabaseError | undefined> {
   await client.query('SAVEPOINT changing');
