@@ -234,7 +234,11 @@ export class LocalComputes implements ComputeLifecycle {
       spec,
       cacheDir,
       socketDir,
-      isYielding: () => this.#limitsWal() && this.#computes.get(spec.endpointId)?.isProduction === false,
+      isYielding: () => {
+        const compute = this.#limitsWal() ? this.#computes.get(spec.endpointId) : undefined;
+        // A shutdown has a deadline, and waits until the WAL is sent.
+        return compute?.isProduction === false && !compute.isStopping;
+      },
       lenderDirs: environment.isForTests || !baseGroupOf(spec, environment) ? [] : this.#lenders.directoriesFor(spec),
       logFile: join(directory.logsDir, `${spec.endpointId}.log`),
       cgroup: await groups.prepare(spec.endpointId, spec.greatestCu),
