@@ -237,8 +237,12 @@ export class RestrictedRows {
       if (home?.kind === 'branch' || (home && endpoint.type === 'read_only')) running.set(home.id, home);
     }
     for (const row of sharingAcross(metadata, moved, [...running.values()])) {
-      if (!isProductionHome(row)) this.#stopAfterCommit(row);
-      else this.#warn(row, 'shares cached pages across the restriction until you restart its endpoints');
+      if (isProductionHome(row)) {
+        this.#warn(row, 'shares cached pages across the restriction until its running computes have restarted');
+      } else {
+        this.#warn(row, 'is suspended, because it shared cached pages across the restriction');
+        this.#stopAfterCommit(row);
+      }
     }
   }
 

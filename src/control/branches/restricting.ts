@@ -69,7 +69,10 @@ export async function restrictBranch(
         masked.filter(isListed),
         `these masked branches keep getting rows of ${branch.name}, so check their rules`,
       ),
-      ...about(changed, 'these branches get new passwords, and lose the stored passwords for other servers'),
+      ...about(
+        changed,
+        'these branches get new passwords, and lose their connections and the stored passwords for other servers',
+      ),
       ...about(sharing, `these branches accept a password of ${branch.name} until you change it`),
       ...(keepsPasswords
         ? [`the passwords of ${branch.name} are unchanged: if anyone but its maintainers has had them, ${rotate}`]
