@@ -12,6 +12,7 @@
 import { POINT_IN_TIME_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import type { HistoryPoint } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
+import { isProductionHome } from '../core/production.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { isShard, servingShards } from '../metadata/shard-layouts.ts';
 import type { PastBranchesParts } from './past-branches.ts';
@@ -19,13 +20,14 @@ import type { PastBranchesParts } from './past-branches.ts';
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;
 /**
- * Maximum number of point-in-time endpoints per project. A limit is needed because clients request one before they
- * authenticate.
+ * Maximum number of point-in-time endpoints for a project's production, and again for its other branches. A limit is
+ * needed because clients request one before they authenticate.
  */
 const ENDPOINTS_MAX = 10;
 
 interface Opened {
   readonly projectId: string;
+  readonly isProduction: boolean;
   readonly opening: Promise<string>;
   /** The ID of the point-in-time endpoint, once it has been created. */
   endpointId: string | undefined;
@@ -67,14 +69,18 @@ export class PastEndpoints {
     const known = had ?? this.#opened.get(key);
     if (known?.endpointId !== undefined) await endpoints.lifecycle.awaitTurn(endpoints.records.row(known.endpointId)!);
     if (known !== undefined) return known.opening;
-    if ([...this.#opened.values()].filter((each) => each.projectId === projectId).length >= ENDPOINTS_MAX) {
+    const isProduction = isProductionHome(branch);
+    const rivals = [...this.#opened.values()].filter(
+      (each) => each.projectId === projectId && each.isProduction === isProduction,
+    );
+    if (rivals.length >= ENDPOINTS_MAX) {
       const message =
         `too many point-in-time connections: ${ENDPOINTS_MAX} other points of this project's history are in use; ` +
         'try again in a minute';
       throw new StrataError('unavailable', message);
     }
     const opening = endpoints.lifecycle.createInTurn(projectId, () => this.#open(projectId, branchId, point));
-    const opened: Opened = { projectId, opening, endpointId: undefined };
+    const opened: Opened = { projectId, isProduction, opening, endpointId: undefined };
     this.#opened.set(key, opened);
     opening.then(
       (endpointId) => (opened.endpointId = endpointId),
@@ -114,7 +120,9 @@ export class PastEndpoints {
     );
     // Clients of a point-in-time endpoint authenticate with the branch's current passwords.
     for (const { id } of [branch, ...servingShards(context.metadata, branch)]) catalog.markPasswordsPending(id);
-    scope.keepWhile(branch, () => context.now() <= branch.created_at + UNUSED_MS || !this.#isAsleep(branch));
+    const isUsed = (): boolean => context.now() <= branch.created_at + UNUSED_MS || !this.#isAsleep(branch);
+    // The copy would keep the history of a deleted branch in storage.
+    scope.keepWhile(branch, () => context.metadata.byId('branches', branchId)?.deleted_at === null && isUsed());
     return endpoints[0]!.id;
   }
 
