@@ -69,8 +69,8 @@ export function covers({ project_id: projectId, user_id: userId, key_id: keyId }
 
 /**
  * Returns the covered branches and shards that have data in storage. Temporary branches do not count. A permanently
- * removed branch counts only while a covered one needs its history, and is production if that one is. `removedIds` are
- * treated as removed.
+ * removed branch counts only while a covered or temporary one needs its history, and is production if that one is.
+ * `removedIds` are treated as removed.
  */
 export function coveredBranches(metadata: Metadata, holder: Holder, removedIds?: ReadonlySet<string>): CoveredBranch[] {
   const { project_id: projectId, user_id: userId, key_id: keyId } = holder;
@@ -93,7 +93,10 @@ export function coveredBranches(metadata: Metadata, holder: Holder, removedIds?:
     if (home !== undefined) byTimeline.set(shard.timeline_id, { ...home, ...shard });
   }
   const covered = [...byTimeline.values()].filter(({ isRemoved }) => !isRemoved);
-  for (const branch of covered.toSorted((a, b) => Number(b.isProduction) - Number(a.isProduction))) {
+  const copies = metadata
+    .all(stored.where('kind', '=', lit('temporary')))
+    .map((row) => ({ ...row, isProduction: false }));
+  for (const branch of [...covered.toSorted((a, b) => Number(b.isProduction) - Number(a.isProduction)), ...copies]) {
     for (let needed = byTimeline.get(branch.ancestor_timeline_id); needed?.isRemoved;) {
       covered.push({ ...needed, isProduction: branch.isProduction });
       byTimeline.delete(needed.timeline_id);

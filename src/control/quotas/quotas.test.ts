@@ -312,3 +312,33 @@ test("a sandbox's upgraded copy of production has the sandbox's priority, isolat
   await api.ok(200, 'POST', `${at}/branches/${main.branch}/upgrade`, { pg_version: 18 });
   assert.deepEqual(takeUpgradeSpecs(), ['production true, isolated undefined']);
 });
+
+test('a removed branch counts while a temporary copy keeps its history', async () => {
+  await using api = new Api();
+  const { at, add, sandboxKey, limitKey } = await setUp(api);
+  const { metadata, control } = api.world;
+  await limitKey({ storage_bytes: 10 * STORED_BYTES });
+  const { branch } = await add(sandboxKey);
+  const { timeline_id: timelineId, ancestor_lsn: lsn } = metadata.byId('branches', branch)!;
+  const usedBytes = async () =>
+    (await control.endpoints.lifecycle.storageQuotas.use(allQuotas(metadata)[0]!)).totalBytes;
+  {
+    using scope = control.branches.temporary.scope('read');
+    await control.branches.createAt({ timelineId, lsn }, scope.reserve());
+    await api.ok(200, 'DELETE', `${at}/branches/${branch}?hard_delete=true`);
+    assert.equal(await usedBytes(), STORED_BYTES);
+  }
+  assert.equal(await usedBytes(), 0);
+});
+
+test('an admin can raise the quota of a revoked key, but a developer cannot', async () => {
+  await using api = new Api();
+  const { add, sandboxKey, limitKey, developer } = await setUp(api);
+  await add(sandboxKey);
+  await limitKey({ storage_bytes: 1 });
+  await api.ok(200, 'DELETE', `/api_keys/${sandboxKey.keyId}`);
+  const path = `/api_keys/${sandboxKey.keyId}/quota`;
+  await api.refused(404, [], 'PATCH', path, { quota: { storage_bytes: 3 } }, developer.headers);
+  await limitKey({ storage_bytes: 2 });
+  assert.equal(allQuotas(api.world.metadata)[0]!.storage_bytes, 2);
+});

@@ -25,9 +25,15 @@ export function registerQuotas({ serve, control }: ApiScope, { users }: Accounts
     return { quotas: await quotaReport.list(isListed) };
   });
 
-  serve('PATCH /users/:user/quota', ({ params, body }) => change(userHolder(users.get(params.user).id), body.quota));
+  // A quota outlives its user or key while it covers a branch.
+  serve('PATCH /users/:user/quota', ({ params: { user }, body }) =>
+    change(metadata.byId('quotas', userHolder(user).id) ?? userHolder(users.get(user).id), body.quota),
+  );
 
   serve('PATCH /api_keys/:key/quota', ({ params, body, access }) => {
+    const quota = metadata.byId('quotas', keyHolder(Number(params.key), '').id);
+    const isRevoked = quota !== undefined && metadata.byId('api_keys', quota.key_id) === undefined;
+    if (isRevoked && maySee(metadata, access, quota)) return change(quota, body.quota);
     const key = visibleKey(metadata, access, params.key);
     if (key.sandbox_branch_id !== null) return change(keyHolder(key.id, key.project_id!), body.quota);
     const nextStep = 'set the quota of its user or project instead';
