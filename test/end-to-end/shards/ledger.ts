@@ -80,7 +80,8 @@ export async function assertWhole(client: Client, atLeast: Counts): Promise<void
     rows.map((row) => [row.balance, row.ids.length, row.version]),
     TENANTS.map(() => [balance, balance, version]),
   );
-  assert.ok(balance >= atLeast.payments && version >= atLeast.rates, 'an acknowledged commit is missing');
+  const counts = JSON.stringify({ found: { payments: balance, rates: version }, atLeast });
+  assert.ok(balance >= atLeast.payments && version >= atLeast.rates, `an acknowledged commit is missing: ${counts}`);
   assert.equal(new Set(rows.flatMap(({ ids }) => ids)).size, balance * TENANTS.length);
 }
 
