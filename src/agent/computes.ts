@@ -484,6 +484,7 @@ export class LocalComputes implements ComputeLifecycle {
     const compute = this.#computes.get(endpointId);
     if (compute === undefined || compute.isProduction === isProduction) return;
     compute.isProduction = isProduction;
+    compute.writeLimits.setProduction(isProduction);
     this.#guard.noteChange(compute);
     this.#filesChanged(endpointId);
   }

@@ -86,6 +86,7 @@ export abstract class BaseCompute {
       log: options.log,
     });
     this.writeLimits = new WriteLimits(options.socketDir, () => this.#isStopping, options.log);
+    this.writeLimits.setProduction(this.isProduction);
     this.localRelations = new LocalRelations(running.instanceDir);
     this.fence =
       options.spec.shard && new ShardFence(options.spec.shard, running.instanceDir, options.environment.user);

@@ -21,7 +21,7 @@ import { controlFileOf } from './pgdata/data-directory.ts';
 import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
-import { writeLimitFileOf } from './process/write-limit.ts';
+import { fileCopyFileOf, writeLimitFileOf } from './process/write-limit.ts';
 import type { LeaseFiles } from './wal/lease-files.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/platform-requests.ts';
@@ -153,6 +153,7 @@ export function shimEnvironment(
     ...(options.hasOneAutogroup === true ? { STRATA_ONE_AUTOGROUP: '1' } : {}),
     STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
     STRATA_WRITE_LIMIT: writeLimitFileOf(options.socketDir),
+    STRATA_FILE_COPY: fileCopyFileOf(options.socketDir),
     STRATA_STORAGE_DIR: DISK_PROBE_PATH,
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),

@@ -1,11 +1,12 @@
 /**
- * The file through which the agent restricts a compute's writes. The shim enforces it (shim/wal/disk.c), so SQL cannot
- * lift it. Writes then fail with SQLSTATE 53100, while reads, DROP and TRUNCATE work. No file means no limit.
+ * The files through which the agent restricts a compute's writes. The shim enforces them (shim/wal/disk.c), so SQL
+ * cannot lift a limit. Writes then fail with SQLSTATE 53100, while reads, DROP and TRUNCATE work.
  *
  *   <socket directory>/write-limit   three lines for each limit: the condition, the error's message, and its hint
+ *   <socket directory>/file-copy     empty; without it, CREATE DATABASE uses STRATEGY WAL_LOG instead of FILE_COPY
  *
- * The first limit that applies counts. The file is beside the compute's socket, because that is usually not on the disk
- * that is filling up.
+ * The first limit that applies counts, and no file means no limit. The files are beside the compute's socket, because
+ * that is usually not on the disk that is filling up.
  */
 import { chmodSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -52,6 +53,17 @@ export class WriteLimits {
     this.#write();
   }
 
+  /** Only production may copy files, because the limits cannot count a copy that is not in the WAL. */
+  setProduction(isProduction: boolean): void {
+    const path = fileCopyFileOf(this.#socketDir);
+    try {
+      rmSync(path, { force: true });
+      if (isProduction) writeFileSync(path, '', { flag: 'wx' });
+    } catch (error) {
+      this.#log.warn({ err: error }, 'could not change whether STRATEGY FILE_COPY is allowed');
+    }
+  }
+
   #write(): void {
     const limits = [this.#disk, this.#quota].filter((limit) => limit !== undefined);
     const text = textOf(limits);
@@ -68,6 +80,10 @@ export class WriteLimits {
 
 export function writeLimitFileOf(socketDir: string): string {
   return join(socketDir, 'write-limit');
+}
+
+export function fileCopyFileOf(socketDir: string): string {
+  return join(socketDir, 'file-copy');
 }
 
 /** Replaces the limits. They take effect within 10 ms. */

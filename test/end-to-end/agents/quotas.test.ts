@@ -171,6 +171,24 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await platform.psql('DROP TABLE big', uri);
   });
 
+  test('only production copies a database without WAL, which the limits could not count', async () => {
+    const request = { endpoints: [{ type: 'read_write' }] };
+    const made = JSON.parse((await send(platform, platform.apiKey, 'POST', `${project}/branches`, request)).text);
+    const [path, uri] = [`${project}/branches/${made['branch'].id}`, made['connection_uris'][0].connection_uri];
+    const isLogged = async (at?: string) => {
+      const start = await platform.psql('SELECT pg_current_wal_insert_lsn()', at);
+      await platform.psql("CREATE DATABASE copied STRATEGY 'File_Copy'", at);
+      await platform.psql('DROP DATABASE copied', at);
+      return Number(await platform.psql(`SELECT pg_current_wal_insert_lsn() - '${start}'`, at)) > MB;
+    };
+    assert.equal(await isLogged(), false);
+    assert.equal(await isLogged(uri), true);
+    for (const isProtected of [true, false]) {
+      assert.equal((await platform.api('PATCH', path, { branch: { protected: isProtected } })).status, 200);
+      await waitUntil(async () => (await isLogged(uri)) !== isProtected, 'the strategy follows the protection');
+    }
+  });
+
   test('a subscription stops at the quota, and later catches up exactly', { skip: noSubscriptions }, async () => {
     const { id, branch } = await sandbox('subscriber', '--max-storage', '5MB');
     const limit = (size: string) => cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', size);

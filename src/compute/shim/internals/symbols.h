@@ -142,6 +142,7 @@ FUNCTION(void *, make_parsestate, (void *parent))
 FUNCTION(void *, transformTopLevelStmt, (void *state, RawStmt *statement))
 FUNCTION(List *, pg_plan_queries, (List *queries, const char *query, int options, void *parameters))
 FUNCTION(char *, defGetString, (DefElem *option))
+FUNCTION(int, pg_strcasecmp, (const char *a, const char *b))
 /* A command tag has a different number in each major, so the shim looks it up by name. */
 FUNCTION(int, CreateCommandTag, (void *statement))
 FUNCTION(int, GetCommandTagEnum, (const char *name))

@@ -28,6 +28,10 @@
  * Those checks still let a client write WAL at a quota, for example by repeating TRUNCATE or by rolling back. The
  * compute's sessions therefore share an allowance of WAL, which ends with the quota or the compute. Once it is spent,
  * their transactions are read-only. Only transactions with an ID count, because reads write WAL too, to prune pages.
+ *
+ * CREATE DATABASE with STRATEGY FILE_COPY makes the pageserver store a whole database for one small WAL record, some
+ * time after the command has ended. No limit could stop that. The command therefore runs with WAL_LOG, unless the file
+ * that STRATA_FILE_COPY names exists.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -88,7 +92,7 @@ static bool has_dropped;
 static bool is_dropping_index;
 /* True during VACUUM. VACUUM FULL removes relation files too, but only after it has copied them. */
 static bool is_vacuuming;
-static char limit_path[PATH_MAX];
+static char limit_path[PATH_MAX], file_copy_path[PATH_MAX];
 /* The lines of the agent's limit. The message is NULL if the limit did not apply at the last check. */
 static char limit_text[2048], *limit_message, *limit_hint;
 static bool limit_is_quota;
@@ -350,20 +354,36 @@ static bool adds_data(const char *command, void *planned)
 	return strcmp(command, "REINDEX") == 0 || GetCommandLogLevel(planned) == LOGSTMT_DDL;
 }
 
+/* Replaces STRATEGY FILE_COPY with WAL_LOG, unless the agent allows file copies. */
+static void limit_strategy(const CreatedbStmt *statement)
+{
+	if (file_copy_path[0] == '\0' || access(file_copy_path, F_OK) == 0)
+		return;
+	for (int i = 0; statement->options != NULL && i < statement->options->length; i++) {
+		DefElem *option = list_nth(statement->options, i);
+		/* The argument is a number or a String. A constant outlives the statement, even if that is cached. */
+		if (strcmp(option->defname, "strategy") == 0 && option->arg != NULL &&
+		    pg_strcasecmp(defGetString(option), "file_copy") == 0)
+			((String *)option->arg)->sval = "wal_log";
+	}
+}
+
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
 {
 	note_statement();
 	const char *command = GetCommandTagName(CreateCommandTag(planned));
 	bool drops_database = strcmp(command, "DROP DATABASE") == 0;
-	bool is_irreversible =
-	    drops_database || strcmp(command, "CREATE DATABASE") == 0 || strstr(command, " SUBSCRIPTION") != NULL;
+	bool creates_database = strcmp(command, "CREATE DATABASE") == 0;
+	bool is_irreversible = drops_database || creates_database || strstr(command, " SUBSCRIPTION") != NULL;
 	/* A subscription may have to be altered before it can be dropped. */
 	bool ends_subscription = strcmp(command, "DROP SUBSCRIPTION") == 0 || strcmp(command, "ALTER SUBSCRIPTION") == 0;
 	if (is_irreversible)
 		reject_unless_allowed(drops_database || (ends_subscription && level() == LIMITED));
 	else if (adds_data(command, planned) && level() == LIMITED)
 		reject_unless_allowed(false);
+	if (creates_database)
+		limit_strategy(utility_of(planned).statement);
 	is_vacuuming = strcmp(command, "VACUUM") == 0;
 	/* Postgres allows these in a read-only transaction. */
 	if ((is_vacuuming || strcmp(command, "ANALYZE") == 0) && charge_wal())
@@ -447,6 +467,8 @@ void disk_load(void)
 	snprintf(storage_dir, sizeof storage_dir, "%s", path);
 	const char *limit = getenv("STRATA_WRITE_LIMIT");
 	snprintf(limit_path, sizeof limit_path, "%s", limit == NULL ? "" : limit);
+	const char *file_copy = getenv("STRATA_FILE_COPY");
+	snprintf(file_copy_path, sizeof file_copy_path, "%s", file_copy == NULL ? "" : file_copy);
 	spent_bytes = mmap(NULL, sizeof *spent_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
 	if (spent_bytes == MAP_FAILED) {
 		shim_log("could not allocate shared memory: %s", strerror(errno));
