@@ -92,6 +92,8 @@ static bool has_dropped;
 static bool is_dropping_index;
 /* True during VACUUM. VACUUM FULL removes relation files too, but only after it has copied them. */
 static bool is_vacuuming;
+/* True in the transaction of CREATE DATABASE. */
+static bool is_creating_database;
 static char limit_path[PATH_MAX], file_copy_path[PATH_MAX];
 /* The lines of the agent's limit. The message is NULL if the limit did not apply at the last check. */
 static char limit_text[2048], *limit_message, *limit_hint;
@@ -249,8 +251,12 @@ static bool charge_wal(void)
 static void enforce_allowance(void)
 {
 	disk_check_subscriber();
-	if (charge_wal() && !XactReadOnly)
-		XactReadOnly = is_made_read_only = true;
+	if (!charge_wal() || XactReadOnly)
+		return;
+	XactReadOnly = is_made_read_only = true;
+	/* This command extends each file before it copies the pages, so only a cancel stops it within a large table. */
+	if (is_creating_database)
+		raise(SIGINT);
 }
 
 /* The end of a subtransaction restores XactReadOnly, so each new one must be checked. */
@@ -270,7 +276,8 @@ static void on_transaction(int event, void *argument)
 	has_dropped |= is_dropping_index;
 	if (event < XACT_EVENT_PRE_COMMIT) {
 		charge_wal();
-		must_commit = has_dropped = has_limited_write = predates_quota = is_made_read_only = false;
+		must_commit = has_dropped = has_limited_write = predates_quota = is_made_read_only = is_creating_database =
+		    false;
 		own_spent_bytes = 0;
 	}
 	if (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE)
@@ -374,15 +381,15 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	note_statement();
 	const char *command = GetCommandTagName(CreateCommandTag(planned));
 	bool drops_database = strcmp(command, "DROP DATABASE") == 0;
-	bool creates_database = strcmp(command, "CREATE DATABASE") == 0;
-	bool is_irreversible = drops_database || creates_database || strstr(command, " SUBSCRIPTION") != NULL;
+	is_creating_database = strcmp(command, "CREATE DATABASE") == 0;
+	bool is_irreversible = drops_database || is_creating_database || strstr(command, " SUBSCRIPTION") != NULL;
 	/* A subscription may have to be altered before it can be dropped. */
 	bool ends_subscription = strcmp(command, "DROP SUBSCRIPTION") == 0 || strcmp(command, "ALTER SUBSCRIPTION") == 0;
 	if (is_irreversible)
 		reject_unless_allowed(drops_database || (ends_subscription && level() == LIMITED));
 	else if (adds_data(command, planned) && level() == LIMITED)
 		reject_unless_allowed(false);
-	if (creates_database)
+	if (is_creating_database)
 		limit_strategy(utility_of(planned).statement);
 	is_vacuuming = strcmp(command, "VACUUM") == 0;
 	/* Postgres allows these in a read-only transaction. */
@@ -437,6 +444,10 @@ void disk_on_report(ErrorData *error)
 			error->message = MemoryContextStrdup(ErrorContext, limit_message);
 			error->hint = MemoryContextStrdup(ErrorContext, limit_hint);
 		}
+	}
+	if (is_creating_database && is_made_read_only && error->sqlerrcode == ERRCODE_QUERY_CANCELED) {
+		error->sqlerrcode = ERRCODE_DISK_FULL;
+		has_limited_write = true;
 	}
 	if (has_limited_write && limit_message != NULL && error->sqlerrcode == ERRCODE_DISK_FULL) {
 		error->message = MemoryContextStrdup(ErrorContext, limit_message);
