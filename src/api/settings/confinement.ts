@@ -49,10 +49,8 @@ export function parseConfinementLevel(text: string): ConfinementLevel | 'auto' {
 export function parseConfinementPaths(text: string): string[] {
   const paths = text.split(/[,:]/).flatMap((path) => path.trim() || []);
   const wrong = paths.find((path) => !isAbsolute(path));
-  if (wrong !== undefined)
-    throw new StrataError('bad-request', `${JSON.stringify(wrong)} is not an absolute path: begin it with "/"`);
-  if (!paths.map(normalize).includes('/')) return paths.map(normalize);
-  throw new StrataError('bad-request', '"/" would allow every file: name a directory, or use --confinement none');
+  if (wrong === undefined) return paths.map(normalize);
+  throw new StrataError('bad-request', `${JSON.stringify(wrong)} is not an absolute path: begin it with "/"`);
 }
 
 /** Completes the options of the command line with STRATA_CONFINEMENT and STRATA_CONFINEMENT_PATHS. */
