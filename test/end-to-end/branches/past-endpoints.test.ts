@@ -116,6 +116,19 @@ describe("a connection string with an LSN or a time reads the branch's past stat
     assert.equal(await platform.psql(count, await then(later)), '1');
   });
 
+  test('other branches cannot use up the point-in-time endpoints of production', async () => {
+    await platform.cli(['branches', 'create', 'dev']);
+    const dev = (await platform.cli(['connection-string', 'dev'])).stdout.trim();
+    const readNewPoint = async (url: string) => {
+      const point = await platform.psql('UPDATE notes SET id = id RETURNING pg_current_wal_insert_lsn()', url);
+      return platform.psql(count, `${url}?options=neon_lsn:${/\w+\/\w+/.exec(point)![0]}`);
+    };
+    for (let index = 0; index < 10; index++) assert.equal(await readNewPoint(dev), '1');
+    await assert.rejects(readNewPoint(dev), /too many point-in-time connections/);
+    assert.equal(await readNewPoint(await main()), '1');
+    await platform.cli(['branches', 'delete', 'dev', '--now', '--yes']);
+  });
+
   test('a point-in-time endpoint is not listed, and is deleted when idle', { timeout: 150_000 }, async () => {
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 2, 'with what the restore has kept');
     assert.equal((await platform.cliJson<unknown[]>(['endpoints', 'list'])).length, 1);
