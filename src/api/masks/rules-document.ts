@@ -9,13 +9,14 @@ import {
   type MaskRule,
   type MaskRules,
   PLAUSIBLE_KINDS,
+  type RowFilter,
   type TableRules,
   type ValueRule,
 } from './rules.ts';
 
 export type RulesDocument = Readonly<Record<string, unknown>>;
 /** A rule as it is written in the document. */
-export type WrittenRule = string | Readonly<Record<string, unknown>>;
+export type WrittenRule = string | Readonly<Record<string, unknown>> | readonly unknown[];
 /** The keys that lead from the top of the document to a value. */
 export type DocumentPath = readonly string[];
 
@@ -35,9 +36,10 @@ const DEFAULT_SHIFT_DAYS = 180;
 const SHIFT_DAYS_MAX = 36_500;
 const WORDS = ['keep', 'null', 'hash', ...PLAUSIBLE_KINDS] as const;
 const RULE_HINT = `use ${WORDS.join(', ')}, shift, {constant: VALUE}, {json: {PATH: RULE}} or {sql: EXPRESSION}`;
+const CASES_HINT = 'list entries {when: CONDITION, then: RULE}, and last the rule for all other rows';
 /** For each rule that takes a value, its options. */
-const OPTIONS = { constant: [], shift: ['keep_order'], json: ['others'], sql: [] } as const;
-const DATABASE_KEYS = ['tables', 'large_objects', 'comments', 'defaults', 'reviewed_objects'];
+const OPTIONS = { constant: [], shift: ['keep_order'], json: ['others'], sql: ['mask'] } as const;
+const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'reviewed_objects'];
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
 /** Throws a `RulesError` for the first mistake. */
@@ -54,7 +56,10 @@ export function parseRules(document: unknown): MaskRules {
 /** Returns a rule in its shortest written form. */
 export function writeRule(rule: MaskRule): WrittenRule {
   if (rule.kind === 'constant') return { constant: rule.value };
-  if (rule.kind === 'sql') return { sql: rule.expression };
+  if (rule.kind === 'sql') return { sql: rule.expression, ...(rule.mask && { mask: writeRule(rule.mask) }) };
+  if (rule.kind === 'cases') {
+    return [...rule.cases.map((each) => ({ when: each.when, then: writeRule(each.rule) })), writeRule(rule.otherwise)];
+  }
   if (rule.kind === 'shift') return { shift: rule.days, ...(rule.keepsOrder === true && { keep_order: true }) };
   if (rule.kind !== 'json') return rule.kind;
   const paths = rule.paths.map((each) => [joinName(each.path), writeRule(each.rule)]);
@@ -90,9 +95,11 @@ function parseDatabase(name: string, value: unknown, path: DocumentPath): Databa
   if (!Array.isArray(reviewed)) {
     throw new RulesError([...path, 'reviewed_objects'], 'reviewed_objects must be a list, as in [VIEW public.staff]');
   }
+  const filters = parseFilters(fields['filters'], [...path, 'filters']);
   return {
     name,
     tables,
+    ...(filters.length > 0 && { filters }),
     largeObjects: choice('large_objects', 'omit', 'keep'),
     comments: choice('comments', 'omit', 'keep'),
     defaults: choice('defaults', 'mask', 'keep'),
@@ -100,12 +107,27 @@ function parseDatabase(name: string, value: unknown, path: DocumentPath): Databa
   };
 }
 
-function parseTable(key: string, value: unknown, path: DocumentPath): TableRules {
+function parseFilters(value: unknown, path: DocumentPath): RowFilter[] {
+  const seen = new Set<string>();
+  return entriesOf(value, path).map(([key, condition]) => {
+    const at = [...path, key];
+    const table = parseTableName(key, at);
+    const fullName = joinName([table.schema, table.name]);
+    if (seen.has(fullName)) throw new RulesError(at, `table ${fullName} has two filters: join them with AND`);
+    seen.add(fullName);
+    return { ...table, condition: conditionOf(condition, at) };
+  });
+}
+
+function parseTableName(key: string, path: DocumentPath): Pick<TableRules, 'schema' | 'name'> {
   const table = tableNamed(key);
-  if (table === undefined) {
-    const hint = 'write SCHEMA.TABLE, and put a part that has a dot in double quotes';
-    throw new RulesError(path, `invalid table name ${shown(key)}: ${hint}`);
-  }
+  if (table !== undefined) return table;
+  const hint = 'write SCHEMA.TABLE, and put a part that has a dot in double quotes';
+  throw new RulesError(path, `invalid table name ${shown(key)}: ${hint}`);
+}
+
+function parseTable(key: string, value: unknown, path: DocumentPath): TableRules {
+  const table = parseTableName(key, path);
   if (typeof value === 'string' && value.toLowerCase() === 'empty') return { ...table, isEmpty: true, columns: [] };
   if (typeof value === 'string' && value !== '') {
     const hint = 'write "empty", or a rule for each column on the following lines';
@@ -118,6 +140,8 @@ function parseTable(key: string, value: unknown, path: DocumentPath): TableRules
 function parseRule(value: unknown, path: DocumentPath): MaskRule {
   if (value === null) return { kind: 'null' };
   if (value === '') throw new RulesError(path, `${path.at(-1)} has no rule: ${RULE_HINT}`);
+  if (Array.isArray(value)) return parseCases(value, path);
+  if (isCase(value)) throw new RulesError(path, `a condition must be in a list: ${CASES_HINT}`);
   const word = typeof value === 'string' ? value.toLowerCase() : undefined;
   if (word === 'shift') return { kind: 'shift', days: DEFAULT_SHIFT_DAYS };
   const plain = WORDS.find((each) => each === word);
@@ -134,7 +158,33 @@ function parseRule(value: unknown, path: DocumentPath): MaskRule {
   }
   const expression = textOf(fields[kind], at).trim();
   if (expression === '') throw new RulesError(at, 'the SQL expression is empty: write it after "sql:"');
-  return { kind: 'sql', expression };
+  if (fields['mask'] === undefined) return { kind: 'sql', expression };
+  const mask = parseRule(fields['mask'], [...path, 'mask']);
+  if (!['keep', 'null', 'constant', 'sql', 'cases'].includes(mask.kind)) return { kind: 'sql', expression, mask };
+  const hint = 'use a mask such as hash or email, or remove "mask"';
+  throw new RulesError([...path, 'mask'], `the rule ${mask.kind} cannot mask the result of an expression: ${hint}`);
+}
+
+function parseCases(entries: readonly unknown[], path: DocumentPath): MaskRule {
+  if (entries.length < 2 || isCase(entries.at(-1)) || !entries.slice(0, -1).every(isCase)) {
+    throw new RulesError(path, `invalid list of rules ${shown(entries)}: ${CASES_HINT}`);
+  }
+  const cases = entries.slice(0, -1).map((entry, index) => {
+    const at = [...path, String(index + 1)];
+    const { when = '', then = '' } = fieldsOf(entry, at, ['when', 'then']);
+    return { when: conditionOf(when, [...at, 'when']), rule: parseRule(then, [...at, 'then']) };
+  });
+  return { kind: 'cases', cases, otherwise: parseRule(entries.at(-1), [...path, String(entries.length)]) };
+}
+
+function isCase(value: unknown): boolean {
+  return isMapping(value) && (Object.hasOwn(value, 'when') || Object.hasOwn(value, 'then'));
+}
+
+function conditionOf(value: unknown, path: DocumentPath): string {
+  const condition = textOf(value, path).trim();
+  if (condition !== '') return condition;
+  throw new RulesError(path, `the SQL condition is empty: write it after "${path.at(-1)}:"`);
 }
 
 function parseShift(fields: RulesDocument, path: DocumentPath): ValueRule {
@@ -156,7 +206,7 @@ function parsePathRule(key: string, value: unknown, path: DocumentPath): JsonPat
     throw new RulesError(path, `invalid JSON path ${shown(key)}: ${hint}`);
   }
   const rule = parseRule(value, path);
-  if (rule.kind !== 'json' && rule.kind !== 'sql') return { path: parts, rule };
+  if (rule.kind !== 'json' && rule.kind !== 'sql' && rule.kind !== 'cases') return { path: parts, rule };
   throw new RulesError(path, `the rule ${rule.kind} cannot apply to a JSON path: use a longer path, or another rule`);
 }
 

@@ -51,8 +51,27 @@ export type MaskRule =
   | ValueRule
   /** For `json` and `jsonb`. `others` decides about the parts that no path matches. */
   | { readonly kind: 'json'; readonly paths: readonly JsonPathRule[]; readonly others: 'remove' | 'keep' }
-  /** An expression over the row's original columns. It runs in the source, without superuser privileges. */
-  | { readonly kind: 'sql'; readonly expression: string };
+  /**
+   * An expression over the row's original columns. It runs in the source, without superuser privileges. The worker
+   * applies `mask` to its result. That is never `keep`, `null`, `constant`, `sql` or `cases`.
+   */
+  | { readonly kind: 'sql'; readonly expression: string; readonly mask?: MaskRule }
+  /** Each row gets the rule of the first case whose condition is true for it. */
+  | { readonly kind: 'cases'; readonly cases: readonly RuleCase[]; readonly otherwise: MaskRule };
+
+export interface RuleCase {
+  /** An SQL condition over the row's original columns. */
+  readonly when: string;
+  readonly rule: MaskRule;
+}
+
+/** Limits the rows of a table that are copied. Each refresh evaluates the condition again. */
+export interface RowFilter {
+  readonly schema: string;
+  readonly name: string;
+  /** An SQL condition over the row's original columns. It may call stable functions, such as `now()`. */
+  readonly condition: string;
+}
 
 /**
  * A column of a foreign key takes the mask of the column that it references, if its own rule is `keep`, the same mask
@@ -79,6 +98,7 @@ export interface TableRules {
 export interface DatabaseRules {
   readonly name: string;
   readonly tables: readonly TableRules[];
+  readonly filters?: readonly RowFilter[];
   /** Whether large objects are copied. The default is `omit`. */
   readonly largeObjects?: 'omit' | 'keep';
   /** What happens to `COMMENT ON`. The default is `omit`. */
@@ -90,6 +110,12 @@ export interface DatabaseRules {
    * column. This lists the objects that are copied nevertheless, as the error names them: `VIEW public.staff`.
    */
   readonly reviewedObjects?: readonly string[];
+}
+
+/** Returns the rules that a row can get: those of all cases, or else the rule itself. */
+export function alternativesOf(rule: MaskRule): MaskRule[] {
+  if (rule.kind !== 'cases') return [rule];
+  return [...rule.cases.map((each) => each.rule), rule.otherwise].flatMap(alternativesOf);
 }
 
 export interface MaskRules {

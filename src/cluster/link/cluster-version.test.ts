@@ -20,6 +20,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   12: 51,
   13: 51,
   14: 52,
+  15: 52,
 };
 
 /**

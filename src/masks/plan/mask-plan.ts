@@ -45,6 +45,9 @@ const SHIFT_DAYS_MAX = 36_500;
 
 export function planDatabase(tables: readonly Table[], rules: DatabaseRules): DatabasePlan {
   const problems = unknownRules(tables, rules);
+  for (const each of rules.filters ?? []) {
+    problems.push(problemOf('invalid', rules.name, each, undefined, 'cannot have a filter: remove it'));
+  }
   const tableRules = new Map(rules.tables.map((each) => [keyOf(each), each]));
   const placed = new Map(tables.map((table) => [table.oid, place(table, tableRules.get(keyOf(table)))]));
   const targetsOf = ({ column }: Placed): Placed[] =>
@@ -107,11 +110,12 @@ export function isMask(rule: MaskRule | undefined): rule is MaskRule {
 export function maskedValue({ rule, shape }: ColumnPlan, value: string, secret: string): string | null | undefined {
   if (isComputed(rule)) return valueMask(rule, shape, secret)(value);
   if (rule.kind === 'constant') return rule.value;
-  return { keep: value, null: null, sql: undefined }[rule.kind];
+  return { keep: value, null: null, sql: undefined, cases: undefined }[rule.kind];
 }
 
 /** Returns why a rule does not fit a column, with a hint. */
 export function ruleMisfit(rule: MaskRule, column: Column, shape: ValueShape): string | undefined {
+  if (rule.kind === 'cases' || (rule.kind === 'sql' && rule.mask)) return 'it is not supported: choose another rule';
   if (rule.kind === 'null' && column.isNotNull) return 'it is NOT NULL: use a constant';
   if (rule.kind === 'constant' && !shape.isArray && Array.from(rule.value).length > (shape.lengthMax ?? Infinity)) {
     return `only ${shape.lengthMax} characters fit: use a shorter constant`;

@@ -18,7 +18,7 @@ import { lengthNeeded, plausibleMask } from './plausible.ts';
 export type ValueMask = (value: string) => string;
 
 /** The masking rules that Strata computes in JavaScript. The others become part of the query that reads the source. */
-export type ComputedRule = Exclude<MaskRule, { readonly kind: 'keep' | 'null' | 'constant' | 'sql' }>;
+export type ComputedRule = Exclude<MaskRule, { readonly kind: 'keep' | 'null' | 'constant' | 'sql' | 'cases' }>;
 
 /** Everything apart from the rule and the secret that determines a column's mask. */
 export interface ValueShape {
@@ -44,7 +44,7 @@ const JSON_TEXT: ValueShape = {
 const ELEMENT = /"([^"\\]*(?:\\.[^"\\]*)*)"|[^{},"]+/gs;
 
 export function isComputed(rule: MaskRule): rule is ComputedRule {
-  return !['keep', 'null', 'constant', 'sql'].includes(rule.kind);
+  return !['keep', 'null', 'constant', 'sql', 'cases'].includes(rule.kind);
 }
 
 /** Returns why a mask does not fit a column, or undefined if it fits. */

@@ -10,6 +10,7 @@ import { holdersOf } from '../../access/lineage.ts';
 import { maskMetrics } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { copyMetadata } from '../../metadata/metadata-copy.ts';
+import { Settings } from '../../metadata/settings.ts';
 import { db } from '../../metadata/query.ts';
 
 const rulesWith = (email: unknown) => ({ databases: { stratadb: { tables: { users: { email } } } } });
@@ -44,6 +45,27 @@ function failAt(api: Api, wanted: string, message = 'column users.note has no ru
     if (step === wanted) throw new StrataError('conflict', message);
   };
 }
+
+test('rules that release 0.13 does not know are rejected until the cluster has version 15', async () => {
+  await using api = new Api();
+  const settings = new Settings(api.world.metadata);
+  settings.set('cluster-version', '14');
+  const { at, safe, main, refresh } = await maskedTeam(api);
+  await refresh({ rules: rulesWith({ json: { a: { shift: 3, keep_order: true } } }) });
+  const filtered = { databases: { stratadb: { filters: { users: 'id > 0' } } } };
+  for (const [name, rules] of [
+    ['mask', rulesWith({ sql: 'lower(email)', mask: 'email' })],
+    ['cases', rulesWith(JSON.parse('[{"when": "id = 1", "then": "keep"}, "email"]'))],
+    ['filters', filtered],
+  ] as const) {
+    for (const path of [`${at}/masked_branches`, `${safe}/refresh`, `${at}/branches/${main.branch}/masks/check`]) {
+      const { message } = await api.ok(409, 'POST', path, { rules });
+      assert.match(String(message), new RegExp(`cannot use "${name}" in masking rules yet.*strata cluster finalize`));
+    }
+  }
+  settings.set('cluster-version', '15');
+  await refresh({ rules: filtered });
+});
 
 test('a masked branch shares no history with its source, and only refreshes can change it', async () => {
   await using api = new Api();

@@ -3,13 +3,13 @@
  * the source. Other callers can only refresh with the stored rules.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { parseRules } from '../../../api/masks/rules-document.ts';
 import { ownTurn } from '../../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
 import { reportProgress } from '../../../base/request-progress.ts';
 import { SAMPLE_ROW_COUNT, suggestTable, withKeyMasks } from '../../../masks/suggest/suggest.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
+import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, inspect, maskedTables, NO_RULES, problemsOf } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
@@ -36,7 +36,7 @@ export function registerMasks(api: ApiScope): void {
   };
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
-    const rules = parseRules(request.body.rules);
+    const rules = acceptRules(control.context.metadata, request.body.rules);
     return { problems: await problemsOf(control, await headOf(request), rules) };
   });
 
@@ -67,7 +67,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
       const next = 'request a read_only endpoint, and create a child branch for writing';
       throw new StrataError('bad-request', `a masked branch cannot have a read-write endpoint: ${next}`);
     }
-    const rules = parseRules(body.rules);
+    const rules = acceptRules(metadata, body.rules);
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
     masks.requireSupported(source);
@@ -102,7 +102,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     if (document !== undefined || isFull === true || acceptsReplaced === true) {
       access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
     }
-    const rules = document && parseRules(document);
+    const rules = document && acceptRules(metadata, document);
     const options = {
       rules: rules && ((state: SourceState) => checkedRules(control, state, rules)),
       isFull,

@@ -1,12 +1,13 @@
 /** Checks and stores what the author attaches to a merge request: a script, and masking rules for new columns. */
 import { hash } from 'node:crypto';
-import { parseRules, type RulesDocument } from '../../../api/masks/rules-document.ts';
+import type { RulesDocument } from '../../../api/masks/rules-document.ts';
 import type { ScriptStatement } from '../../../api/scripts/script-runner.ts';
 import type { RequestAttachments } from '../../../api/v2/merges.ts';
 import type { ScriptInput } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { MergedPair } from '../../branches/merge-records.ts';
 import { refusalsOf, requireAllowed } from '../../core/branch-traits.ts';
+import { acceptRules } from '../../core/rules-gate.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
 import { clusterVersionObstacle } from '../../metadata/settings.ts';
@@ -38,7 +39,7 @@ export function attach(parts: MergeParts, request: MergeRequestRow, asked: Reque
   const { id } = request;
   const stored = { id, script_sql: null, masking_rules: null, ...metadata.byId('merge_attachments', id) };
   const change = { revision: request.revision + 1, script: request.script, script_run: request.script_run };
-  if (rules !== undefined) stored.masking_rules = rules && JSON.stringify(checkedProposal(rules));
+  if (rules !== undefined) stored.masking_rules = rules && JSON.stringify(checkedProposal(metadata, rules));
   if (script !== undefined) {
     const sql = script && normalizeScript(script.sql);
     const statements = sql === null ? [] : splitScript(sql);
@@ -92,9 +93,10 @@ function requireAppliedPart(
   );
 }
 
-function checkedProposal(document: RulesDocument): RulesDocument {
-  for (const { name, largeObjects, comments, defaults, reviewedObjects = [] } of parseRules(document).databases) {
-    if (![largeObjects, comments, defaults].includes('keep') && reviewedObjects.length === 0) continue;
+function checkedProposal(metadata: Metadata, document: RulesDocument): RulesDocument {
+  const { databases } = acceptRules(metadata, document);
+  for (const { name, largeObjects, comments, defaults, reviewedObjects = [], filters = [] } of databases) {
+    if (![largeObjects, comments, defaults].includes('keep') && reviewedObjects.length + filters.length === 0) continue;
     const next = `keep only the key "tables" of database ${name}`;
     throw new StrataError('bad-request', `a merge request can propose only rules for tables and columns: ${next}`);
   }
