@@ -7,7 +7,7 @@ import type {
   MaskInspection,
   ReviewedTable,
 } from '../api/masker/masker.ts';
-import { type MaskProblem, type MaskRule, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
+import { type MaskProblem, type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
 import type { Cells } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
@@ -28,10 +28,11 @@ const SAMPLE_CHARACTERS_MAX = 1000;
 const LAST_BLOCK_COUNT = 128;
 /** One rule of each kind. */
 const EXAMPLES: readonly MaskRule[] = [
-  ...(['keep', 'null', 'hash', ...PLAUSIBLE_KINDS] as const).map((kind) => ({ kind })),
+  ...(['keep', 'null', 'hash', 'scramble', ...PLAUSIBLE_KINDS] as const).map((kind) => ({ kind })),
   { kind: 'constant', value: '' },
   { kind: 'shift', days: 1 },
   { kind: 'json', paths: [], others: 'remove' },
+  { kind: 'yaml', paths: [], others: 'remove' },
   { kind: 'sql', expression: '' },
 ];
 
@@ -52,7 +53,7 @@ export async function inspectSource(
   const reviewed: ReviewedTable[][] = [];
   for (const [database, databaseOid] of oids) {
     let source = await sessions.source(open, database);
-    const plan = await readPlan(source, rulesFor(rules, database));
+    const plan = await readPlan(source, rulesFor(rules, database), NEWEST_MASK_VERSION);
     problems.push(...plan.problems);
     reviewed.push(reviewedTables(plan, databaseOid));
     const byOid = new Map(plan.tables.map(({ table }) => [table.oid, table]));

@@ -108,7 +108,7 @@ async function changedDatabases(
       return readTables(client).finally(() => run.sessions.close(client));
     };
     const [tables, after] = await Promise.all([isKnown ? oldTables() : [], planOf(run, job, database)]);
-    pairs.push({ before: planDatabase(tables, rules), after, databaseOid });
+    pairs.push({ before: planDatabase(tables, rules, job.maskVersion ?? 1), after, databaseOid });
   }
   rejectProblems(
     pairs.flatMap(({ after, databaseOid }) => [...after.problems, ...replacedColumns(job, after, databaseOid)]),
@@ -123,9 +123,9 @@ async function changedDatabases(
   ]);
 }
 
-async function planOf({ sessions, source }: MaskRun, { rules }: MaskJob, database: string): Promise<DatabasePlan> {
+async function planOf({ sessions, source }: MaskRun, job: MaskJob, database: string): Promise<DatabasePlan> {
   const client = await sessions.source(source, database);
-  return readPlan(client, rulesFor(rules, database)).finally(() => sessions.close(client));
+  return readPlan(client, rulesFor(job.rules, database), job.maskVersion ?? 1).finally(() => sessions.close(client));
 }
 
 /**

@@ -4,7 +4,7 @@
  */
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
-import type { MaskProblem, MaskRule, MaskRules } from '../masks/rules.ts';
+import type { MaskProblem, MaskRule, MaskRules, MaskVersion } from '../masks/rules.ts';
 
 export interface ComputeMasker {
   /** Checks rules against a running compute of the source, and describes its tables. Writes nothing. */
@@ -26,6 +26,8 @@ export interface MaskJob {
   readonly rules: MaskRules;
   /** The key from which all masks are derived: at least 32 random characters. It is never sent to Postgres. */
   readonly secret: string;
+  /** A refresh must have the version of the last fill. The default is 1. */
+  readonly maskVersion?: MaskVersion | undefined;
   /** The rules of the last fill or refresh, and the tables to which they applied. */
   readonly previousRules: MaskRules;
   readonly reviewedTables: readonly ReviewedTable[];

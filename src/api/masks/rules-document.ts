@@ -5,6 +5,8 @@
 import { StrataError } from '../../base/errors.ts';
 import {
   type DatabaseRules,
+  DEFAULT_SHIFT_DAYS,
+  isDocumentRule,
   type JsonPathRule,
   type MaskRule,
   type MaskRules,
@@ -32,13 +34,12 @@ export class RulesError extends StrataError {
   }
 }
 
-const DEFAULT_SHIFT_DAYS = 180;
 const SHIFT_DAYS_MAX = 36_500;
-const WORDS = ['keep', 'null', 'hash', ...PLAUSIBLE_KINDS] as const;
+const WORDS = ['keep', 'null', 'hash', 'scramble', ...PLAUSIBLE_KINDS] as const;
 const RULE_HINT = `use ${WORDS.join(', ')}, shift, {constant: VALUE}, {json: {PATH: RULE}} or {sql: EXPRESSION}`;
 const CASES_HINT = 'list entries {when: CONDITION, then: RULE}, and last the rule for all other rows';
 /** For each rule that takes a value, its options. */
-const OPTIONS = { constant: [], shift: ['keep_order'], json: ['others'], sql: ['mask'] } as const;
+const OPTIONS = { constant: [], shift: ['keep_order'], json: ['others'], yaml: ['others'], sql: ['mask'] } as const;
 const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'reviewed_objects'];
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
@@ -61,9 +62,9 @@ export function writeRule(rule: MaskRule): WrittenRule {
     return [...rule.cases.map((each) => ({ when: each.when, then: writeRule(each.rule) })), writeRule(rule.otherwise)];
   }
   if (rule.kind === 'shift') return { shift: rule.days, ...(rule.keepsOrder === true && { keep_order: true }) };
-  if (rule.kind !== 'json') return rule.kind;
+  if (!isDocumentRule(rule)) return rule.kind;
   const paths = rule.paths.map((each) => [joinName(each.path), writeRule(each.rule)]);
-  return { json: Object.fromEntries(paths), others: rule.others };
+  return { [rule.kind]: Object.fromEntries(paths), others: rule.others };
 }
 
 /** Joins the parts of a table's name or of a JSON path with dots. */
@@ -152,7 +153,7 @@ function parseRule(value: unknown, path: DocumentPath): MaskRule {
   const at = [...path, kind];
   if (kind === 'constant') return { kind, value: textOf(fields[kind], at) };
   if (kind === 'shift') return parseShift(fields, path);
-  if (kind === 'json') {
+  if (kind === 'json' || kind === 'yaml') {
     const paths = entriesOf(fields[kind], at).map(([key, rule]) => parsePathRule(key, rule, [...at, key]));
     return { kind, paths, others: choiceOf(fields['others'], [...path, 'others'], ['remove', 'keep']) };
   }
@@ -206,7 +207,7 @@ function parsePathRule(key: string, value: unknown, path: DocumentPath): JsonPat
     throw new RulesError(path, `invalid JSON path ${shown(key)}: ${hint}`);
   }
   const rule = parseRule(value, path);
-  if (rule.kind !== 'json' && rule.kind !== 'sql' && rule.kind !== 'cases') return { path: parts, rule };
+  if (!isDocumentRule(rule) && rule.kind !== 'sql' && rule.kind !== 'cases') return { path: parts, rule };
   throw new RulesError(path, `the rule ${rule.kind} cannot apply to a JSON path: use a longer path, or another rule`);
 }
 

@@ -22,6 +22,15 @@ export const PLAUSIBLE_KINDS = [
 ] as const;
 export type PlausibleKind = (typeof PLAUSIBLE_KINDS)[number];
 
+export const DEFAULT_SHIFT_DAYS = 180;
+
+/**
+ * Selects the results of the masks. A refresh finds a row by masking its old key again, so a branch keeps its version
+ * until its next full copy. Version 2 ignores letter case, and keeps dates and documents inside JSON strings valid.
+ */
+export type MaskVersion = 1 | 2;
+export const NEWEST_MASK_VERSION: MaskVersion = 2;
+
 /** A rule for one value: a cell, an element of an array, or a part of a JSON document. */
 export type ValueRule =
   | { readonly kind: 'keep' }
@@ -34,6 +43,8 @@ export type ValueRule =
    * It applies to text, integers, `numeric`, floating-point numbers, `uuid` and `bytea`.
    */
   | { readonly kind: 'hash' }
+  /** Masks a value by what it looks like, and keeps its type and shape: a date stays a date, and JSON stays JSON. */
+  | { readonly kind: 'scramble' }
   /**
    * Moves a date or timestamp by 1 to `days` days, one to one. With `keepsOrder`, all values move by the same number of
    * days, so one known date reveals all of them.
@@ -47,10 +58,16 @@ export interface JsonPathRule {
   readonly rule: ValueRule;
 }
 
+/** `json` is for `json`, `jsonb`, `hstore` and text columns, and `yaml` is for text columns. */
+export type DocumentRule = ({ readonly kind: 'json' } | { readonly kind: 'yaml' }) & {
+  readonly paths: readonly JsonPathRule[];
+  /** Decides about the parts that no path matches. */
+  readonly others: 'remove' | 'keep';
+};
+
 export type MaskRule =
   | ValueRule
-  /** For `json` and `jsonb`. `others` decides about the parts that no path matches. */
-  | { readonly kind: 'json'; readonly paths: readonly JsonPathRule[]; readonly others: 'remove' | 'keep' }
+  | DocumentRule
   /**
    * An expression over the row's original columns. It runs in the source, without superuser privileges. The worker
    * applies `mask` to its result. That is never `keep`, `null`, `constant`, `sql` or `cases`.
@@ -110,6 +127,10 @@ export interface DatabaseRules {
    * column. This lists the objects that are copied nevertheless, as the error names them: `VIEW public.staff`.
    */
   readonly reviewedObjects?: readonly string[];
+}
+
+export function isDocumentRule(rule: MaskRule): rule is DocumentRule {
+  return rule.kind === 'json' || rule.kind === 'yaml';
 }
 
 /** Returns the rules that a row can get: those of all cases, or else the rule itself. */

@@ -4,7 +4,7 @@
  * must leave out a newer field that has its default value.
  */
 import { parseRules } from '../../api/masks/rules-document.ts';
-import type { MaskRule, MaskRules } from '../../api/masks/rules.ts';
+import { type MaskRule, type MaskRules, type MaskVersion, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
@@ -29,6 +29,11 @@ export function acceptRules(metadata: Metadata, document: unknown): MaskRules {
   const [newer] = obstacle === undefined ? [] : newerParts(rules);
   if (newer === undefined) return rules;
   throw new StrataError('conflict', `cannot use "${newer}" in masking rules yet, because ${obstacle}`);
+}
+
+/** Returns the mask version for a full copy: the newest that every node of the cluster can refresh. */
+export function usableMaskVersion(metadata: Metadata): MaskVersion {
+  return clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined ? NEWEST_MASK_VERSION : 1;
 }
 
 function* newerParts(rules: MaskRules): Generator<string> {

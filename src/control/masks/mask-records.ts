@@ -1,7 +1,7 @@
 /** Reads and writes the metadata rows of masked branches. */
 import type { BranchPoint } from '../../api/control.ts';
 import type { ReviewedTable } from '../../api/masker/masker.ts';
-import type { MaskRules } from '../../api/masks/rules.ts';
+import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
@@ -74,6 +74,8 @@ export function storedRules(metadata: Metadata, id: string): MaskRules | undefin
 export interface Review {
   readonly lineage: string;
   readonly tables: readonly ReviewedTable[];
+  /** The version of the masks in the branch's rows. The default is 1. */
+  readonly maskVersion?: MaskVersion | undefined;
 }
 
 export function storedReview(metadata: Metadata, id: string): Review | undefined {

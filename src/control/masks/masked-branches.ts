@@ -19,6 +19,7 @@ import { newBranchRow } from '../branches/branch-row.ts';
 import { type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
+import { usableMaskVersion } from '../core/rules-gate.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
@@ -275,12 +276,13 @@ export class MaskedBranches {
       storeRules(metadata, branch.id, rules, review);
     }
     if (review?.lineage !== lineage && !acceptsReplaced) throw new StrataError('conflict', UNKNOWN_COLUMNS);
+    let maskVersion = review?.maskVersion;
     const job = {
-      ...{ rules, secret: secretOf(context, mask), acceptsReplaced },
+      ...{ rules, secret: secretOf(context, mask), acceptsReplaced, maskVersion },
       ...{ previousRules: previousRules ?? rules, reviewedTables: review?.tables ?? [] },
     };
     const record = ({ reviewedTables: tables }: Pick<MaskOutcome, 'reviewedTables'>) => {
-      storeRules(metadata, branch.id, rules, { lineage, tables });
+      storeRules(metadata, branch.id, rules, { lineage, tables, maskVersion });
       dequeue();
       const { timelineId, lsn, atMs } = state;
       updateMask(metadata, branch.id, { source_timeline_id: timelineId, source_lsn: lsn, source_at: atMs });
@@ -292,7 +294,11 @@ export class MaskedBranches {
       if (isWritable) metadata.update('branches', branch.id, { init_source: 'anonymized' });
     };
     const refresh = { branch, state, job, running, watcher, onWritten };
-    if (branch.state === 'init') return runOf('copy', await copyInFull(parts, refresh));
+    const copy = async () => {
+      maskVersion = usableMaskVersion(metadata);
+      return runOf('copy', await copyInFull(parts, { ...refresh, job: { ...job, maskVersion } }));
+    };
+    if (branch.state === 'init') return copy();
 
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
     let reason: string;
@@ -311,7 +317,7 @@ export class MaskedBranches {
       if (!('needsCopy' in outcome)) return runOf('changes', outcome);
       reason = outcome.needsCopy;
     }
-    return { ...runOf('copy', await copyInFull(parts, refresh)), copy_reason: reason };
+    return { ...(await copy()), copy_reason: reason };
   }
 }
 

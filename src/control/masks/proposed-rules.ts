@@ -67,7 +67,7 @@ export async function reviewProposedRules(parts: MaskParts, request: MergeReques
     }
     const missing = problems.filter(({ kind }) => kind === 'missing').map(nameOf);
     if (missing.length > 0) notes.push(`refreshes of ${branch.name} will stop without rules for ${missing.join(', ')}`);
-    const open = added.filter(({ rule }) => ['keep', 'sql', 'json'].includes(rule?.kind ?? '')).map(nameOf);
+    const open = added.filter(({ rule }) => ['keep', 'sql', 'json', 'yaml'].includes(rule?.kind ?? '')).map(nameOf);
     if (open.length > 0) notes.push(`the proposed rules can show real values in ${branch.name}: ${open.join(', ')}`);
   }
   return notes;

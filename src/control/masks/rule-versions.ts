@@ -62,7 +62,7 @@ export function correctedRules(version: RuleVersion, rules: MaskRules): string[]
  * that can keep values, whose column may have been dropped because it was exposed.
  */
 function isRenamed(name: string, rule: string, earlierNames: ReadonlySet<string>, { databases }: MaskRules): boolean {
-  if (['keep', 'json', 'sql'].includes((JSON.parse(rule) as { kind: string }).kind)) return false;
+  if (['keep', 'json', 'yaml', 'sql'].includes((JSON.parse(rule) as { kind: string }).kind)) return false;
   return databases.some(({ name: database, tables }) =>
     tables.some((table) => {
       const prefix = `${nameOf(database, table.schema, table.name)}.`;

@@ -1,7 +1,7 @@
 /** The checks of a plan that need Postgres, or the plan of the last refresh. None of them reads a row. */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, QueryConfig } from 'pg';
-import type { DatabaseRules, MaskProblem, MaskRules } from '../../api/masks/rules.ts';
+import type { DatabaseRules, MaskProblem, MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
@@ -16,8 +16,8 @@ export function rulesFor({ databases }: MaskRules, database: string): DatabaseRu
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
-export async function readPlan(source: Client, rules: DatabaseRules): Promise<DatabasePlan> {
-  const plan = planDatabase(await readTables(source), rules);
+export async function readPlan(source: Client, rules: DatabaseRules, maskVersion: MaskVersion): Promise<DatabasePlan> {
+  const plan = planDatabase(await readTables(source), rules, maskVersion);
   const problems = [...plan.problems];
   const rejected = new Set<ColumnPlan>();
   await source.query(USERS_PATH);

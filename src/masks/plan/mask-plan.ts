@@ -3,7 +3,14 @@
  * copied unmasked by default.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { DatabaseRules, MaskProblem, MaskRule, TableRules } from '../../api/masks/rules.ts';
+import {
+  type DatabaseRules,
+  isDocumentRule,
+  type MaskProblem,
+  type MaskRule,
+  type MaskVersion,
+  type TableRules,
+} from '../../api/masks/rules.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { isComputed, misfitOf, valueMask, type ValueShape } from '../values/value-mask.ts';
 import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
@@ -43,7 +50,7 @@ interface Placed {
 
 const SHIFT_DAYS_MAX = 36_500;
 
-export function planDatabase(tables: readonly Table[], rules: DatabaseRules): DatabasePlan {
+export function planDatabase(tables: readonly Table[], rules: DatabaseRules, maskVersion: MaskVersion): DatabasePlan {
   const problems = unknownRules(tables, rules);
   for (const each of rules.filters ?? []) {
     problems.push(problemOf('invalid', rules.name, each, undefined, 'cannot have a filter: remove it'));
@@ -84,6 +91,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules): Da
       lengthMax: lengthMax === Infinity ? null : lengthMax,
       isUnique: origin.column.isUnique,
       isCaseInsensitive: origin.column.isCaseInsensitive,
+      maskVersion,
     };
     const misfit = ruleMisfit(rule, column, shape);
     if (misfit !== undefined) return report('invalid', `cannot have the rule ${rule.kind}, because ${misfit}`);
@@ -120,7 +128,7 @@ export function ruleMisfit(rule: MaskRule, column: Column, shape: ValueShape): s
   if (rule.kind === 'constant' && !shape.isArray && Array.from(rule.value).length > (shape.lengthMax ?? Infinity)) {
     return `only ${shape.lengthMax} characters fit: use a shorter constant`;
   }
-  for (const each of rule.kind === 'json' ? rule.paths.map((path) => path.rule) : [rule]) {
+  for (const each of isDocumentRule(rule) ? rule.paths.map((path) => path.rule) : [rule]) {
     if (each.kind !== 'shift' || (Number.isInteger(each.days) && each.days >= 1 && each.days <= SHIFT_DAYS_MAX))
       continue;
     return `${each.days} is not a number of days between 1 and ${SHIFT_DAYS_MAX}`;

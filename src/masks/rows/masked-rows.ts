@@ -11,7 +11,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { USERS_PATH, withoutValues } from '../core/sessions.ts';
 import { nameOf, type Relation } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
-import { isComputed, type ValueMask, valueMask } from '../values/value-mask.ts';
+import { isComputed, isNested, type ValueMask, valueMask } from '../values/value-mask.ts';
 
 /** Some rows of a table or partition. */
 export interface RowSet {
@@ -37,11 +37,7 @@ export async function* maskedRows(
 ): AsyncGenerator<Buffer> {
   const masks = columns.map(({ rule, shape, column }) =>
     isComputed(rule)
-      ? fieldMask(
-          valueMask(rule, shape, secret),
-          `${nameOf(table)}.${column.name}`,
-          shape.isArray || rule.kind === 'json',
-        )
+      ? fieldMask(valueMask(rule, shape, secret), `${nameOf(table)}.${column.name}`, isNested(rule, shape))
       : undefined,
   );
   while (masks.length > 0 && masks.at(-1) === undefined) masks.pop();

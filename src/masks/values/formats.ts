@@ -94,6 +94,17 @@ export function maskFloat(key: Key, text: string, round: (value: number) => numb
   return masked;
 }
 
+/** Masks an amount in the format of the C locale, such as `-$1,234.50`, like the number that it stands for. */
+export function maskMoney(key: Key, text: string): string {
+  let masked = (text.startsWith('-') ? '-' : '') + text.replace(/[^\d.]/g, '');
+  const cents = (): bigint => BigInt(masked.replace('.', ''));
+  do masked = maskNumber(key, masked);
+  while (BigInt.asIntN(64, cents()) !== cents());
+  const digits = masked.replace(/\D/g, '');
+  let at = 0;
+  return text.replace(/\d/g, () => digits[at++]!);
+}
+
 /** Masks a string of digits. The digit at index `nonZeroAt` must not be zero, and is not zero in the result. */
 function maskDigits(key: Key, digits: string, nonZeroAt: number): string {
   const { length } = digits;

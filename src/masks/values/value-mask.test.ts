@@ -142,7 +142,9 @@ test('JSON paths mask their values, and keep or remove the others', () => {
     { path: ['tags', '*'], rule: { kind: 'null' } },
     { path: ['id'], rule: { kind: 'keep' } },
   ];
-  const [keep, remove] = (['keep', 'remove'] as const).map((others) => maskOf({ kind: 'json', paths, others }));
+  const [keep, remove] = (['keep', 'remove'] as const).map((others) =>
+    maskOf({ kind: 'json', paths, others }, { baseType: 'jsonb' }),
+  );
   const document = '{"id":12345678901234567890,"contact":{"email":"a","fax":"b"},"tags":["c"],"other":1.10}';
   assert.equal(
     keep!(document),

@@ -6,7 +6,13 @@ import assert from 'node:assert/strict';
 import { buffer } from 'node:stream/consumers';
 import { Client } from 'pg';
 import type { CopyNeeded, MaskInspection, MaskJob, MaskWatcher } from '../../../src/api/masker/masker.ts';
-import type { DatabaseRules, MaskRule, MaskRules, TableRules } from '../../../src/api/masks/rules.ts';
+import {
+  type DatabaseRules,
+  type MaskRule,
+  type MaskRules,
+  NEWEST_MASK_VERSION,
+  type TableRules,
+} from '../../../src/api/masks/rules.ts';
 import { type ChangedPages, fileKey } from '../../../src/api/row-comparison.ts';
 import { createOwnerGroup, NO_PASSWORD, OWNER_GROUP, OWNER_ROLE_OPTIONS } from '../../../src/compute/admin/admin.ts';
 import { inspectSource } from '../../../src/masks/inspect-source.ts';
@@ -22,7 +28,7 @@ export const SECRET = 'a secret that only the tests of masks use';
 const PG_VERSION = Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) as PgVersion;
 const RIGHTS = userPrivileges(OWNER_GROUP, NO_PASSWORD);
 
-type ShortRule = MaskRule | Exclude<MaskRule['kind'], 'constant' | 'shift' | 'json' | 'sql' | 'cases'>;
+type ShortRule = MaskRule | Exclude<MaskRule['kind'], 'constant' | 'shift' | 'json' | 'yaml' | 'sql' | 'cases'>;
 /** Rules by `table` or `schema.table`, and by column. */
 export type ShortRules = Readonly<Record<string, 'empty' | Readonly<Record<string, ShortRule>>>>;
 type Options = Omit<DatabaseRules, 'name' | 'tables'>;
@@ -116,6 +122,7 @@ export class MaskedCopy {
   #reviewedTables: MaskJob['reviewedTables'] = [];
   /** The name of the masked database. */
   database = '';
+  maskVersion = NEWEST_MASK_VERSION;
 
   constructor(servers: Servers, source: string, oid: number) {
     [this.#servers, this.#source, this.#oid] = [servers, source, oid];
@@ -182,7 +189,8 @@ export class MaskedCopy {
   }
 
   #job(rules: MaskRules): MaskJob {
-    return { rules, secret: SECRET, previousRules: this.#rules, reviewedTables: this.#reviewedTables };
+    const { maskVersion } = this;
+    return { rules, secret: SECRET, maskVersion, previousRules: this.#rules, reviewedTables: this.#reviewedTables };
   }
 
   async #remember(rules: MaskRules, result: MaskResult): Promise<MaskResult> {

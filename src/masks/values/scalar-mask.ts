@@ -1,0 +1,74 @@
+/** The masks of single values: what a rule does to a cell, an element of an array, or a string in a document. */
+import type { MaskVersion, PlausibleKind, ValueRule } from '../../api/masks/rules.ts';
+import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
+import { keyFor } from './keyed-hash.ts';
+import { inCaseOf, usualSpelling } from './letter-case.ts';
+import { plausibleMask } from './plausible.ts';
+
+export type ValueMask = (value: string) => string;
+
+export type ScalarRule = Extract<ValueRule, { readonly kind: PlausibleKind | 'hash' | 'shift' }>;
+
+/** Everything apart from the rule and the secret that determines a column's mask. */
+export interface ValueShape {
+  /** The name in `pg_type` of the type below all domains and arrays. */
+  readonly baseType: string;
+  readonly isArray: boolean;
+  readonly lengthMax: number | null;
+  readonly isUnique: boolean;
+  readonly isCaseInsensitive: boolean;
+  /** The default is 1. */
+  readonly maskVersion?: MaskVersion | undefined;
+}
+
+export const TEXT_TYPES = ['text', 'varchar', 'bpchar', 'citext', 'name'];
+export const NUMBER_TYPES = ['int2', 'int4', 'int8', 'numeric', 'float4', 'float8'];
+export const UUID = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
+
+/** The mask returns undefined if the rule is `shift`, and the value is not a date. */
+export function scalarMask(rule: ScalarRule, shape: ValueShape, secret: string): (value: string) => string | undefined {
+  const { baseType } = shape;
+  const key = keyFor(secret, rule.kind);
+  if (rule.kind === 'shift') return dateShift(key, rule.days, rule.keepsOrder === true);
+  if (baseType === 'float4') return (value) => maskFloat(key, value, Math.fround);
+  if (baseType === 'float8') return (value) => maskFloat(key, value, Number);
+  if (NUMBER_TYPES.includes(baseType)) return (value) => maskNumber(key, value);
+  if (baseType === 'money') return (value) => maskMoney(key, value);
+  if (baseType === 'uuid') return (value) => maskUuid(key, value);
+  if (baseType === 'bytea') return (value) => maskBytes(key, value);
+  return unpadded(shape, textMask(rule.kind, shape, secret));
+}
+
+/** Ignores the padding of `char(n)`, as Postgres does in comparisons. An empty text stays empty. */
+export function unpadded({ baseType }: ValueShape, mask: ValueMask): ValueMask {
+  return (value) => {
+    let end = value.length;
+    while (baseType === 'bpchar' && value[end - 1] === ' ') end--;
+    return end === 0 ? '' : mask(value.slice(0, end));
+  };
+}
+
+export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret: string): ValueMask {
+  const { isUnique, isCaseInsensitive, maskVersion = 1 } = shape;
+  const key = keyFor(secret, kind);
+  const room = shape.lengthMax ?? Infinity;
+  const mask: ValueMask =
+    kind === 'hash' ? (text) => maskText(key, text, room) : plausibleMask(kind, key, room, isUnique);
+  // The path of a URL is case-sensitive, and its mask has too few letters to keep case variants distinct.
+  if (maskVersion === 1 || kind === 'url') return isCaseInsensitive ? (text) => mask(text.toLowerCase()) : mask;
+  if (kind === 'phone') return mask;
+  if (kind === 'hash') {
+    return (text) => {
+      if (text.length !== 36 || !UUID.test(text)) return mask(text);
+      return inCaseOf(key, text, text.toLowerCase(), mask(text.toLowerCase()));
+    };
+  }
+  const isOneToOne = isUnique || kind === 'email' || kind === 'username' || kind === 'ip';
+  return (text) => {
+    const usual = usualSpelling(kind, text);
+    const masked = mask(usual);
+    if (usual === text || !isOneToOne) return masked;
+    const end = kind === 'email' ? masked.indexOf('@') : masked.length;
+    return inCaseOf(key, text, usual, masked.slice(0, end)) + masked.slice(end);
+  };
+}
