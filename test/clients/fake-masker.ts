@@ -45,7 +45,8 @@ export class FakeMasker implements ComputeMasker {
       sample: ['ann@example.com', null],
     };
     const table = { database: 'stratadb', schema: 'public', name: 'users', isEmpty: false, columns: [column] };
-    return { problems: [], tables: [table], reviewedTables: [] };
+    const preview = { database: 'stratadb', schema: 'public', table: 'users', columns: [], problems: [] };
+    return { problems: [], tables: [table], reviewedTables: [], warnings: [], preview };
   }
 
   async fill(from: ComputeSpec, to: ComputeSpec, job: MaskJob): Promise<MaskOutcome> {

@@ -2,7 +2,7 @@
 import type { CopyNeeded, MaskInspection, MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { ADMIN_DATABASE, NO_PASSWORD, OWNER_GROUP, readCatalog } from '../../compute/admin/admin.ts';
 import { openAdminSession, withAdminSession } from '../../compute/admin/admin-sessions.ts';
-import { inspectSource } from '../../masks/inspect-source.ts';
+import { checkSource } from '../../masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster } from '../../masks/mask-cluster.ts';
 import { maySetCredential } from '../../masks/schema/credentials.ts';
 import { userPrivileges } from '../../merge/core/user-privileges.ts';
@@ -29,7 +29,7 @@ const SHARED_STATE = `SELECT
   (SELECT string_agg(ROW(parname, paracl)::text, '' ORDER BY parname) FROM pg_parameter_acl) AS "a privilege"`;
 
 export const maskService = {
-  inspect: async (source: Server, request: MaskInspection) => inspectSource(await clusterOf(source), rights, request),
+  inspect: async (source: Server, request: MaskInspection) => checkSource(await clusterOf(source), rights, request),
 
   async fill(from: Server, to: Server, job: MaskJob, watcher: MaskWatcher): Promise<MaskOutcome> {
     const { databases } = job.rules;

@@ -3,7 +3,14 @@
  * the constant `007` stay as they were written.
  */
 import { type Document, isMap, isScalar, LineCounter, parseDocument, visit, type YAMLError } from 'yaml';
-import { type DocumentPath, parseRules, type RulesDocument, RulesError, tableNamed } from '../masks/rules-document.ts';
+import {
+  type DocumentPath,
+  parseRules,
+  type RulesDocument,
+  RulesError,
+  tableNamed,
+  type WrittenRule,
+} from '../masks/rules-document.ts';
 import type { RuleProblem } from '../v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
 
@@ -44,10 +51,16 @@ export class RulesFile {
   }
 
   /** Formats a problem that the platform found, with the line of the rule, or of its table if the rule is missing. */
-  describe({ database, schema, table, column, message }: RuleProblem): string {
+  describe({ columns = [], ...problem }: Omit<RuleProblem, 'kind'>): string {
+    const lines = columns.map((column) => this.#lines.linePos(this.#offsetOfRule({ ...problem, column })).line);
+    const suffix = new Set(lines).size > 1 ? ` (lines ${lines.join(', ')})` : '';
+    return this.#error(this.#offsetOfRule(problem), problem.message + suffix).message;
+  }
+
+  #offsetOfRule({ database, schema, table, column }: Omit<RuleProblem, 'kind'>): number {
     const key = table === undefined ? undefined : tableKey(this.#yaml, database, schema!, table);
     const path = ['databases', database, ...(key === undefined ? [] : ['tables', key, ...(column ? [column] : [])])];
-    return this.#error(this.#offsetOf(path), message).message;
+    return this.#offsetOf(path);
   }
 
   #read(): RulesDocument {
@@ -97,6 +110,18 @@ export class RulesFile {
 
   #error(offset: number, message: string): CliError {
     return new CliError(`${this.path}:${Math.max(1, this.#lines.linePos(offset).line)}: ${message}`, 2);
+  }
+}
+
+/** Reads one rule, written as in a file. `source` names its origin in errors. */
+export function readRule(source: string, text: string): WrittenRule {
+  const indented = withLineFeeds(text).replace(/^/gm, '     ');
+  try {
+    const { document } = new RulesFile('', `databases:\n d:\n  tables:\n   t:\n    the column:\n${indented}`);
+    const { databases } = document as { databases: { d: { tables: { t: { 'the column': WrittenRule | null } } } } };
+    return databases.d.tables.t['the column'] ?? 'null';
+  } catch (error) {
+    throw error instanceof CliError ? new CliError(error.message.replace(/^:\d+/, source), 2) : error;
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
-import type { MaskProblem, MaskRule, MaskRules, MaskVersion } from '../masks/rules.ts';
+import type { MaskProblem, MaskRule, MaskRules, MaskVersion, MaskWarning } from '../masks/rules.ts';
 
 export interface ComputeMasker {
   /** Checks rules against a running compute of the source, and describes its tables. Writes nothing. */
@@ -103,9 +103,43 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret'> {
   readonly sampleRowCount: number;
   /** If true, the samples are the source's own values, for drafting rules. Otherwise they are masked. */
   readonly withOriginals?: boolean;
+  /**
+   * Tries the rules against the constraints, in temporary tables, so the compute must be discarded afterwards.
+   * `withSearches` also searches the schema and the kept columns for masked values. Each step ends after `stepMs`.
+   */
+  readonly trial?: { readonly withSearches: boolean; readonly stepMs: number };
+  /** Asks for a preview, instead of the description of the tables. */
+  readonly preview?: PreviewRequest;
+}
+
+export interface PreviewRequest {
+  readonly database?: string | undefined;
+  /** The parts of `[SCHEMA.]TABLE[.COLUMN]`. */
+  readonly name: readonly string[];
+  /** Replaces the rule of the column. */
+  readonly rule?: MaskRule | undefined;
+  readonly rowCount: number;
+}
+
+export interface MaskPreview {
+  readonly database: string;
+  readonly schema: string;
+  readonly table: string;
+  readonly columns: readonly {
+    readonly name: string;
+    readonly type: string;
+    readonly rule: MaskRule['kind'];
+    readonly values: readonly (string | null)[];
+    readonly originals?: readonly (string | null)[];
+  }[];
+  /** Why other columns are missing. */
+  readonly problems: readonly MaskProblem[];
 }
 
 export interface InspectedSource {
+  /** The results of `trial` and `preview`. An agent of an earlier release ignores both requests. */
+  readonly warnings?: readonly MaskWarning[];
+  readonly preview?: MaskPreview;
   readonly problems: readonly MaskProblem[];
   /** The tables that need rules. Partitions and the tables of extensions are not listed. */
   readonly tables: readonly InspectedTable[];

@@ -138,7 +138,7 @@ function parseTable(key: string, value: unknown, path: DocumentPath): TableRules
   return { ...table, columns };
 }
 
-function parseRule(value: unknown, path: DocumentPath): MaskRule {
+export function parseRule(value: unknown, path: DocumentPath): MaskRule {
   if (value === null) return { kind: 'null' };
   if (value === '') throw new RulesError(path, `${path.at(-1)} has no rule: ${RULE_HINT}`);
   if (Array.isArray(value)) return parseCases(value, path);
@@ -211,7 +211,7 @@ function parsePathRule(key: string, value: unknown, path: DocumentPath): JsonPat
   throw new RulesError(path, `the rule ${rule.kind} cannot apply to a JSON path: use a longer path, or another rule`);
 }
 
-function splitName(text: string): string[] | undefined {
+export function splitName(text: string): string[] | undefined {
   const parts: string[] = [];
   for (NAME_PART.lastIndex = 0; ; NAME_PART.lastIndex++) {
     const match = NAME_PART.exec(text);

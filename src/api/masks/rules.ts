@@ -151,6 +151,18 @@ export interface MaskProblem {
   readonly schema?: string;
   readonly table?: string;
   readonly column?: string;
+  /** The constraint or index that masked values violate, and the columns whose rules are at fault. */
+  readonly constraint?: string;
+  readonly columns?: readonly string[];
   /** A complete message, with the object's name and a hint. */
   readonly message: string;
+}
+
+/** A finding that does not stop a copy. It never contains a value from the source. */
+export interface MaskWarning extends Omit<MaskProblem, 'kind'> {
+  /**
+   * `exposed`: a kept column has values that are masked elsewhere. `uncertain`: a constraint failed, but can depend on
+   * other tables. `incomplete`: something was not checked.
+   */
+  readonly kind: 'exposed' | 'uncertain' | 'incomplete';
 }

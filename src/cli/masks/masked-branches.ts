@@ -47,8 +47,10 @@ export async function createMasked(
   options: MaskedCreation,
 ): Promise<void> {
   const file = await readRules(context, options.masked);
-  await checkRules(api, { ...branchParams(source), name: source.name }, file);
-  const created = await api.request('POST /projects/:project/masked_branches', {
+  const named = { ...branchParams(source), name: source.name };
+  // Only the platform knows the secret of the copy, so it makes the trial on a sample.
+  await checkRules(api, named, file);
+  const creation = api.request('POST /projects/:project/masked_branches', {
     project: project.id,
     body: {
       branch: { name: options.name, parent_id: source.id, expires_at: options.expiresAt },
@@ -56,6 +58,13 @@ export async function createMasked(
       refresh_interval_seconds: options.refreshEvery === undefined ? null : options.refreshEvery / 1000,
       endpoints: options.endpoint ? [{ type: 'read_only' }] : [],
     },
+  });
+  const created = await creation.catch(async (error: unknown) => {
+    // A check reports the same problems with their lines, unless they depend on the secret.
+    const isOfTrial = error instanceof CliError && error.message.includes(' fails on a sample');
+    if (!isOfTrial) throw error;
+    await checkRules(api, named, file, { onSampled: () => {} });
+    throw new CliError(printable(error.message), 1, { cause: error, code: 'CONFLICT' });
   });
   const { branch, masking, run, endpoints } = created;
   const restrict = `run "strata branches restrict ${quoteForShell(source.name)}"`;
@@ -86,7 +95,9 @@ export function refreshCommand(context: CliContext): Command {
       const before = masked.find((each) => each.branch_id === branch.id);
       const source = await lookUpBranch(api, project.id, before?.source_branch_id);
       if (file !== undefined && source !== undefined) {
-        await checkRules(api, { ...branchParams(source), name: source.name }, file, ({ kind }) => kind === 'unknown');
+        await checkRules(api, { ...branchParams(source), name: source.name }, file, {
+          isIgnored: ({ kind }) => kind === 'unknown',
+        });
       }
       const body = { rules: file?.document, full: options.full, accept_replaced: options.acceptReplaced };
       const refreshed = await api

@@ -1,7 +1,7 @@
 /** What the commands for masked branches share: checking a rules file, and describing the state of a branch. */
 import { resolve } from 'node:path';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
-import type { Masking, MaskRun, RuleProblem } from '../../api/v2/masks/masks.ts';
+import type { Masking, MaskRun, RuleProblem, RuleWarning } from '../../api/v2/masks/masks.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatCount, quoteForShell } from '../../base/format.ts';
@@ -10,7 +10,7 @@ import type { PlatformClient } from '../client/platform.ts';
 import { readTextFile } from '../client/text-file.ts';
 import type { RulesFile } from '../../api/client/rules-file.ts';
 
-const PROBLEMS_SHOWN = 30;
+const PROBLEMS_SHOWN = 100;
 
 export function pathIn({ directory = process.cwd() }: CliContext, path: string): string {
   return resolve(directory, path);
@@ -22,17 +22,26 @@ export async function readRules(context: CliContext, path: string): Promise<Rule
   return new (await import('../../api/client/rules-file.ts')).RulesFile(path, text);
 }
 
-/** Throws unless the rules fit the source branch. `isIgnored` selects the problems that do not matter. */
+interface CheckOptions {
+  /** Selects the problems that do not matter. */
+  readonly isIgnored?: (problem: RuleProblem) => boolean;
+  /** If set, the rules are also tried on a sample. */
+  readonly onSampled?: (problems: readonly RuleProblem[], warnings: readonly RuleWarning[]) => void;
+}
+
+/** Throws unless the rules fit the source branch. */
 export async function checkRules(
   api: PlatformClient,
   source: BranchParams & { readonly name: string },
   file: RulesFile,
-  isIgnored: (problem: RuleProblem) => boolean = () => false,
+  { isIgnored = () => false, onSampled }: CheckOptions = {},
 ): Promise<void> {
   const { project, branch, name } = source;
   const route = 'POST /projects/:project/branches/:branch/masks/check';
-  const answer = await api.request(route, { project, branch, body: { rules: file.document } });
+  const query = { sample: onSampled !== undefined };
+  const answer = await api.request(route, { project, branch, query, body: { rules: file.document } });
   const problems = answer.problems.filter((problem) => !isIgnored(problem));
+  onSampled?.(problems, answer.warnings ?? []);
   if (problems.length === 0) return;
   const suggest = `strata masks suggest ${quoteForShell(name)} --file ${quoteForShell(file.path)}`;
   const lines = [

@@ -1,4 +1,4 @@
-/** `strata masks suggest | check | status | schedule | purge`. */
+/** `strata masks suggest | check | preview | status | schedule | purge`. */
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { Command } from 'commander';
 import { branchParams } from '../../api/v2/client-helpers.ts';
@@ -11,6 +11,7 @@ import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { timeMs } from '../client/numbers.ts';
 import { adviceOn, checkRules, describeMasking, listMasked, pathIn, printable, readRules } from './masking.ts';
+import { previewCommand } from './preview.ts';
 import { purgeCommand } from './purge.ts';
 
 const SUGGEST_HELP: CommandHelp = {
@@ -20,6 +21,13 @@ its values. No sampled value is written to the file. Review every rule before
 you use the file, and keep it in git.`,
   examples: ['strata masks suggest main --file masks.yaml'],
 };
+const CHECK_HELP: CommandHelp = {
+  notes: `
+Masks a sample of each table, and tries it against the table's types,
+constraints and indexes. Also warns of kept columns that contain values which
+are masked elsewhere. Warnings do not change the exit status.`,
+  examples: ['strata masks check masks.yaml'],
+};
 const ADDED_SHOWN = 20;
 
 export function masksCommand(context: CliContext): Command {
@@ -27,6 +35,7 @@ export function masksCommand(context: CliContext): Command {
     .description('draft and check masking rules, and monitor masked branches')
     .addCommand(suggestCommand(context))
     .addCommand(checkCommand(context))
+    .addCommand(previewCommand(context))
     .addCommand(statusCommand(context))
     .addCommand(scheduleCommand(context))
     .addCommand(purgeCommand(context))
@@ -74,13 +83,23 @@ function suggestCommand(context: CliContext): Command {
 }
 
 function checkCommand(context: CliContext): Command {
-  return branchCommand('check', 'check a rules file against the schema of a branch', 'masks check masks.yaml')
+  return branchCommand('check', 'try a rules file on the schema and a sample of a branch', CHECK_HELP)
     .argument('<file>', 'path of the rules file')
     .action(async (path: string, options: BranchOptions) => {
       const file = await readRules(context, path);
       const { api, params, branch } = await openBranch(context, options);
-      await checkRules(api, { ...params, name: branch.name }, file);
-      show(context, options, { problems: [] }, () => `${path} has a usable rule for every column of ${branch.name}`);
+      await checkRules(api, { ...params, name: branch.name }, file, {
+        onSampled: (problems, warnings) => {
+          for (const warning of warnings) context.printError(printable(`warning: ${file.describe(warning)}`));
+          if (problems.length > 0 && options.output !== 'json') return;
+          show(
+            context,
+            options,
+            { problems, warnings },
+            () => `${path} has a usable rule for every column of ${branch.name}`,
+          );
+        },
+      });
     });
 }
 

@@ -121,6 +121,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   const rules = { databases: {} };
   await api.ok(200, 'GET', `${branch}/masks/suggestions`);
   await api.ok(200, 'POST', `${branch}/masks/check`, { rules });
+  await api.ok(200, 'POST', `${branch}/masks/preview`, { rules, name: 'users' });
   const masked = (await api.ok(201, 'POST', `${project}/masked_branches`, { rules }))['branch'] as { id: string };
   await api.ok(200, 'POST', `${project}/branches/${masked.id}/refresh`);
   await api.ok(200, 'POST', `${project}/branches/${masked.id}/masks/purge`, {});

@@ -3,9 +3,9 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { InspectedSource, InspectedTable, MaskInspection } from '../../api/masker/masker.ts';
-import { joinName } from '../../api/masks/rules-document.ts';
-import type { MaskProblem, MaskRules } from '../../api/masks/rules.ts';
-import type { MaskedTable } from '../../api/v2/masks/masks.ts';
+import { joinName, parseRule, parseRules, splitName } from '../../api/masks/rules-document.ts';
+import type { MaskProblem, MaskRules, MaskWarning } from '../../api/masks/rules.ts';
+import type { MaskedTable, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { headOfSource, type Masked, type MaskParts, type SourceState, storedRules } from './mask-records.ts';
@@ -15,33 +15,78 @@ export const NO_RULES: MaskRules = { databases: [] };
 const PROBLEMS_LISTED = 20;
 const SHOWN_ROW_COUNT = 3;
 const SHOWN_LENGTH_MAX = 200;
+const PREVIEW_ROW_COUNT = 10;
+/** The time for each step of a check, and for the trial before a copy. */
+const [CHECK_STEP_MS, TRIAL_MS] = [15_000, 10_000];
+/** A check reveals no masked value. With a fixed secret, it has the same result each time. */
+const CHECK_SECRET = 'the secret with which rules are checked';
 
 /**
- * Describes a branch's tables and checks rules against them. No masked value is computed, so the masking secret is not
- * needed.
+ * Describes a branch's tables and checks rules against them. By default, the samples are original values, and the
+ * secret is random.
  */
 export function inspect(
   { context, pastBranches, endpoints }: MaskParts,
   { source, timelineId, lsn }: SourceState,
-  request: Pick<MaskInspection, 'rules' | 'sampleRowCount'>,
+  request: Omit<MaskInspection, 'secret'> & { readonly secret?: string },
 ): Promise<InspectedSource> {
   const point = { branchId: source.id, timelineId, lsn: formatLsn(lsn), isIsolated: true, purpose: 'mask' } as const;
-  return pastBranches.use(source.project_id, point, (past) =>
+  const writes = request.trial && ({ isWritten: true, hidesSecrets: true } as const);
+  return pastBranches.use(source.project_id, { ...point, ...writes }, (past) =>
     endpoints.lifecycle.withAwakeCompute(past, ({ id }) =>
-      context.masker.inspect(id, { ...request, secret: randomUUID(), withOriginals: true }),
+      context.masker.inspect(id, { secret: randomUUID(), withOriginals: true, ...request }),
     ),
   );
 }
 
 /** Returns the problems that the rules have with the source. */
-export async function problemsOf(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<MaskProblem[]> {
-  const { problems, tables } = await inspect(parts, state, { rules, sampleRowCount: 0 });
+export async function problemsOf(
+  parts: MaskParts,
+  state: SourceState,
+  rules: MaskRules,
+  trial?: Pick<MaskInspection, 'secret' | 'trial'>,
+): Promise<MaskProblem[]> {
+  const { problems, tables } = await inspect(parts, state, { rules, sampleRowCount: 0, ...trial });
   return [...problems, ...keptKeys(rules, tables)];
 }
 
-/** Returns the rules, or throws with their problems. A rule for a column that does not exist does no harm. */
-export async function checkedRules(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<MaskRules> {
-  const problems = (await problemsOf(parts, state, rules)).filter(({ kind }) => kind !== 'unknown');
+/** Like `problemsOf`, but also tries the rules on a sample. */
+export async function tryRules(parts: MaskParts, state: SourceState, rules: MaskRules) {
+  const trial = { withSearches: true, stepMs: CHECK_STEP_MS };
+  const found = await inspect(parts, state, { rules, sampleRowCount: 0, secret: CHECK_SECRET, trial });
+  const untried = rules.databases.map(({ name: database }): MaskWarning => {
+    const message = `database ${database} was not tried on a sample: finish the upgrade of the cluster`;
+    return { kind: 'incomplete', database, message };
+  });
+  return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings: found.warnings ?? untried };
+}
+
+export async function previewOf(parts: MaskParts, state: SourceState, options: PreviewOptions): Promise<RulesPreview> {
+  const { database, rows: rowCount = PREVIEW_ROW_COUNT, originals: withOriginals = false } = options;
+  const name = splitName(options.name);
+  if (name === undefined) {
+    const hint = 'write [SCHEMA.]TABLE[.COLUMN], and put a part that has a dot in double quotes';
+    throw new StrataError('bad-request', `invalid name ${JSON.stringify(options.name)}: ${hint}`);
+  }
+  const rule = options.rule === undefined ? undefined : parseRule(options.rule, ['rule']);
+  const request = { rules: parseRules(options.rules), sampleRowCount: 0, withOriginals };
+  const { preview } = await inspect(parts, state, { ...request, preview: { database, name, rule, rowCount } });
+  if (preview !== undefined) return preview;
+  throw new StrataError('conflict', 'cannot preview rules yet: finish the upgrade of the cluster');
+}
+
+/**
+ * Returns the rules, or throws with their problems. A rule for a column that does not exist does no harm. Given the
+ * secret of the copy, it also tries the rules on a sample. Another secret could fail where the copy succeeds.
+ */
+export async function checkedRules(
+  parts: MaskParts,
+  state: SourceState,
+  rules: MaskRules,
+  secret?: string,
+): Promise<MaskRules> {
+  const trial = secret === undefined ? undefined : { secret, trial: { withSearches: false, stepMs: TRIAL_MS } };
+  const problems = (await problemsOf(parts, state, rules, trial)).filter(({ kind }) => kind !== 'unknown');
   if (problems.length === 0) return rules;
   const lines = problems.slice(0, PROBLEMS_LISTED).map(({ message }) => message);
   const more = problems.length - lines.length;

@@ -6,7 +6,6 @@
  * of the source, it copies everything again (full-copy.ts). Either way, new rules are stored only together with the
  * data that they produced, and child branches do not change.
  */
-import { randomBytes } from 'node:crypto';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import type { MaskOutcome, MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
@@ -35,6 +34,7 @@ import {
   maskedBranch,
   maskedBranches,
   type MaskParts,
+  newSecret,
   secretContext,
   secretOf,
   sourceOf,
@@ -58,6 +58,7 @@ const UNKNOWN_COLUMNS =
 export interface MaskedCreateOptions extends Pick<BranchCreateOptions, 'name' | 'expires_at' | 'annotation'> {
   readonly protected?: boolean;
   readonly refreshSeconds?: number | null | undefined;
+  readonly secret?: string;
 }
 
 export interface RefreshOptions {
@@ -111,7 +112,7 @@ export class MaskedBranches {
       metadata.insert('branches', branch);
       metadata.insert('masked_branches', {
         ...{ id, source_branch_id: source.id, refresh_seconds: options.refreshSeconds ?? null },
-        sealed_secret: secrets.seal(randomBytes(32).toString('base64url'), secretContext(id)),
+        sealed_secret: secrets.seal(options.secret ?? newSecret(), secretContext(id)),
         ...{ source_timeline_id: null, source_lsn: null, source_at: null },
         ...{ operation_id: null, started_at: null, ended_at: null, error: null },
       });

@@ -17,7 +17,13 @@ void describe('a masked branch for each developer', () => {
     assert(!rules.includes(MARKER));
     writeFileSync(shop.rulesPath, rules.replace('user_email: email', 'user_email: keep'));
     assert.match(await shop.failure('masks check RULES'), /masks\.yaml:\d+: .*user_email .*cannot be kept/);
+    await shop.platform.psql(`ALTER TABLE users ADD CONSTRAINT named CHECK (full_name <> '')`);
+    writeFileSync(shop.rulesPath, rules.replace('full_name: name', `full_name: {constant: ''}`));
+    for (const command of ['masks check RULES', 'branches create safe --masked RULES']) {
+      assert.match(await shop.failure(command), /masks\.yaml:\d+: .*full_name .*on a sample.*constraint named/);
+    }
     writeFileSync(shop.rulesPath, rules);
+    assert.match(await shop.cli('masks preview RULES users.email --rule hash --rows 1'), /^email \(hash\)\n(?!zqxj)\S+$/);
     assert.match(await shop.cli('branches create safe --masked RULES'), /40 copied[^]*developers can read the source/);
     await shop.cli('branches create dev --parent safe');
     assert.equal(await shop.sql('dev', JOINED), '20');

@@ -15,7 +15,7 @@ import {
 } from '../../../src/api/masks/rules.ts';
 import { type ChangedPages, fileKey } from '../../../src/api/row-comparison.ts';
 import { createOwnerGroup, NO_PASSWORD, OWNER_GROUP, OWNER_ROLE_OPTIONS } from '../../../src/compute/admin/admin.ts';
-import { inspectSource } from '../../../src/masks/inspect-source.ts';
+import { checkSource } from '../../../src/masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster, type RefreshJob } from '../../../src/masks/mask-cluster.ts';
 import type { MaskResult } from '../../../src/masks/mask-database.ts';
 import { userPrivileges } from '../../../src/merge/core/user-privileges.ts';
@@ -138,7 +138,7 @@ export class MaskedCopy {
 
   inspect(rules: MaskRules, options: Partial<MaskInspection> = {}) {
     const request = { rules, secret: SECRET, sampleRowCount: 0, ...options };
-    return inspectSource(this.#cluster(this.#source), RIGHTS, request);
+    return checkSource(this.#cluster(this.#source), RIGHTS, request);
   }
 
   /** Makes a full masked copy. By default, the rules are accepted even for columns that were renamed or re-created. */

@@ -5,7 +5,7 @@ import { branch, branchCreateBody, branchCreated } from '../branches.ts';
 import { endpoint, endpointRequestFields } from '../endpoints.ts';
 import { anyOf, described, enumOf, exactObject, list, nullable, object, record, typed } from '../json-schema.ts';
 import { operations } from '../operations.ts';
-import { annotations, displayName, expiry, id, identifier } from '../request-values.ts';
+import { annotations, displayName, expiry, flagText, id, identifier, shortText } from '../request-values.ts';
 import type { RouteTable } from '../route.ts';
 import { anyObject, count, flag, lsn, text, time } from '../values.ts';
 
@@ -49,11 +49,48 @@ const run = record(
 );
 export type MaskRun = Static<typeof run>;
 
+const problemFields = {
+  schema: text,
+  table: text,
+  column: text,
+  constraint: described(text, 'The constraint or index that masked values violate'),
+  columns: described(list(text), 'The columns whose rules are at fault'),
+};
 const problem = record(
   { kind: enumOf('missing', 'unknown', 'replaced', 'invalid'), database: text, message: text },
-  { schema: text, table: text, column: text },
+  problemFields,
 );
 export type RuleProblem = Static<typeof problem>;
+const warning = record(
+  { kind: enumOf('exposed', 'uncertain', 'incomplete'), database: text, message: text },
+  problemFields,
+);
+export type RuleWarning = Static<typeof warning>;
+
+const previewOptions = exactObject(
+  {
+    rules,
+    name: described(shortText, 'The table or column, as [SCHEMA.]TABLE[.COLUMN]'),
+    database: identifier,
+    rule: typed<WrittenRule>(described(anyOf(anyObject, text), 'Replaces the rule of the column')),
+    rows: { type: 'integer', minimum: 1, maximum: 100 } as const,
+    originals: described(flag, 'Also return the original values'),
+  },
+  ['rules', 'name'],
+);
+export type PreviewOptions = Static<typeof previewOptions>;
+const previewedColumn = record(
+  { name: text, type: text, rule: text, values: list(nullable(text)) },
+  { originals: list(nullable(text)) },
+);
+const preview = record({
+  database: text,
+  schema: text,
+  table: text,
+  columns: list(previewedColumn),
+  problems: described(list(problem), 'Why other columns are missing'),
+});
+export type RulesPreview = Static<typeof preview>;
 
 const suggestedColumn = record(
   { name: text, type: text, rule: typed<WrittenRule>(anyOf(text, anyObject)) },
@@ -176,9 +213,17 @@ export const maskRoutes = {
   'POST /projects/:project/branches/:branch/masks/check': {
     action: 'masks.manage',
     operation: 'mask',
-    summary: 'Check masking rules against the schema of a source branch. Changes nothing.',
+    summary: 'Check masking rules against the schema of a source branch and a sample of its rows. Changes nothing.',
+    query: object({ sample: described(flagText, 'If false, no rows are read') }),
     body: exactObject({ rules }, ['rules']),
-    response: record({ problems: list(problem) }),
+    response: record({ problems: list(problem) }, { warnings: list(warning) }),
+  },
+  'POST /projects/:project/branches/:branch/masks/preview': {
+    action: 'masks.manage',
+    operation: 'mask',
+    summary: 'Show what masking rules make of some rows of a source branch. Changes nothing.',
+    body: previewOptions,
+    response: preview,
   },
   'GET /projects/:project/branches/:branch/masks/suggestions': {
     action: 'masks.manage',

@@ -333,16 +333,19 @@ test("masking rules of Neon's API are translated, or rejected with an error that
 
 test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {
   await using api = new Api();
-  const { at, main, maintainer } = await maskedTeam(api);
+  const { at, main, maintainer, developer } = await maskedTeam(api);
   const source = `${at}/branches/${main.branch}`;
+  const preview = { rules: rulesWith('email'), name: 'users.email', originals: true };
+  await api.refused(403, [], 'POST', `${source}/masks/preview`, preview, developer.headers);
   const { restriction } = await api.ok(200, 'PATCH', source, { branch: { restricted: true } });
   assert.match(JSON.stringify(restriction), /keep getting rows of main, so check their rules: safe/);
   await api.ok(200, 'GET', `${source}/masks/suggestions`, undefined, maintainer.headers);
   await api.ok(200, 'POST', `${source}/masks/check`, { rules: rulesWith('email') }, maintainer.headers);
+  await api.ok(200, 'POST', `${source}/masks/preview`, preview, maintainer.headers);
   const { audit_log: reads } = await api.ok(200, 'GET', '/audit_log?kind=read&user=maria');
   assert.deepEqual(
     (reads as Json[]).map(({ path }) => path),
-    ['check', 'suggestions'].map((name) => `/api/v2${source}/masks/${name}`),
+    ['preview', 'check', 'suggestions'].map((name) => `/api/v2${source}/masks/${name}`),
   );
 });
 

@@ -11,8 +11,8 @@ import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkedRules, inspect, maskedTables, NO_RULES, problemsOf } from '../inspection.ts';
-import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
+import { checkedRules, inspect, maskedTables, NO_RULES, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { headOfSource, maskedBranches, newSecret, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
@@ -37,7 +37,14 @@ export function registerMasks(api: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
     const rules = acceptRules(control.context.metadata, request.body.rules);
-    return { problems: await problemsOf(control, await headOf(request), rules) };
+    const state = await headOf(request);
+    if (request.query.sample !== 'false') return tryRules(control, state, rules);
+    return { problems: await problemsOf(control, state, rules), warnings: [] };
+  });
+
+  serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
+    request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
+    return previewOf(control, await headOf(request), request.body);
   });
 
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
@@ -71,8 +78,14 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
     masks.requireSupported(source);
-    await checkedRules(control, await headOfSource(control, source), rules);
-    const created = masks.create(project, source, { ...asked, refreshSeconds: body.refresh_interval_seconds }, checked);
+    const secret = newSecret();
+    await checkedRules(control, await headOfSource(control, source), rules, secret);
+    const created = masks.create(
+      project,
+      source,
+      { ...asked, secret, refreshSeconds: body.refresh_interval_seconds },
+      checked,
+    );
     const options = { rules: () => Promise.resolve(rules), onProgress: progressReporter() };
     const { run, operationId } = await masks.refresh(created, options).catch((error: unknown) => {
       if (!control.endpoints.lifecycle.isClosed && metadata.byId('branches', created.id)?.deleted_at === null) {

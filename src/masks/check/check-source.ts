@@ -1,0 +1,180 @@
+/**
+ * Tries rules on samples of a source, and reports every problem that would stop a copy. With the secret of the copy,
+ * each problem is certain, because the sampled rows are among the copied ones. Everything else is a warning.
+ *
+ * The source must be a disposable copy: the trial rolls back its writes, but a user's function can advance a sequence.
+ */
+import { DatabaseError } from 'pg';
+import type { InspectedSource, MaskInspection } from '../../api/masker/masker.ts';
+import type { MaskProblem, MaskWarning } from '../../api/masks/rules.ts';
+import { StrataError } from '../../base/errors.ts';
+import { formatCount } from '../../base/format.ts';
+import { rejectUnguardedFunctions } from '../../merge/core/dump-privileges.ts';
+import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
+import { type Open, Sessions } from '../core/sessions.ts';
+import { inspectSource } from '../inspect-source.ts';
+import type { Cluster } from '../mask-cluster.ts';
+import { readPlan, rulesFor } from '../plan/check-rules.ts';
+import { type ColumnPlan, type DatabasePlan, isMask, problemOf, type TablePlan } from '../plan/mask-plan.ts';
+import { readSchema } from '../schema/dump-entries.ts';
+import { rejectQuotedValues } from '../schema/quoted-values.ts';
+import { redacted } from '../schema/redaction.ts';
+import { searchKeptColumns } from './kept-columns.ts';
+import { previewRules } from './preview.ts';
+import { Sampler } from './sampler.ts';
+import { Trial, type Violation } from './trial.ts';
+
+interface Check {
+  readonly sessions: Sessions;
+  readonly open: Open;
+  readonly secret: string;
+  readonly problems: MaskProblem[];
+  readonly warnings: MaskWarning[];
+}
+
+const SAMPLE_ROW_COUNT = 1000;
+
+/** Like `inspectSource`, and also serves the request's `trial` or `preview`. */
+export async function checkSource(
+  cluster: Cluster,
+  rights: UserPrivileges,
+  request: MaskInspection,
+): Promise<InspectedSource> {
+  const { rules, secret, trial, preview } = request;
+  if (preview !== undefined) {
+    return {
+      problems: [],
+      tables: [],
+      reviewedTables: [],
+      preview: await previewRules(cluster, rights, request, preview),
+    };
+  }
+  const inspected = await inspectSource(cluster, rights, request);
+  if (trial === undefined) return inspected;
+  const { open } = cluster;
+  const plans: DatabasePlan[] = [];
+  for (const database of cluster.oids.keys()) {
+    await using sessions = new Sessions(rights);
+    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database)));
+  }
+  const [problems, warnings] = [[...inspected.problems], [] as MaskWarning[]];
+  const steps = [
+    [tryTables, 'the trial of the constraints'],
+    [searchSchema, 'the search of the schema for masked values'],
+    [searchKept, 'the search of kept columns for masked values'],
+  ] as const;
+  for (const [step, name] of trial.withSearches ? steps : steps.slice(0, 1)) {
+    const signal = AbortSignal.timeout(trial.stepMs);
+    for (const plan of plans.filter(({ tables }) => tables.some(hasMasks))) {
+      await using sessions = new Sessions(rights, signal);
+      try {
+        signal.throwIfAborted();
+        await step({ sessions, open, secret, problems, warnings }, plan);
+      } catch (error) {
+        if (!signal.aborted) throw error;
+        const database = plan.rules.name;
+        const limit = formatCount(trial.stepMs / 1000, 'second');
+        const message = `${name} did not finish in database ${database} within ${limit}, so there may be more problems`;
+        warnings.push({ kind: 'incomplete', database, message });
+      }
+    }
+  }
+  return { ...inspected, problems, warnings };
+}
+
+async function tryTables({ sessions, open, secret, problems, warnings }: Check, { rules, tables }: DatabasePlan) {
+  const database = rules.name;
+  const sampler = new Sampler(sessions, open, database, secret);
+  let trial: Trial | undefined;
+  for (const plan of tables.filter(hasMasks)) {
+    const { table } = plan;
+    const violations: Violation[] = [];
+    try {
+      const { columns, rows } = await maskedSample(sampler, plan, (each, { message }) => {
+        const text = `fails on a sample${each === undefined ? '' : ` with its rule ${each.rule.kind}`}: ${message}`;
+        problems.push(problemOf('invalid', database, table, each?.column.name, text, each?.line));
+      });
+      if (rows.length === 0) continue;
+      trial ??= await Trial.open(sessions, open, database);
+      await trial.run(table, columns, rows, violations);
+    } catch (error) {
+      if (sessions.signal?.aborted === true || !(error instanceof DatabaseError || error instanceof StrataError)) {
+        throw error;
+      }
+      const cause = error instanceof StrataError ? error.message : `Postgres reported SQLSTATE ${error.code}`;
+      const text = `was not tried completely, so it may have more problems: ${cause}`;
+      warnings.push({ ...problemOf('invalid', database, table, undefined, text), kind: 'incomplete' });
+      if (trial !== undefined) await sessions.close(trial.client);
+      trial = undefined;
+    } finally {
+      for (const violation of violations) {
+        const problem = describe(database, plan, violation);
+        if (violation.isCertain) problems.push(problem);
+        else warnings.push({ ...problem, kind: 'uncertain' });
+      }
+    }
+  }
+}
+
+/** Reads the columns that can be masked, and reports the others. It reports no column if the table is at fault. */
+async function maskedSample(
+  sampler: Sampler,
+  plan: TablePlan,
+  report: (column: ColumnPlan | undefined, error: StrataError) => void,
+) {
+  const attempt = <T>(work: Promise<T>): Promise<T | StrataError> =>
+    work.catch((error: unknown) => {
+      if (error instanceof StrataError && error.code === 'conflict') return error;
+      throw error;
+    });
+  const nothing = (error: StrataError) => (report(undefined, error), { columns: [], rows: [] });
+  const sets = await attempt(sampler.choose(plan.table, SAMPLE_ROW_COUNT));
+  if (sets instanceof StrataError) return nothing(sets);
+  const rows = await attempt(sampler.read(plan, plan.columns, sets));
+  if (!(rows instanceof StrataError)) return { columns: plan.columns, rows };
+  const bare = await attempt(sampler.read(plan, [], sets));
+  if (bare instanceof StrataError) return nothing(bare);
+  const columns: ColumnPlan[] = [];
+  for (const each of plan.columns) {
+    const result = await attempt(sampler.read(plan, [each], sets));
+    if (result instanceof StrataError) report(each, result);
+    else columns.push(each);
+  }
+  return { columns, rows: columns.length === 0 ? [] : await sampler.read(plan, columns, sets) };
+}
+
+function describe(database: string, { table }: TablePlan, violation: Violation): MaskProblem {
+  const { columns, constraint, what, isCertain } = violation;
+  const [{ column, line }] = columns as [ColumnPlan];
+  const rules = columns.map((each) => `${each.column.name} (${each.rule.kind})`).join(' or ');
+  const shifted = columns.filter(({ rule }) => rule.kind === 'shift' && rule.keepsOrder !== true);
+  const order = shifted.length > 1 ? ', for example to the same shift with keep_order' : '';
+  const hint = `${isCertain ? '' : 'if the copy fails too, '}change the rule of ${rules}${order}`;
+  const text = `${isCertain ? 'fails' : 'may fail'} on a sample: the masked values ${what}: ${hint}`;
+  return {
+    ...problemOf('invalid', database, table, column.name, text, line),
+    ...(constraint !== undefined && { constraint }),
+    columns: columns.map((each) => each.column.name),
+  };
+}
+
+/** Makes the checks with which a copy begins. */
+async function searchSchema({ sessions, open, secret, problems }: Check, plan: DatabasePlan): Promise<void> {
+  const database = plan.rules.name;
+  const report = (error: unknown): void => {
+    if (!(error instanceof StrataError) || error.code !== 'conflict') throw error;
+    problems.push(...error.message.split('\n').map((message) => ({ kind: 'invalid', database, message }) as const));
+  };
+  const source = await sessions.source(open, database);
+  await rejectUnguardedFunctions(source, database).catch(report);
+  const { entries } = await readSchema(open, source, plan.rules, sessions.signal);
+  await rejectQuotedValues(source, plan, redacted(entries, plan, secret), []).catch(report);
+}
+
+function searchKept({ sessions, open, secret, warnings }: Check, plan: DatabasePlan): Promise<void> {
+  return searchKeptColumns(new Sampler(sessions, open, plan.rules.name, secret), plan, warnings);
+}
+
+function hasMasks({ columns }: TablePlan): boolean {
+  return columns.some(({ rule }) => isMask(rule));
+}

@@ -1,0 +1,105 @@
+/** Warns of the kept columns of a database that contain values which its rules mask elsewhere. */
+import type { MaskWarning } from '../../api/masks/rules.ts';
+import type { Cells } from '../../api/row-comparison.ts';
+import { StrataError } from '../../base/errors.ts';
+import { formatCount } from '../../base/format.ts';
+import { type Column, nameOf } from '../plan/catalog.ts';
+import { type ColumnPlan, type DatabasePlan, isMask, problemOf, type TablePlan } from '../plan/mask-plan.ts';
+import { MaskedValues } from './exposed-values.ts';
+import { originalOf, type Sampler } from './sampler.ts';
+
+interface Place {
+  readonly plan: TablePlan;
+  readonly each: ColumnPlan;
+}
+
+/** More masked than kept rows are read, so that the samples of two large tables are likely to overlap. */
+const [MASKED_ROW_COUNT, KEPT_ROW_COUNT] = [20_000, 1000];
+const [VALUE_LENGTH_MAX, TEXT_LENGTH_MAX] = [200, 10_000];
+const NAMED_COLUMNS_MAX = 3;
+const TEXT_TYPES = ['text', 'varchar', 'bpchar', 'citext', 'name', 'inet'];
+const DOCUMENT_TYPES = ['json', 'jsonb', 'hstore', 'xml', 'tsvector', 'record'];
+/** The rules whose results can contain parts of the originals. */
+const PARTIAL_KINDS = ['json', 'yaml', 'sql', 'cases'];
+
+/** Adds to `warnings`, which therefore has the results so far if the sessions are closed. */
+export async function searchKeptColumns(sampler: Sampler, plan: DatabasePlan, warnings: MaskWarning[]): Promise<void> {
+  const values = new MaskedValues<Place>();
+  const tables = plan.tables.map((each) => ({
+    plan: each,
+    places: each.columns.map((c) => ({ plan: each, each: c })),
+  }));
+  // Start with the tables of people, in case not all values fit in memory.
+  const hasPeople = ({ plan: { columns } }: { plan: TablePlan }): number =>
+    Number(columns.some(({ rule }) => /email|name|phone/.test(rule.kind)));
+  for (const table of tables.toSorted((a, b) => hasPeople(b) - hasPeople(a))) {
+    const masked = table.places.filter(({ each }) => isMask(each.rule) && isScalar(each.column));
+    if (masked.length > 0 && !values.isFull) await collect(sampler, table.plan, masked, values).catch(ignoreUnreadable);
+  }
+  for (const table of tables) {
+    const kept = table.places.filter(
+      ({ each: { rule, column } }) =>
+        (!isMask(rule) || PARTIAL_KINDS.includes(rule.kind)) &&
+        (isScalar(column) || DOCUMENT_TYPES.includes(column.baseType)),
+    );
+    if (kept.length === 0) continue;
+    const found = await search(sampler, table.plan, kept, values).catch(ignoreUnreadable);
+    for (const exposures of found ?? []) {
+      const [first] = exposures;
+      if (first === undefined) continue;
+      const { rule, column, line } = first.kept.each;
+      const listed = exposures.slice(0, NAMED_COLUMNS_MAX).map(({ masked: { plan: other, each }, valueCount }) => {
+        return `${formatCount(valueCount, 'value')} of ${nameOf(other.table)}.${each.column.name}`;
+      });
+      const how = isMask(rule) ? `keeps parts under its rule ${rule.kind}, and they have` : 'is kept, but has';
+      const text = `${how} values that are masked elsewhere (in a sample, ${listed.join(', ')}): mask it too`;
+      const problem = problemOf('invalid', plan.rules.name, table.plan.table, column.name, text, line);
+      warnings.push({ ...problem, kind: 'exposed' });
+    }
+  }
+}
+
+async function collect(sampler: Sampler, plan: TablePlan, places: readonly Place[], values: MaskedValues<Place>) {
+  const originals = places.map(({ each }) => originalOf(each.column, VALUE_LENGTH_MAX));
+  const rows = await sampler.read(plan, originals, await sampler.choose(plan.table, MASKED_ROW_COUNT));
+  const [first, last] = ['first_name', 'last_name'].map((kind) => places.findIndex((p) => p.each.rule.kind === kind));
+  for (const [at, place] of places.entries()) {
+    const { rule, column } = place.each;
+    const cells = valuesAt(rows, at);
+    const own = column.isArray ? cells.flatMap((cell) => cell.split(/[{}",]/)) : cells;
+    values.add(place, rule.kind, own, rule.kind === 'constant' ? [rule.value] : []);
+    if (at !== last || first! < 0) continue;
+    const names = rows.flatMap((row) => (row[first!] && row[at] ? `${row[first!]} ${row[at]}` : []));
+    values.add(place, 'name', names, []);
+  }
+}
+
+async function search(sampler: Sampler, plan: TablePlan, places: readonly Place[], values: MaskedValues<Place>) {
+  const partial = places.filter(({ each }) => isMask(each.rule));
+  const columns = [
+    ...places.map(({ each }) => originalOf(each.column, TEXT_LENGTH_MAX)),
+    ...partial.map(({ each }) => each),
+  ];
+  const rows = await sampler.read(plan, columns, await sampler.choose(plan.table, KEPT_ROW_COUNT));
+  return places.map((place, at) =>
+    partial.includes(place)
+      ? values.find(place, valuesAt(rows, places.length + partial.indexOf(place)), valuesAt(rows, at))
+      : values.find(place, valuesAt(rows, at)),
+  );
+}
+
+/** Returns true for text, and for numbers that can be long and are not IDs. */
+function isScalar({ name, baseType, references }: Column): boolean {
+  if (TEXT_TYPES.includes(baseType)) return true;
+  return ['int4', 'int8', 'numeric'].includes(baseType) && references.length === 0 && !/(?:^|_)ids?$|Ids?$/.test(name);
+}
+
+function valuesAt(rows: readonly Cells[], at: number): string[] {
+  return rows.flatMap((row) => row[at] ?? []);
+}
+
+/** The trial reports the tables and columns that cannot be read. */
+function ignoreUnreadable(error: unknown): undefined {
+  if (!(error instanceof StrataError)) throw error;
+  return undefined;
+}
