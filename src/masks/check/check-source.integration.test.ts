@@ -80,6 +80,7 @@ test('one check reports every problem that would stop a copy, without a value an
     /"VIEW public.boss" .* quotes a value of public.staff.email/,
   ]);
   assert.deepEqual(problems.find(({ constraint }) => constraint === 'ordered')?.columns, ['born', 'died']);
+  assert.equal(problems.at(-1)!.column, 'email');
   assert.deepEqual(await copy.inSource(objects), objectsBefore);
 });
 

@@ -14,6 +14,7 @@ import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { type Open, Sessions } from '../core/sessions.ts';
 import { inspectSource } from '../inspect-source.ts';
 import type { Cluster } from '../mask-cluster.ts';
+import { nameOf } from '../plan/catalog.ts';
 import { readPlan, rulesFor } from '../plan/check-rules.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, problemOf, type TablePlan } from '../plan/mask-plan.ts';
 import { readSchema } from '../schema/dump-entries.ts';
@@ -163,7 +164,14 @@ async function searchSchema({ sessions, open, secret, problems }: Check, plan: D
   const database = plan.rules.name;
   const report = (error: unknown): void => {
     if (!(error instanceof StrataError) || error.code !== 'conflict') throw error;
-    problems.push(...error.message.split('\n').map((message) => ({ kind: 'invalid', database, message }) as const));
+    for (const message of error.message.split('\n')) {
+      const [place] = plan.tables.flatMap(({ table, columns }) =>
+        columns
+          .filter(({ column }) => message.includes(` of ${nameOf(table)}.${column.name}: `))
+          .map(({ column }) => ({ schema: table.schema, table: table.name, column: column.name })),
+      );
+      problems.push({ kind: 'invalid', database, ...place, message });
+    }
   };
   const source = await sessions.source(open, database);
   await rejectUnguardedFunctions(source, database).catch(report);

@@ -136,7 +136,11 @@ export class Trial {
     return before !== null && (await attempt()) !== undefined && before === (await scans());
   }
 
-  async #ofType(plan: ColumnPlan, { code = '', schema, constraint }: DatabaseError, attempt: Attempt): Promise<Violation[]> {
+  async #ofType(
+    plan: ColumnPlan,
+    { code = '', schema, constraint }: DatabaseError,
+    attempt: Attempt,
+  ): Promise<Violation[]> {
     const { type } = plan.column;
     // Take the name from the catalog, because a function can put any text into the fields of its error.
     const checks = this.#domainChecks.filter((each) => each.schema === schema && each.name === constraint);

@@ -23,7 +23,10 @@ void describe('a masked branch for each developer', () => {
       assert.match(await shop.failure(command), /masks\.yaml:\d+: .*full_name .*on a sample.*constraint named/);
     }
     writeFileSync(shop.rulesPath, rules);
-    assert.match(await shop.cli('masks preview RULES users.email --rule hash --rows 1'), /^email \(hash\)\n(?!zqxj)\S+$/);
+    assert.match(
+      await shop.cli('masks preview RULES users.email --rule hash --rows 1'),
+      /^email \(hash\)\n(?!zqxj)\S+$/,
+    );
     assert.match(await shop.cli('branches create safe --masked RULES'), /40 copied[^]*developers can read the source/);
     await shop.cli('branches create dev --parent safe');
     assert.equal(await shop.sql('dev', JOINED), '20');
