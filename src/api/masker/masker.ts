@@ -99,6 +99,8 @@ export interface MaskOutcome {
 }
 
 export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret'> {
+  /** For `trial`. The default is the newest. */
+  readonly maskVersion?: MaskVersion;
   /** The number of rows to sample from each table. Zero reads no rows. */
   readonly sampleRowCount: number;
   /** If true, the samples are the source's own values, for drafting rules. Otherwise they are masked. */

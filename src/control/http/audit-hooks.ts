@@ -96,11 +96,11 @@ export function registerAuditHooks(server: FastifyInstance, control: Control): v
   });
 }
 
-/** The preview of a merge, and the check of masking rules or of a source, are POST requests that change nothing. */
+/** Previews, and the check of masking rules or of a source, are POST requests that change nothing. */
 function kindOf(request: FastifyRequest): 'change' | 'read' {
   const { merge } = (request.body ?? {}) as { readonly merge?: { readonly preview?: unknown } | null };
   const { url = '' } = request.routeOptions;
-  const isPreview = url.endsWith('/merge') ? merge?.preview === true : url.endsWith('/check');
+  const isPreview = url.endsWith('/merge') ? merge?.preview === true : /\/(?:check|masks\/preview)$/.test(url);
   return isReadOnly(request) || isPreview ? 'read' : 'change';
 }
 

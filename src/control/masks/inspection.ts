@@ -2,8 +2,8 @@
  * Reads the tables of a source or of a masked branch. It uses a temporary branch of it, so that no client is disturbed.
  */
 import { randomUUID } from 'node:crypto';
-import type { InspectedSource, InspectedTable, MaskInspection } from '../../api/masker/masker.ts';
-import { joinName, parseRule, parseRules, splitName } from '../../api/masks/rules-document.ts';
+import type { InspectedSource, InspectedTable, MaskInspection, MaskJob } from '../../api/masker/masker.ts';
+import { joinName, parseRule, splitName } from '../../api/masks/rules-document.ts';
 import type { MaskProblem, MaskRules, MaskWarning } from '../../api/masks/rules.ts';
 import type { MaskedTable, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -40,13 +40,8 @@ export function inspect(
 }
 
 /** Returns the problems that the rules have with the source. */
-export async function problemsOf(
-  parts: MaskParts,
-  state: SourceState,
-  rules: MaskRules,
-  trial?: Pick<MaskInspection, 'secret' | 'trial'>,
-): Promise<MaskProblem[]> {
-  const { problems, tables } = await inspect(parts, state, { rules, sampleRowCount: 0, ...trial });
+export async function problemsOf(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<MaskProblem[]> {
+  const { problems, tables } = await inspect(parts, state, { rules, sampleRowCount: 0 });
   return [...problems, ...keptKeys(rules, tables)];
 }
 
@@ -61,7 +56,12 @@ export async function tryRules(parts: MaskParts, state: SourceState, rules: Mask
   return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings: found.warnings ?? untried };
 }
 
-export async function previewOf(parts: MaskParts, state: SourceState, options: PreviewOptions): Promise<RulesPreview> {
+export async function previewOf(
+  parts: MaskParts,
+  state: SourceState,
+  rules: MaskRules,
+  options: PreviewOptions,
+): Promise<RulesPreview> {
   const { database, rows: rowCount = PREVIEW_ROW_COUNT, originals: withOriginals = false } = options;
   const name = splitName(options.name);
   if (name === undefined) {
@@ -69,25 +69,28 @@ export async function previewOf(parts: MaskParts, state: SourceState, options: P
     throw new StrataError('bad-request', `invalid name ${JSON.stringify(options.name)}: ${hint}`);
   }
   const rule = options.rule === undefined ? undefined : parseRule(options.rule, ['rule']);
-  const request = { rules: parseRules(options.rules), sampleRowCount: 0, withOriginals };
+  const request = { rules, sampleRowCount: 0, withOriginals };
   const { preview } = await inspect(parts, state, { ...request, preview: { database, name, rule, rowCount } });
   if (preview !== undefined) return preview;
   throw new StrataError('conflict', 'cannot preview rules yet: finish the upgrade of the cluster');
 }
 
-/**
- * Returns the rules, or throws with their problems. A rule for a column that does not exist does no harm. Given the
- * secret of the copy, it also tries the rules on a sample. Another secret could fail where the copy succeeds.
- */
-export async function checkedRules(
-  parts: MaskParts,
-  state: SourceState,
-  rules: MaskRules,
-  secret?: string,
-): Promise<MaskRules> {
-  const trial = secret === undefined ? undefined : { secret, trial: { withSearches: false, stepMs: TRIAL_MS } };
-  const problems = (await problemsOf(parts, state, rules, trial)).filter(({ kind }) => kind !== 'unknown');
-  if (problems.length === 0) return rules;
+/** Returns the rules, or throws with their problems. A rule for a column that does not exist does no harm. */
+export async function checkedRules(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<MaskRules> {
+  rejectProblems(await problemsOf(parts, state, rules));
+  return rules;
+}
+
+/** Throws if a copy would fail on a sample. With another secret, a sample could fail where the copy succeeds. */
+export async function tryCopy(parts: MaskParts, state: SourceState, job: MaskJob): Promise<void> {
+  const { rules, secret, maskVersion = 1 } = job;
+  const trial = { withSearches: false, stepMs: TRIAL_MS };
+  rejectProblems((await inspect(parts, state, { rules, secret, maskVersion, sampleRowCount: 0, trial })).problems);
+}
+
+function rejectProblems(all: readonly MaskProblem[]): void {
+  const problems = all.filter(({ kind }) => kind !== 'unknown');
+  if (problems.length === 0) return;
   const lines = problems.slice(0, PROBLEMS_LISTED).map(({ message }) => message);
   const more = problems.length - lines.length;
   throw new StrataError('conflict', [...lines, ...(more > 0 ? [`and ${more} more`] : [])].join('\n'));

@@ -1,5 +1,4 @@
 /** Reads and writes the metadata rows of masked branches. */
-import { randomBytes } from 'node:crypto';
 import type { BranchPoint } from '../../api/control.ts';
 import type { ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
@@ -123,8 +122,4 @@ export async function headOfSource(
   const atMs = context.now();
   const { branch, lsn } = await branches.points.find(source, {});
   return { source, timelineId: branch.timeline_id, lsn, atMs };
-}
-
-export function newSecret(): string {
-  return randomBytes(32).toString('base64url');
 }

@@ -6,6 +6,7 @@
  * of the source, it copies everything again (full-copy.ts). Either way, new rules are stored only together with the
  * data that they produced, and child branches do not change.
  */
+import { randomBytes } from 'node:crypto';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import type { MaskOutcome, MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
@@ -27,14 +28,13 @@ import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.t
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
-import { inspect } from './inspection.ts';
+import { inspect, tryCopy } from './inspection.ts';
 import {
   headOfSource,
   type Masked,
   maskedBranch,
   maskedBranches,
   type MaskParts,
-  newSecret,
   secretContext,
   secretOf,
   sourceOf,
@@ -58,7 +58,6 @@ const UNKNOWN_COLUMNS =
 export interface MaskedCreateOptions extends Pick<BranchCreateOptions, 'name' | 'expires_at' | 'annotation'> {
   readonly protected?: boolean;
   readonly refreshSeconds?: number | null | undefined;
-  readonly secret?: string;
 }
 
 export interface RefreshOptions {
@@ -112,7 +111,7 @@ export class MaskedBranches {
       metadata.insert('branches', branch);
       metadata.insert('masked_branches', {
         ...{ id, source_branch_id: source.id, refresh_seconds: options.refreshSeconds ?? null },
-        sealed_secret: secrets.seal(options.secret ?? newSecret(), secretContext(id)),
+        sealed_secret: secrets.seal(randomBytes(32).toString('base64url'), secretContext(id)),
         ...{ source_timeline_id: null, source_lsn: null, source_at: null },
         ...{ operation_id: null, started_at: null, ended_at: null, error: null },
       });
@@ -297,6 +296,7 @@ export class MaskedBranches {
     const refresh = { branch, state, job, running, watcher, onWritten };
     const copy = async () => {
       maskVersion = usableMaskVersion(metadata);
+      if (branch.state === 'init') await tryCopy(parts, state, { ...job, maskVersion });
       return runOf('copy', await copyInFull(parts, { ...refresh, job: { ...job, maskVersion } }));
     };
     if (branch.state === 'init') return copy();

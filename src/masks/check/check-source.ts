@@ -6,7 +6,7 @@
  */
 import { DatabaseError } from 'pg';
 import type { InspectedSource, MaskInspection } from '../../api/masker/masker.ts';
-import type { MaskProblem, MaskWarning } from '../../api/masks/rules.ts';
+import { type MaskProblem, type MaskWarning, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
 import { rejectUnguardedFunctions } from '../../merge/core/dump-privileges.ts';
@@ -34,6 +34,8 @@ interface Check {
 }
 
 const SAMPLE_ROW_COUNT = 1000;
+const CHECKED_TABLES = `SELECT conrelid AS oid FROM pg_constraint WHERE contype IN ('c', 'x')
+  UNION SELECT attrelid FROM pg_attribute JOIN pg_constraint ON contypid = atttypid`;
 
 /** Like `inspectSource`, and also serves the request's `trial` or `preview`. */
 export async function checkSource(
@@ -41,7 +43,7 @@ export async function checkSource(
   rights: UserPrivileges,
   request: MaskInspection,
 ): Promise<InspectedSource> {
-  const { rules, secret, trial, preview } = request;
+  const { rules, secret, trial, preview, maskVersion = NEWEST_MASK_VERSION } = request;
   if (preview !== undefined) {
     return {
       problems: [],
@@ -56,7 +58,7 @@ export async function checkSource(
   const plans: DatabasePlan[] = [];
   for (const database of cluster.oids.keys()) {
     await using sessions = new Sessions(rights);
-    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database)));
+    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database), maskVersion));
   }
   const [problems, warnings] = [[...inspected.problems], [] as MaskWarning[]];
   const steps = [
@@ -87,7 +89,11 @@ async function tryTables({ sessions, open, secret, problems, warnings }: Check, 
   const database = rules.name;
   const sampler = new Sampler(sessions, open, database, secret);
   let trial: Trial | undefined;
-  for (const plan of tables.filter(hasMasks)) {
+  // Start with the tables that are most likely to fail, in case the time does not suffice for all.
+  const source = await sessions.source(open, database);
+  const checked = new Set((await source.query<{ oid: number }>(CHECKED_TABLES)).rows.map(({ oid }) => oid));
+  const risk = ({ table }: TablePlan): number => Number(table.isPartitioned || checked.has(table.oid));
+  for (const plan of tables.filter(hasMasks).sort((a, b) => risk(b) - risk(a))) {
     const { table } = plan;
     const violations: Violation[] = [];
     try {

@@ -1,7 +1,7 @@
 /** Shows what the rules make of some rows of one table. */
 import type { MaskInspection, MaskPreview, PreviewRequest } from '../../api/masker/masker.ts';
 import { joinName } from '../../api/masks/rules-document.ts';
-import type { DatabaseRules, MaskRule } from '../../api/masks/rules.ts';
+import { type DatabaseRules, type MaskRule, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { Sessions } from '../core/sessions.ts';
@@ -35,7 +35,7 @@ export async function previewRules(
     }
     own = withRule(own, table, column, request.rule);
   }
-  const { tables, problems } = await readPlan(await sessions.source(cluster.open, database), own);
+  const { tables, problems } = await readPlan(await sessions.source(cluster.open, database), own, NEWEST_MASK_VERSION);
   const plan = tables.find((each) => each.table.oid === table.oid)!;
   const columns = plan.columns.filter((each) => column === undefined || each.column.name === column);
   const related = problems.filter(

@@ -35,13 +35,7 @@ export class Sampler {
   /** Chooses up to `rowCount` rows. A small table is chosen whole. */
   choose(table: Table, rowCount: number): Promise<RowSet[]> {
     return this.#use(table, async (client) => {
-      const sizes = `SELECT oid FROM unnest($1::oid[]) AS oid WHERE pg_relation_size(oid) > 0`;
-      const { rows: filled } = await client.query<{ oid: number }>(sizes, [table.parts.map(({ oid }) => oid)]);
-      const oids = new Set(filled.map(({ oid }) => oid));
-      const parts = spread(
-        table.parts.filter(({ oid }) => oids.has(oid)),
-        RANGE_COUNT,
-      );
+      const parts = spread(table.isPartitioned ? await filledParts(client, table) : table.parts, RANGE_COUNT);
       const sets: RowSet[] = [];
       for (const relation of parts) {
         const text = positionsQuery(relation, Math.floor(RANGE_COUNT / parts.length));
@@ -100,6 +94,13 @@ export function originalOf(column: Column, lengthMax: number): ColumnPlan {
 export function spread<T>(items: readonly T[], count: number): readonly T[] {
   if (items.length <= count) return items;
   return Array.from({ length: count }, (_, at) => items[Math.round((at * (items.length - 1)) / (count - 1 || 1))]!);
+}
+
+async function filledParts(client: Client, { parts }: Table): Promise<Part[]> {
+  const text = 'SELECT oid FROM unnest($1::oid[]) AS oid WHERE pg_relation_size(oid) > 0';
+  const { rows } = await client.query<{ oid: number }>(text, [parts.map(({ oid }) => oid)]);
+  const filled = new Set(rows.map(({ oid }) => oid));
+  return parts.filter(({ oid }) => filled.has(oid));
 }
 
 function positionsQuery(part: Part, rangeCount: number): string {

@@ -12,7 +12,7 @@ import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, inspect, maskedTables, NO_RULES, previewOf, problemsOf, tryRules } from '../inspection.ts';
-import { headOfSource, maskedBranches, newSecret, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
+import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
@@ -44,7 +44,8 @@ export function registerMasks(api: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
     request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
-    return previewOf(control, await headOf(request), request.body);
+    const rules = acceptRules(control.context.metadata, request.body.rules);
+    return previewOf(control, await headOf(request), rules, request.body);
   });
 
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
@@ -78,14 +79,8 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
     masks.requireSupported(source);
-    const secret = newSecret();
-    await checkedRules(control, await headOfSource(control, source), rules, secret);
-    const created = masks.create(
-      project,
-      source,
-      { ...asked, secret, refreshSeconds: body.refresh_interval_seconds },
-      checked,
-    );
+    await checkedRules(control, await headOfSource(control, source), rules);
+    const created = masks.create(project, source, { ...asked, refreshSeconds: body.refresh_interval_seconds }, checked);
     const options = { rules: () => Promise.resolve(rules), onProgress: progressReporter() };
     const { run, operationId } = await masks.refresh(created, options).catch((error: unknown) => {
       if (!control.endpoints.lifecycle.isClosed && metadata.byId('branches', created.id)?.deleted_at === null) {
