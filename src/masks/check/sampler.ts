@@ -109,7 +109,8 @@ function positionsQuery(part: Part, rangeCount: number): string {
   const end = `least(${startOf('n + 1')}, ${startOf('n')} + ${RANGE_BLOCKS})`;
   return `SELECT found.ctid::text FROM (SELECT ${blocks} AS blocks OFFSET 0) AS size,
     generate_series(0, ${rangeCount - 1}) AS n,
-    LATERAL (SELECT format('(%s,0)', ${startOf('n')})::tid, format('(%s,0)', ${end})::tid OFFSET 0) AS range (low, high),
+    LATERAL (SELECT format('(%s,0)', ${startOf('n')})::tid, format('(%s,0)', ${end})::tid OFFSET 0)
+      AS range (low, high),
     LATERAL (SELECT own.ctid FROM ${ownRows(part)} AS own
       WHERE own.ctid >= range.low AND own.ctid < range.high OFFSET 0) AS found`;
 }

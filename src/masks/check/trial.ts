@@ -2,8 +2,8 @@
  * Writes masked rows into a temporary table, and imposes each constraint of their table separately, so that one
  * violation does not hide the next. The transaction is never committed.
  *
- * Invariant: no message of Postgres is passed on or logged. The trial runs in a copy of the source, where a constraint's
- * function can read original values.
+ * Invariant: no message of Postgres is passed on or logged. The trial runs in a copy of the source, where a
+ * constraint's function can read original values.
  */
 import type { Client, DatabaseError } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
@@ -41,8 +41,9 @@ const IS_OF_VALUES = /^(?:22|23|54|P0)/;
 /** SQLSTATE undefined_column: the statement uses a column that has another problem. */
 const LACKS_COLUMN = '42703';
 /** Counts the scans of users' tables and indexes in this transaction, including those of failed statements. */
-const SCANS = `SELECT CASE WHEN current_setting('track_counts')::bool THEN sum(pg_stat_get_xact_numscans(oid)) END AS count
-  FROM pg_class WHERE oid >= ${FIRST_NORMAL_OID} AND relpersistence <> 't' AND relkind IN ('r', 'm', 'i')`;
+const SCANS = `SELECT CASE WHEN current_setting('track_counts')::bool THEN sum(pg_stat_get_xact_numscans(oid)) END
+  AS count FROM pg_class WHERE oid >= ${FIRST_NORMAL_OID} AND relpersistence <> 't'
+    AND relkind IN ('r', 'm', 'i')`;
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
 const FAILURES: Readonly<Record<Requirement['kind'], (name: string) => string>> = {
   generated: (name) => `cannot be used for the generated column ${name}`,
