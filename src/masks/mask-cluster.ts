@@ -4,7 +4,13 @@
  */
 import { DatabaseError } from 'pg';
 import { isDeepStrictEqual } from 'node:util';
-import type { CopyNeeded, MaskJob, MaskRefresh, MaskWatcher } from '../api/masker/masker.ts';
+import {
+  type CopyNeeded,
+  hasMovingFilter,
+  type MaskJob,
+  type MaskRefresh,
+  type MaskWatcher,
+} from '../api/masker/masker.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
 import { RejectedWrite } from './core/rejected-write.ts';
@@ -13,6 +19,7 @@ import { explainRejection } from './explain-rejection.ts';
 import { type Base, maskDatabase, type MaskResult, type MaskRun, Tally } from './mask-database.ts';
 import { readTables } from './plan/catalog.ts';
 import { changedRule, readPlan, rejectProblems, rulesFor } from './plan/check-rules.ts';
+import { changedFilter, withStoredFilters } from './plan/filters.ts';
 import { type DatabasePlan, planDatabase } from './plan/mask-plan.ts';
 import { replacedColumns, reviewedTables } from './plan/reviewed-columns.ts';
 
@@ -102,20 +109,28 @@ async function changedDatabases(
     const rules = rulesFor(job.previousRules, database);
     const isKnown = base.oids.get(database) === databaseOid;
     const hasSameRules = isDeepStrictEqual(rules, rulesFor(job.rules, database));
-    if (isKnown && hasSameRules && writtenOids?.has(databaseOid) === false) continue;
+    const isMoving = hasMovingFilter(job.reviewedTables.filter((each) => each.databaseOid === databaseOid));
+    if (isKnown && hasSameRules && !isMoving && writtenOids?.has(databaseOid) === false) continue;
     const oldTables = async () => {
       const client = await run.sessions.source(base.open, database);
       return readTables(client).finally(() => run.sessions.close(client));
     };
     const [tables, after] = await Promise.all([isKnown ? oldTables() : [], planOf(run, job, database)]);
-    pairs.push({ before: planDatabase(tables, rules, job.maskVersion ?? 1), after, databaseOid });
+    const before = withStoredFilters(
+      planDatabase(tables, rules, job.maskVersion ?? 1),
+      job.reviewedTables,
+      databaseOid,
+    );
+    pairs.push({ before, after, databaseOid });
   }
   rejectProblems(
     pairs.flatMap(({ after, databaseOid }) => [...after.problems, ...replacedColumns(job, after, databaseOid)]),
   );
   if (typeof changed === 'string') throw new NeedsCopy(changed);
   if (!isDeepStrictEqual(base.oids, source.oids)) throw new NeedsCopy('a database was created, renamed or dropped');
-  const reason = clusterChange ?? pairs.map(({ before, after }) => changedRule(before, after)).find(Boolean);
+  const reason =
+    clusterChange ??
+    pairs.map(({ before, after }) => changedRule(before, after) ?? changedFilter(before, after)).find(Boolean);
   if (reason !== undefined) throw new NeedsCopy(reason);
   return pairs.map(({ before, after, databaseOid }) => [
     after,
@@ -125,7 +140,9 @@ async function changedDatabases(
 
 async function planOf({ sessions, source }: MaskRun, job: MaskJob, database: string): Promise<DatabasePlan> {
   const client = await sessions.source(source, database);
-  return readPlan(client, rulesFor(job.rules, database), job.maskVersion ?? 1).finally(() => sessions.close(client));
+  return readPlan(client, rulesFor(job.rules, database), job.maskVersion ?? 1, job.atMs).finally(() =>
+    sessions.close(client),
+  );
 }
 
 /**

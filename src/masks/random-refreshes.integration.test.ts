@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { rounds } from '../../test/extent.ts';
+import type { MaskRule } from '../api/masks/rules.ts';
 import { rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? Math.floor(Math.random() * 1e6));
@@ -104,6 +105,20 @@ const SCHEMA_CHANGES = [
   `REFRESH MATERIALIZED VIEW lines WITH NO DATA`,
 ];
 
+/** The schemas that have conditional rules and filters. Each round moves the time by a day. */
+const CONDITIONAL = ['d', 'e', 'f'];
+const DAY = `(current_date - date '2000-01-01')`;
+const FILTERS = { events: `(day + ${DAY}) % 5 < 3`, moved: 'id % 3 <> 0', log: `n <> ${DAY} % 9`, old_log: 'true' };
+const either = (when: string, rule: MaskRule, otherwise: MaskRule): MaskRule => ({
+  ...{ kind: 'cases', cases: [{ when, rule }], otherwise },
+});
+const CONDITIONAL_RULES: Readonly<Record<string, MaskRule>> = {
+  email: either(`mood = 'up'`, { kind: 'keep' }, { kind: 'sql', expression: 'upper(email)', mask: { kind: 'email' } }),
+  note: either('day % 2 = 0', { kind: 'keep' }, { kind: 'hash' }),
+  line: either('n > 5', { kind: 'constant', value: 'a\tb' }, { kind: 'text' }),
+  who: either('id % 4 = 0', { kind: 'null' }, { kind: 'hash' }),
+};
+
 const servers = new Servers();
 before(() => servers.start());
 after(() => servers.stop());
@@ -127,10 +142,19 @@ test(`after random changes, a refreshed masked copy equals a new one (seed ${SEE
         note: 'hash',
         line: 'text',
       } as const;
-      const ruleOf = (column: string) => (column.startsWith('extra') ? 'hash' : (known[column as 'id'] ?? 'keep'));
+      const isConditional = CONDITIONAL.includes(schema);
+      const extra = isConditional && name === 'users' ? either('id > 99', { kind: 'keep' }, { kind: 'hash' }) : 'hash';
+      const ruleOf = (column: string) =>
+        (isConditional ? CONDITIONAL_RULES[column] : undefined) ??
+        (column.startsWith('extra') ? extra : (known[column as 'id'] ?? 'keep'));
       short[`${schema}.${name}`] = Object.fromEntries(columns.map((column) => [column.name, ruleOf(column.name)]));
     }
-    return rulesOf(short, { largeObjects: 'keep', comments: 'keep' });
+    const filters = CONDITIONAL.flatMap((schema) =>
+      Object.entries(FILTERS).flatMap(([name, condition]) =>
+        short[`${schema}.${name}`] ? { schema, name, condition } : [],
+      ),
+    );
+    return rulesOf(short, { filters, largeObjects: 'keep', comments: 'keep' });
   };
   await copy.fill(await rules());
   let number = 0;
@@ -153,6 +177,7 @@ test(`after random changes, a refreshed masked copy equals a new one (seed ${SEE
     }
     assert(applied.length > SCHEMAS.length * 3, 'most changes apply');
     const script = applied.join('\n');
+    copy.nowMs += 86_400_000;
     const result = await copy
       .tryRefresh({ rules: await rules() })
       .catch((error: Error) => assert.fail(`${error.stack}\n${script}`));

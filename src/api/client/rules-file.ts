@@ -2,7 +2,7 @@
  * A file of masking rules, in YAML or JSON. It is read without YAML's implicit types, so that a column named `no` and
  * the constant `007` stay as they were written.
  */
-import { type Document, isMap, isScalar, LineCounter, parseDocument, visit, type YAMLError } from 'yaml';
+import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, parseDocument, visit, type YAMLError } from 'yaml';
 import {
   type DocumentPath,
   parseRules,
@@ -57,9 +57,10 @@ export class RulesFile {
     return this.#error(this.#offsetOfRule(problem), problem.message + suffix).message;
   }
 
-  #offsetOfRule({ database, schema, table, column }: Omit<RuleProblem, 'kind'>): number {
-    const key = table === undefined ? undefined : tableKey(this.#yaml, database, schema!, table);
-    const path = ['databases', database, ...(key === undefined ? [] : ['tables', key, ...(column ? [column] : [])])];
+  #offsetOfRule({ database, schema, table, column, is_filter: isFilter }: Omit<RuleProblem, 'kind'>): number {
+    const section = isFilter === true ? 'filters' : 'tables';
+    const key = table === undefined ? undefined : tableKey(this.#yaml, database, schema!, table, section);
+    const path = ['databases', database, ...(key === undefined ? [] : [section, key, ...(column ? [column] : [])])];
     return this.#offsetOf(path);
   }
 
@@ -97,6 +98,12 @@ export class RulesFile {
   #offsetOf(path: DocumentPath): number {
     let [node, offset]: [unknown, number] = [this.#yaml.contents, 0];
     for (const name of path) {
+      // The entries of a conditional rule are numbered from 1.
+      const entry = isSeq(node) ? node.items[Number(name) - 1] : undefined;
+      if (isNode(entry)) {
+        [node, offset] = [entry, entry.range![0]];
+        continue;
+      }
       const pair = isMap(node) ? node.items.find(({ key }) => isScalar(key) && key.value === name) : undefined;
       if (pair === undefined || !isScalar(pair.key)) break;
       [node, offset] = [pair.value, pair.key.range![0]];
@@ -126,8 +133,14 @@ export function readRule(source: string, text: string): WrittenRule {
 }
 
 /** Returns the key under which the document lists a table, which may omit the schema `public`. */
-export function tableKey(yaml: Document, database: string, schema: string, name: string): string | undefined {
-  const tables = yaml.getIn(['databases', database, 'tables']);
+export function tableKey(
+  yaml: Document,
+  database: string,
+  schema: string,
+  name: string,
+  section = 'tables',
+): string | undefined {
+  const tables = yaml.getIn(['databases', database, section]);
   const keys = isMap(tables) ? tables.items.map(({ key }) => String(isScalar(key) ? key.value : key)) : [];
   return keys.find((key) => {
     const table = tableNamed(key);

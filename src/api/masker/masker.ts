@@ -37,6 +37,8 @@ export interface MaskJob {
    * rules apply in these cases.
    */
   readonly acceptsReplaced?: boolean;
+  /** The current time for row filters. The default is the worker's clock. */
+  readonly atMs?: number;
 }
 
 /** The identity of a table and its columns, which a rename does not change. The control plane stores it as JSON. */
@@ -49,6 +51,23 @@ export interface ReviewedTable {
   readonly partitionOids: readonly number[];
   /** `number` is the `attnum`. `isHidden` is false only if the masked branch has the column's original values. */
   readonly columns: readonly { readonly name: string; readonly number: number; readonly isHidden: boolean }[];
+  readonly filter?: AppliedFilter;
+}
+
+/** The filter with which a copy or refresh has selected a table's rows. */
+export interface AppliedFilter {
+  /** The SQL condition, with a constant in place of the current time. */
+  readonly condition: string;
+  /**
+   * What the filter's result depends on, besides the row. With `row` and `time`, `condition` always has the same result
+   * for the same row. With `state`, it may not, for example because it calls a user's stable function.
+   */
+  readonly dependsOn: 'row' | 'time' | 'state';
+}
+
+/** Returns true if a refresh can change the rows of one of the tables, even if the source has not changed. */
+export function hasMovingFilter(tables: readonly ReviewedTable[]): boolean {
+  return tables.some(({ filter }) => filter !== undefined && filter.dependsOn !== 'row');
 }
 
 export interface MaskRefresh extends MaskJob {

@@ -139,6 +139,11 @@ export function alternativesOf(rule: MaskRule): MaskRule[] {
   return [...rule.cases.map((each) => each.rule), rule.otherwise].flatMap(alternativesOf);
 }
 
+/** Returns true if the rule can let original values through. */
+export function canReveal(rule: MaskRule): boolean {
+  return alternativesOf(rule).some((each) => each.kind === 'keep' || each.kind === 'sql' || 'paths' in each);
+}
+
 export interface MaskRules {
   readonly databases: readonly DatabaseRules[];
 }
@@ -154,6 +159,8 @@ export interface MaskProblem {
   /** The constraint or index that masked values violate, and the columns whose rules are at fault. */
   readonly constraint?: string;
   readonly columns?: readonly string[];
+  /** True if the table's filter is at fault. The message can then quote a part of it. */
+  readonly is_filter?: boolean;
   /** A complete message, with the object's name and a hint. */
   readonly message: string;
 }

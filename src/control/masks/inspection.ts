@@ -124,7 +124,9 @@ function keptKeys(rules: MaskRules, tables: readonly InspectedTable[]): MaskProb
 /** Describes the columns of a masked branch. The samples are its own rows, so the source is not read. */
 export async function maskedTables(parts: MaskParts, { branch }: Masked): Promise<MaskedTable[]> {
   const state = await headOfSource(parts, branch);
-  const rules = storedRules(parts.context.metadata, branch.id)!;
+  // A filter is written for the original rows. Its result for masked rows would only tell something about the filter.
+  const { databases, ...stored } = storedRules(parts.context.metadata, branch.id)!;
+  const rules = { ...stored, databases: databases.map((each) => ({ ...each, filters: [] })) };
   const { tables } = await inspect(parts, state, { rules, sampleRowCount: SHOWN_ROW_COUNT });
   return tables.map(({ database, schema, name, isEmpty, columns }) => ({
     ...{ database, schema, name, is_empty: isEmpty },

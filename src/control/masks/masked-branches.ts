@@ -8,7 +8,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
-import type { MaskOutcome, MaskProgress } from '../../api/masker/masker.ts';
+import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
@@ -278,7 +278,7 @@ export class MaskedBranches {
     if (review?.lineage !== lineage && !acceptsReplaced) throw new StrataError('conflict', UNKNOWN_COLUMNS);
     let maskVersion = review?.maskVersion;
     const job = {
-      ...{ rules, secret: secretOf(context, mask), acceptsReplaced, maskVersion },
+      ...{ rules, secret: secretOf(context, mask), acceptsReplaced, maskVersion, atMs: state.atMs },
       ...{ previousRules: previousRules ?? rules, reviewedTables: review?.tables ?? [] },
     };
     const record = ({ reviewedTables: tables }: Pick<MaskOutcome, 'reviewedTables'>) => {
@@ -309,6 +309,7 @@ export class MaskedBranches {
       reason = 'the last copied state of the source is no longer kept';
     } else if (
       JSON.stringify(rules) === JSON.stringify(previousRules) &&
+      !hasMovingFilter(job.reviewedTables) &&
       !(await hasTransactionEnded(storage, base, state.lsn))
     ) {
       record(job);

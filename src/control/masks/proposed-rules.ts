@@ -6,7 +6,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { InspectedTable } from '../../api/masker/masker.ts';
 import { joinName, parseRules } from '../../api/masks/rules-document.ts';
-import type { MaskRules } from '../../api/masks/rules.ts';
+import { canReveal, type MaskRules } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import {
   flatRules,
@@ -58,7 +58,8 @@ export async function reviewProposedRules(parts: MaskParts, request: MergeReques
       ...added.map(nameOf).flatMap((name) => (known.has(name) || existing.has(name) ? `${name} is not new` : [])),
       ...problems.flatMap((each) => {
         const isOwn = names.has(nameOf(each)) || !rules.databases.some(({ name }) => name === each.database);
-        return each.kind !== 'missing' && isOwn ? each.message : [];
+        // The author may not see filters, and cannot propose them.
+        return each.kind !== 'missing' && each.is_filter !== true && isOwn ? each.message : [];
       }),
     ];
     if (invalid.length > 0) {
@@ -67,7 +68,7 @@ export async function reviewProposedRules(parts: MaskParts, request: MergeReques
     }
     const missing = problems.filter(({ kind }) => kind === 'missing').map(nameOf);
     if (missing.length > 0) notes.push(`refreshes of ${branch.name} will stop without rules for ${missing.join(', ')}`);
-    const open = added.filter(({ rule }) => ['keep', 'sql', 'json', 'yaml'].includes(rule?.kind ?? '')).map(nameOf);
+    const open = added.filter(({ rule }) => rule !== undefined && canReveal(rule)).map(nameOf);
     if (open.length > 0) notes.push(`the proposed rules can show real values in ${branch.name}: ${open.join(', ')}`);
   }
   return notes;

@@ -4,7 +4,7 @@
  * from that point, because later states keep it in their history.
  */
 import type { BranchPoint } from '../../api/control.ts';
-import type { MaskRules } from '../../api/masks/rules.ts';
+import { canReveal, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
@@ -12,6 +12,7 @@ import { db } from '../metadata/query.ts';
 export type RuleVersion = Row<'rule_versions'>;
 
 const KEEP = JSON.stringify({ kind: 'keep' });
+const FILTER_OF = 'filter of ';
 
 /** Returns the versions of all masked branches of a project, oldest first. */
 export function ruleVersions(metadata: Metadata, projectId: string): RuleVersion[] {
@@ -30,7 +31,10 @@ export function recordRuleVersion(
 ): void {
   const version = {
     ...{ project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, lsn },
-    ...{ source_timeline_id: source.timelineId, rules: JSON.stringify([...revealingRules(rules)]) },
+    ...{
+      source_timeline_id: source.timelineId,
+      rules: JSON.stringify([...revealingRules(rules), ...filtersOf(rules)]),
+    },
   };
   const same = db.selectFrom('rule_versions').select('sequence').where('timeline_id', '=', branch.timeline_id);
   if (metadata.has(same.where('rules', '=', version.rules))) return;
@@ -49,11 +53,17 @@ export function recordRuleVersion(
 /** Names the rules of a version that may have revealed more than `rules` do. */
 export function correctedRules(version: RuleVersion, rules: MaskRules): string[] {
   const current = new Map(revealingRules(rules));
-  const earlier = JSON.parse(version.rules) as [name: string, rule: string][];
+  const recorded = new Map(JSON.parse(version.rules) as [name: string, rule: string][]);
+  const earlier = [...recorded].filter(([name]) => !name.startsWith(FILTER_OF));
   const earlierNames = new Set(earlier.map(([name]) => name));
+  // Any new or changed filter may be stricter, unless the version had nothing of the table.
+  const filters = filtersOf(rules)
+    .filter(([name, condition]) => recorded.get(name) !== condition)
+    .filter(([name]) => earlier.some(([column]) => column.startsWith(`${name.slice(FILTER_OF.length)}.`)));
   return earlier
     .filter(([name, rule]) => current.get(name) !== rule && current.get(name) !== KEEP)
     .filter(([name, rule]) => !isRenamed(name, rule, earlierNames, rules))
+    .concat(filters)
     .map(([name]) => name);
 }
 
@@ -62,7 +72,7 @@ export function correctedRules(version: RuleVersion, rules: MaskRules): string[]
  * that can keep values, whose column may have been dropped because it was exposed.
  */
 function isRenamed(name: string, rule: string, earlierNames: ReadonlySet<string>, { databases }: MaskRules): boolean {
-  if (['keep', 'json', 'yaml', 'sql'].includes((JSON.parse(rule) as { kind: string }).kind)) return false;
+  if (canReveal(JSON.parse(rule) as MaskRule)) return false;
   return databases.some(({ name: database, tables }) =>
     tables.some((table) => {
       const prefix = `${nameOf(database, table.schema, table.name)}.`;
@@ -85,6 +95,15 @@ function* revealingRules({ databases }: MaskRules): Generator<[name: string, rul
       }
     }
   }
+}
+
+function filtersOf({ databases }: MaskRules): [name: string, condition: string][] {
+  return databases.flatMap(({ name: database, filters = [] }) =>
+    filters.map(({ schema, name, condition }): [string, string] => [
+      FILTER_OF + nameOf(database, schema, name),
+      condition,
+    ]),
+  );
 }
 
 function nameOf(...parts: readonly string[]): string {

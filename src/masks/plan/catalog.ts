@@ -1,5 +1,6 @@
 /** Reads what the rules need to know about the tables of a source database. */
 import type { Client } from 'pg';
+import type { AppliedFilter } from '../../api/masker/masker.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { ValueShape } from '../values/value-mask.ts';
 
@@ -25,6 +26,8 @@ export interface Table extends Relation {
   readonly tree: readonly Relation[];
   /** True if any level is partitioned by hash. */
   readonly isHashed: boolean;
+  /** Set in a plan, if only some rows are copied (filters.ts). */
+  readonly filter?: AppliedFilter;
 }
 
 export interface Column extends ValueShape {

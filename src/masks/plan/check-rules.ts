@@ -1,12 +1,20 @@
 /** The checks of a plan that need Postgres, or the plan of the last refresh. None of them reads a row. */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, QueryConfig } from 'pg';
-import type { DatabaseRules, MaskProblem, MaskRules, MaskVersion } from '../../api/masks/rules.ts';
+import {
+  alternativesOf,
+  type DatabaseRules,
+  type MaskProblem,
+  type MaskRules,
+  type MaskVersion,
+} from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
+import { casesProblem, readsRow } from './cases.ts';
 import { keyOf, nameOf, readTables, type Table } from './catalog.ts';
+import { withFilters } from './filters.ts';
 import { type ColumnPlan, type DatabasePlan, planDatabase, problemOf } from './mask-plan.ts';
 
 const LISTED_PROBLEMS_MAX = 20;
@@ -16,11 +24,17 @@ export function rulesFor({ databases }: MaskRules, database: string): DatabaseRu
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
-export async function readPlan(source: Client, rules: DatabaseRules, maskVersion: MaskVersion): Promise<DatabasePlan> {
-  const plan = planDatabase(await readTables(source), rules, maskVersion);
+export async function readPlan(
+  source: Client,
+  rules: DatabaseRules,
+  maskVersion: MaskVersion,
+  atMs = Date.now(),
+): Promise<DatabasePlan> {
+  const unfiltered = planDatabase(await readTables(source), rules, maskVersion);
+  await source.query(USERS_PATH);
+  const plan = await withFilters(source, unfiltered, atMs);
   const problems = [...plan.problems];
   const rejected = new Set<ColumnPlan>();
-  await source.query(USERS_PATH);
   for (const { table, columns } of plan.tables) {
     for (const each of columns) {
       const problem = await sqlProblem(source, table, each);
@@ -86,11 +100,13 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
 }
 
 async function sqlProblem(source: Client, table: Table, { rule, column, select }: ColumnPlan) {
-  if (rule.kind === 'constant') {
-    const error = await rejectionOf(source, () => source.query(`SELECT ${literal(rule.value)}::${column.type}`));
-    return error && `has a constant that is not a valid ${column.type} (SQLSTATE ${error.code}): choose another one`;
+  for (const { value } of alternativesOf(rule).filter((each) => each.kind === 'constant')) {
+    const error = await rejectionOf(source, () => source.query(`SELECT ${literal(value)}::${column.type}`));
+    if (error) return `has a constant that is not a valid ${column.type} (SQLSTATE ${error.code}): choose another one`;
   }
-  if (rule.kind !== 'sql') return undefined;
+  if (!readsRow(rule)) return undefined;
+  const problem = await casesProblem(source, table, rule);
+  if (problem !== undefined) return problem;
   // Use the query plan to check that the expression depends only on its row. A volatile expression keeps Postgres from
   // inlining the WITH query, and a subquery on a table or a set-returning function adds a plan node.
   const row = `(SELECT (NULL::${quoteName(table.schema, table.name)}).* OFFSET 0) AS ${quoteName(table.name)}`;

@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import {
+  alternativesOf,
   type DatabaseRules,
   isDocumentRule,
   type MaskProblem,
@@ -13,6 +14,7 @@ import {
 } from '../../api/masks/rules.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { isComputed, misfitOf, valueMask, type ValueShape } from '../values/value-mask.ts';
+import { selectOfCases } from './cases.ts';
 import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
 
 export interface ColumnPlan {
@@ -21,7 +23,7 @@ export interface ColumnPlan {
   readonly rule: MaskRule;
   readonly line: number | undefined;
   readonly shape: ValueShape;
-  /** The SQL that reads the column in the source. For a computed rule, the result must still be masked. */
+  /** The SQL that reads the column in the source. Only `maskedRows` can turn its result into the masked value. */
   readonly select: string;
 }
 
@@ -52,9 +54,6 @@ const SHIFT_DAYS_MAX = 36_500;
 
 export function planDatabase(tables: readonly Table[], rules: DatabaseRules, maskVersion: MaskVersion): DatabasePlan {
   const problems = unknownRules(tables, rules);
-  for (const each of rules.filters ?? []) {
-    problems.push(problemOf('invalid', rules.name, each, undefined, 'cannot have a filter: remove it'));
-  }
   const tableRules = new Map(rules.tables.map((each) => [keyOf(each), each]));
   const placed = new Map(tables.map((table) => [table.oid, place(table, tableRules.get(keyOf(table)))]));
   const targetsOf = ({ column }: Placed): Placed[] =>
@@ -74,7 +73,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       return [];
     };
     const origin = origins.get(each)!;
-    const { rule } = origin;
+    const { rule, line } = each.rule?.kind === 'cases' ? each : origin;
     const { column } = each;
     if (column.isGenerated) {
       const isMasked = (name: string): boolean => isMask(origins.get(placed.get(each.table.oid)!.get(name)!)?.rule);
@@ -82,7 +81,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       return report('invalid', 'is generated from columns that are kept, so it cannot be masked: mask those columns');
     }
     if (rule === undefined) return report('missing', 'has no rule: add one, or "keep" to copy its values');
-    const conflict = referenceConflict(each, origins, targetsOf(each));
+    const conflict = referenceConflict(rule, origins, targetsOf(each));
     if (conflict !== undefined) return report('invalid', conflict);
     const lengthMax = lengths.get(origin)!;
     const shape: ValueShape = {
@@ -93,9 +92,11 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       isCaseInsensitive: origin.column.isCaseInsensitive,
       maskVersion,
     };
-    const misfit = ruleMisfit(rule, column, shape);
-    if (misfit !== undefined) return report('invalid', `cannot have the rule ${rule.kind}, because ${misfit}`);
-    return [{ column, rule, line: origin.line, shape, select: selectOf(rule, column, origin.column) }];
+    for (const part of alternativesOf(rule).map((one) => (one.kind === 'sql' ? (one.mask ?? one) : one))) {
+      const misfit = ruleMisfit(part, column, shape);
+      if (misfit !== undefined) return report('invalid', `cannot have the rule ${part.kind}, because ${misfit}`);
+    }
+    return [{ column, rule, line, shape, select: selectOf(rule, column, origin.column) }];
   };
   const plans = tables.map((table): TablePlan => {
     const isEmpty = tableRules.get(keyOf(table))?.isEmpty === true;
@@ -114,7 +115,7 @@ export function isMask(rule: MaskRule | undefined): rule is MaskRule {
   return rule !== undefined && rule.kind !== 'keep';
 }
 
-/** Masks one value. Returns undefined for an SQL expression, which needs a whole row. */
+/** Masks one value. Returns undefined for an SQL expression or a conditional rule, which need a whole row. */
 export function maskedValue({ rule, shape }: ColumnPlan, value: string, secret: string): string | null | undefined {
   if (isComputed(rule)) return valueMask(rule, shape, secret)(value);
   if (rule.kind === 'constant') return rule.value;
@@ -123,7 +124,6 @@ export function maskedValue({ rule, shape }: ColumnPlan, value: string, secret: 
 
 /** Returns why a rule does not fit a column, with a hint. */
 export function ruleMisfit(rule: MaskRule, column: Column, shape: ValueShape): string | undefined {
-  if (rule.kind === 'cases' || (rule.kind === 'sql' && rule.mask)) return 'it is not supported: choose another rule';
   if (rule.kind === 'null' && column.isNotNull) return 'it is NOT NULL: use a constant';
   if (rule.kind === 'constant' && !shape.isArray && Array.from(rule.value).length > (shape.lengthMax ?? Infinity)) {
     return `only ${shape.lengthMax} characters fit: use a shorter constant`;
@@ -166,7 +166,9 @@ function originsOf(all: readonly Placed[], targetsOf: (placed: Placed) => Placed
   const find = (placed: Placed, path: readonly Placed[]): Placed => {
     const targets = targetsOf(placed).filter((target) => !target.isEmpty && !path.includes(target));
     const masked = targets.map((target) => find(target, [...path, target])).find(({ rule }) => isMask(rule));
-    const takes = masked !== undefined && (!isMask(placed.rule) || isDeepStrictEqual(placed.rule, masked.rule));
+    const { rule } = placed;
+    const takes =
+      masked !== undefined && (!isMask(rule) || rule.kind === 'cases' || isDeepStrictEqual(rule, masked.rule));
     return takes ? masked : placed;
   };
   return new Map(all.map((placed) => [placed, find(placed, [placed])]));
@@ -174,22 +176,29 @@ function originsOf(all: readonly Placed[], targetsOf: (placed: Placed) => Placed
 
 /** Returns why a column's masked values would not match those of the columns that it references. */
 function referenceConflict(
-  placed: Placed,
+  rule: MaskRule,
   origins: ReadonlyMap<Placed, Placed>,
   targets: readonly Placed[],
 ): string | undefined {
-  const { rule } = origins.get(placed)!;
-  if (rule?.kind === 'null') return undefined;
+  const own = alternativesOf(rule).filter(({ kind }) => kind !== 'null');
+  if (own.length === 0) return undefined;
   for (const target of targets) {
     const name = `${nameOf(target.table)}.${target.column.name}`;
     if (target.isEmpty) return `references ${name}, whose table is left empty: use null, or leave this table empty too`;
-    const theirs = origins.get(target)!.rule ?? (target.column.isGenerated ? { kind: 'keep' } : rule);
-    if (!isDeepStrictEqual(rule, theirs)) return `references ${name}, which has another rule: give both the same rule`;
+    // The conditions apply to the referenced row, which is not at hand when this row is masked.
+    if (target.rule?.kind === 'cases') {
+      return `references ${name}, which has a conditional rule: use null, or give both one rule without conditions`;
+    }
+    const theirs = origins.get(target)!.rule ?? (target.column.isGenerated ? { kind: 'keep' } : undefined);
+    if (theirs === undefined || own.every((each) => isDeepStrictEqual(each, theirs))) continue;
+    const hint = rule.kind === 'cases' ? 'give each case that rule, or null' : 'give both the same rule';
+    return `references ${name}, which has another rule: ${hint}`;
   }
   return undefined;
 }
 
 function selectOf(rule: MaskRule, column: Column, origin: Column): string {
+  if (rule.kind === 'cases') return selectOfCases(rule, (each) => selectOf(each, column, origin));
   const name = quoteName(column.name);
   const ifNotNull = (sql: string): string => `CASE WHEN pg_catalog.num_nulls(${name}) = 0 THEN ${sql} END`;
   if (rule.kind === 'null') return 'NULL::pg_catalog.text';

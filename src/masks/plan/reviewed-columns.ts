@@ -15,6 +15,7 @@ export function reviewedTables({ rules, tables }: DatabasePlan, databaseOid: num
     return {
       ...{ databaseOid, database: rules.name, oid: table.oid, schema: table.schema, name: table.name },
       partitionOids: table.tree.map(({ oid }) => oid).filter((oid) => oid !== table.oid),
+      ...(table.filter && { filter: table.filter }),
       columns: table.columns.map(({ name, number, isGenerated, inputs }) => ({
         ...{ name, number },
         isHidden: !(isGenerated ? inputs : [name]).every((each) => kept.has(each)),

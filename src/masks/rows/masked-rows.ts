@@ -3,15 +3,17 @@
  * Batches are handled as Latin-1 strings, so that the bytes of kept columns are never decoded.
  */
 import type { Client } from 'pg';
+import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
 import type { Cells } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { copyLines } from '../../pg-tools/copy-out.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { USERS_PATH, withoutValues } from '../core/sessions.ts';
-import { nameOf, type Relation } from '../plan/catalog.ts';
+import { readsRow } from '../plan/cases.ts';
+import { nameOf, type Relation, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
-import { isComputed, isNested, type ValueMask, valueMask } from '../values/value-mask.ts';
+import { isComputed, isNested, type ValueMask, valueMask, type ValueShape } from '../values/value-mask.ts';
 
 /** Some rows of a table or partition. */
 export interface RowSet {
@@ -19,6 +21,8 @@ export interface RowSet {
   /** Disjoint SQL conditions that select the rows. If absent, the set has all rows. */
   readonly conditions?: readonly string[];
   readonly limit?: number;
+  /** An SQL condition that takes the place of the table's filter. */
+  readonly filter?: string;
 }
 
 const NULL = '\\N';
@@ -27,23 +31,25 @@ const NEEDS_ENCODING = /[^ -[\]-~]/;
 const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r: '\r', t: '\t', v: '\v', '\\': '\\' };
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
 
-/** Yields batches of whole lines. `table` is the table for which the rules were written. */
+/** Yields batches of whole lines. `table` is the table of the plan, with its filter. */
 export async function* maskedRows(
   source: Client,
-  table: Relation,
+  table: Table,
   columns: readonly ColumnPlan[],
-  { relation, conditions, limit }: RowSet,
+  { relation, conditions, limit, filter = table.filter?.condition }: RowSet,
   secret: string,
 ): AsyncGenerator<Buffer> {
   const masks = columns.map(({ rule, shape, column }) =>
-    isComputed(rule)
-      ? fieldMask(valueMask(rule, shape, secret), `${nameOf(table)}.${column.name}`, isNested(rule, shape))
-      : undefined,
+    ruleMask(rule, shape, `${nameOf(table)}.${column.name}`, secret),
   );
   while (masks.length > 0 && masks.at(-1) === undefined) masks.pop();
   const cells = columns.map(({ select }) => select).join(', ');
   const select = `SELECT ${cells} FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
-  const query = conditions?.map((condition) => `${select} WHERE ${condition}`).join(' UNION ALL ') ?? select;
+  // IS TRUE keeps the planner from using an index for the filter instead of the rows' positions.
+  const passes = filter === undefined ? '' : ` AND (${filter}\n) IS TRUE`;
+  const query =
+    conditions?.map((condition) => `${select} WHERE (${condition})${passes}`).join(' UNION ALL ') ??
+    (filter === undefined ? select : `${select} WHERE (${filter}\n)`);
   try {
     // Disable sequential scans for a list of rows. Given tens of thousands of them, the planner would scan the whole
     // table.
@@ -53,7 +59,8 @@ export async function* maskedRows(
     }
     await source.query(`${OWN_PATH}; RESET enable_seqscan`);
   } catch (error) {
-    const names = columns.filter(({ rule }) => rule.kind === 'sql').map(({ column }) => column.name);
+    const names = columns.filter(({ rule }) => readsRow(rule)).map(({ column }) => column.name);
+    if (filter !== undefined) names.push("the table's filter");
     const hint = names.length === 0 ? 'check its privileges' : `check the SQL expression of ${names.join(', ')}`;
     throw withoutValues(error, `table ${nameOf(relation)}`, hint);
   }
@@ -68,6 +75,19 @@ export function lineCountOf(batch: Buffer): number {
   let count = 0;
   for (let at = batch.indexOf(0x0a); at >= 0; at = batch.indexOf(0x0a, at + 1)) count++;
   return count;
+}
+
+/** Returns the function that turns a field from the source into the masked one, or undefined if they are the same. */
+function ruleMask(rule: MaskRule, shape: ValueShape, column: string, secret: string): ValueMask | undefined {
+  if (rule.kind === 'sql') return rule.mask && ruleMask(rule.mask, shape, column, secret);
+  if (isComputed(rule)) return fieldMask(valueMask(rule, shape, secret), column, isNested(rule, shape));
+  if (rule.kind !== 'cases') return undefined;
+  const masks = alternativesOf(rule).map((each) => ruleMask(each, shape, column, secret) ?? String);
+  return (field) => {
+    if (field === NULL) return field;
+    const end = field.indexOf(':');
+    return masks[Number(field.slice(0, end))]!(field.slice(end + 1));
+  };
 }
 
 /** `masks` ends with the last masked column, which is the last of the row if `isLastMasked` is true. */

@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { type ChangedPages, fileKey } from '../../api/row-comparison.ts';
+import { readsRow } from '../plan/cases.ts';
 import { keyOf, type Part, type Relation } from '../plan/catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from '../plan/mask-plan.ts';
 import type { SchemaChange } from '../schema/schema-change.ts';
@@ -21,6 +22,8 @@ export interface RowWork {
   readonly newColumns: readonly ColumnPlan[];
   /** The rows to replace. If absent, all rows are copied. */
   readonly changes?: readonly ChangedPart[] | undefined;
+  /** Set if time has moved the table's filter. It is the condition that the rows in the relation satisfy. */
+  readonly oldFilter?: string | undefined;
 }
 
 export interface SourceChange {
@@ -50,8 +53,8 @@ export async function rowWork(
       const was = earlier.get(keyOf(part));
       if (was === undefined || newTables.has(keyOf(part))) return false;
       if (was.part.oid !== part.oid || was.part.file !== part.file) return false;
-      // An SQL expression gives each existing row its own value in a new column.
-      if (newColumns.some(({ rule }) => rule.kind === 'sql')) return false;
+      // A rule that reads the row gives each existing row its own value in a new column.
+      if (newColumns.some(({ rule }) => readsRow(rule))) return false;
       return masksAlike(was.plan, { ...plan, columns: oldColumns }, hasNewCode);
     };
     if (change === undefined || !parts.every(isSame)) return [work];
@@ -62,6 +65,8 @@ export async function rowWork(
       const rows = await change.pages.rows(file);
       if (rows.whole.length + rows.places.length > 0) changes.push({ relation: part, file, rows });
     }
+    const oldFilter = earlier.get(keyOf(parts[0] ?? relation))?.plan.table.filter?.condition;
+    if (oldFilter !== plan.table.filter?.condition) return [{ ...work, changes, oldFilter }];
     return changes.length === 0 && !alteredTables.has(relation.oid) ? [] : [{ ...work, changes }];
   };
   const all: RowWork[] = [];
@@ -73,7 +78,7 @@ export async function rowWork(
   return all;
 }
 
-/** Returns true if both plans give an unchanged row the same values and the same partition. */
+/** Returns true if both plans give an unchanged row the same values and partition, and filter it alike but for time. */
 function masksAlike(was: TablePlan, is: TablePlan, hasNewCode: boolean): boolean {
   const signature = ({ table, isEmpty, isRerouted, columns }: TablePlan): unknown => [
     ...[table.oid, isEmpty, isRerouted && table.parts.map(({ oid }) => oid)],
@@ -86,8 +91,22 @@ function masksAlike(was: TablePlan, is: TablePlan, hasNewCode: boolean): boolean
       rule,
       rule.kind !== 'keep' && shape,
     ]),
+    table.filter?.dependsOn,
+    // The SQL must read the same columns. If it names the table, it may read the whole row.
+    table.columns
+      .filter(({ name }) => mentions(sql, name) || mentions(sql, table.name))
+      .map(({ number, name, type }) => [number, name, type]),
   ];
-  if (hasNewCode && is.columns.some(({ rule }) => rule.kind === 'sql')) return false;
+  const { filter } = is.table;
+  const expressions = is.columns.filter(({ rule }) => readsRow(rule)).map(({ select }) => select);
+  const sql = [...expressions, filter?.condition ?? ''].join(' ').trim();
+  if (filter?.dependsOn === 'state' || (hasNewCode && sql !== '')) return false;
   const remaining = was.columns.filter(({ column }) => is.table.columns.some(({ number }) => number === column.number));
   return isDeepStrictEqual(signature({ ...was, columns: remaining }), signature(is));
+}
+
+/** Returns true if the SQL text may contain the identifier. */
+function mentions(sql: string, name: string): boolean {
+  const escaped = name.replaceAll('"', '""').replace(/[\\^$.*+?()[\]{}|]/g, '\\$&');
+  return new RegExp(`(?<!\\w)${escaped}(?!\\w)`, 'i').test(sql);
 }

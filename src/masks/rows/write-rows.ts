@@ -7,8 +7,8 @@ import { RejectedWrite } from '../core/rejected-write.ts';
 import { FORMATS, isRejection, type Target } from '../core/sessions.ts';
 import { nameOf, type Relation } from '../plan/catalog.ts';
 import { type ColumnPlan, maskedValue } from '../plan/mask-plan.ts';
-import { changedRows } from './changed-rows.ts';
 import { cellsOf, lineCountOf, maskedRows, type RowSet } from './masked-rows.ts';
+import { replacedRows } from './replaced-rows.ts';
 import type { RowWork } from './row-work.ts';
 
 /** The sessions on the source. `base` shows the state that was last copied, and is undefined during a full copy. */
@@ -89,7 +89,7 @@ export function deleteRows(
       }
       [rows, byteCount] = [[], 0];
     };
-    for await (const changed of rowSets(work, base!, source)) {
+    for await (const changed of rowSets(work, base!, source, 'old')) {
       if (isCleared) break;
       for await (const batch of maskedRows(base!, table, columns, changed, secret)) {
         for (const row of isCleared ? [] : cellsOf(batch)) rows.push(row);
@@ -115,7 +115,7 @@ export function insertRows(
   const names = columns.map(({ column }) => quoteName(column.name)).join(', ');
   const copy = `COPY ${quoteName(work.relation.schema, work.relation.name)} ${names && `(${names})`} FROM STDIN`;
   async function* batches(): AsyncGenerator<Buffer> {
-    for await (const rows of rowSets(work, source, base)) {
+    for await (const rows of rowSets(work, source, base, 'new')) {
       for await (const batch of maskedRows(source, table, columns, rows, secret)) {
         onRows(lineCountOf(batch));
         yield batch;
@@ -144,9 +144,15 @@ export async function hasNewValues(target: Target, source: Client, work: RowWork
   return true;
 }
 
-async function* rowSets({ parts, changes }: RowWork, here: Client, there: Client | undefined): AsyncGenerator<RowSet> {
+async function* rowSets(
+  work: RowWork,
+  here: Client,
+  there: Client | undefined,
+  side: 'old' | 'new',
+): AsyncGenerator<RowSet> {
+  const { parts, changes } = work;
   if (changes === undefined) yield* parts.map((relation) => ({ relation }));
-  else for (const part of changes) yield* changedRows(here, there!, part);
+  else yield* replacedRows(work, here, there!, side);
 }
 
 /** Runs `write` with a user's privileges, and without any trigger. */

@@ -3,6 +3,7 @@
  * bound or enum label can quote one. Defaults are masked. Other definitions cannot be changed, so they stop the copy.
  */
 import type { Client } from 'pg';
+import { alternativesOf } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { arrayLiteral, literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutValues } from '../core/sessions.ts';
@@ -92,11 +93,12 @@ export async function rejectQuotedValues(
 }
 
 export function maskedDefault(plan: ColumnPlan, expression: string, secret: string): string | undefined {
-  const { rule } = plan;
+  // A default belongs to no row, so a conditional rule masks it with its last mask.
+  const rule = alternativesOf(plan.rule).findLast(isMask);
   const [, quoted, number] = CONSTANT.exec(expression) ?? [];
   const value = quoted?.replaceAll("''", "'") ?? number;
   if (value === undefined || !isMask(rule) || rule.kind === 'shift' || !isTelling(value)) return undefined;
-  return literal(maskedValue(plan, value, secret) ?? null);
+  return literal(maskedValue({ ...plan, rule }, value, secret) ?? null);
 }
 
 /** Returns SQL for the column's value if it is one of `texts`. A constant that the rule itself writes is no secret. */

@@ -123,6 +123,8 @@ export class MaskedCopy {
   /** The name of the masked database. */
   database = '';
   maskVersion = NEWEST_MASK_VERSION;
+  /** The current time for row filters. */
+  nowMs = Date.now();
 
   constructor(servers: Servers, source: string, oid: number) {
     [this.#servers, this.#source, this.#oid] = [servers, source, oid];
@@ -189,8 +191,15 @@ export class MaskedCopy {
   }
 
   #job(rules: MaskRules): MaskJob {
-    const { maskVersion } = this;
-    return { rules, secret: SECRET, maskVersion, previousRules: this.#rules, reviewedTables: this.#reviewedTables };
+    const { maskVersion, nowMs: atMs } = this;
+    return {
+      rules,
+      secret: SECRET,
+      maskVersion,
+      atMs,
+      previousRules: this.#rules,
+      reviewedTables: this.#reviewedTables,
+    };
   }
 
   async #remember(rules: MaskRules, result: MaskResult): Promise<MaskResult> {

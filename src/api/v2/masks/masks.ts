@@ -55,6 +55,7 @@ const problemFields = {
   column: text,
   constraint: described(text, 'The constraint or index that masked values violate'),
   columns: described(list(text), 'The columns whose rules are at fault'),
+  is_filter: described(flag, "True if the table's filter is at fault"),
 };
 const problem = record(
   { kind: enumOf('missing', 'unknown', 'replaced', 'invalid'), database: text, message: text },
@@ -72,7 +73,12 @@ const previewOptions = exactObject(
     rules,
     name: described(shortText, 'The table or column, as [SCHEMA.]TABLE[.COLUMN]'),
     database: identifier,
-    rule: typed<WrittenRule>(described(anyOf(anyObject, text), 'Replaces the rule of the column')),
+    rule: typed<WrittenRule>(
+      described(
+        anyOf(anyObject, text, list(anyOf(anyObject, text, { type: 'null' } as const))),
+        'Replaces the rule of the column',
+      ),
+    ),
     rows: { type: 'integer', minimum: 1, maximum: 100 } as const,
     originals: described(flag, 'Also return the original values'),
   },

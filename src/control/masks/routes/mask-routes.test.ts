@@ -449,6 +449,19 @@ for (const isPermanent of [false, true]) {
   });
 }
 
+test('a new or changed filter counts as a corrected rule, and a removed one does not', async () => {
+  await using api = new Api();
+  const { safe, refresh } = await maskedTeam(api);
+  const correctedBy = async (filters: Json) => {
+    await refresh({ rules: { databases: { stratadb: { ...rulesWith('email').databases.stratadb, filters } } } });
+    return (await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true }))['changed_rules'];
+  };
+  assert.deepEqual(await correctedBy({ later: 'id > 0' }), []);
+  assert.deepEqual(await correctedBy({ users: 'id > 0' }), ['filter of stratadb.public.users']);
+  await api.ok(200, 'POST', `${safe}/masks/purge`, {});
+  assert.deepEqual(await correctedBy({}), []);
+});
+
 test('after a crash at any step, a purge has destroyed all or nothing, and can be repeated', async () => {
   const outcomes = new Set<number>();
   for (let crashAt = 1, isComplete = false; !isComplete; crashAt++) {
