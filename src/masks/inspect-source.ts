@@ -30,6 +30,7 @@ const LAST_BLOCK_COUNT = 128;
 const EXAMPLES: readonly MaskRule[] = [
   ...(['keep', 'null', 'hash', 'scramble', ...PLAUSIBLE_KINDS] as const).map((kind) => ({ kind })),
   { kind: 'constant', value: '' },
+  { kind: 'password', value: '' },
   { kind: 'shift', days: 1 },
   { kind: 'json', paths: [], others: 'remove' },
   { kind: 'yaml', paths: [], others: 'remove' },

@@ -17,8 +17,20 @@ interface Case {
 }
 
 const sql = (expression: string) => ({ kind: 'sql', expression }) as const;
+const PASSWORD = { kind: 'password', value: 'development' } as const;
 
 const CASES: readonly Case[] = [
+  {
+    name: 'pgcrypto accepts the development password, also in a unique column by which a refresh finds rows',
+    schema: `CREATE EXTENSION pgcrypto; CREATE TABLE logins (hash char(60) NOT NULL UNIQUE, raw bytea, n int);
+      INSERT INTO logins SELECT hash, convert_to(hash, 'UTF8'), n
+        FROM (SELECT crypt('zqxj', gen_salt('bf', 4)) AS hash, n FROM generate_series(1, 5) AS n) AS each`,
+    rules: { logins: { hash: PASSWORD, raw: PASSWORD, n: 'keep' } },
+    change: `DELETE FROM logins WHERE n = 1; UPDATE logins SET hash = 'zqxj' || n WHERE n IN (2, 3)`,
+    holds: `(SELECT (count(*), count(*) FILTER (WHERE hash LIKE '!%')) = (4, 2) FROM logins)
+      AND (SELECT bool_and(crypt('development', hash) = hash AND crypt('development', text) = text)
+        FROM logins, convert_from(raw, 'UTF8') AS text WHERE n > 3)`,
+  },
   {
     name: 'a masked partition key moves rows to other partitions',
     schema: `CREATE TABLE sales (id serial, day date NOT NULL, PRIMARY KEY (id, day)) PARTITION BY RANGE (day);

@@ -35,11 +35,21 @@ export class RulesError extends StrataError {
 }
 
 const SHIFT_DAYS_MAX = 36_500;
+/** bcrypt ignores further bytes. */
+const PASSWORD_BYTES_MAX = 72;
 const WORDS = ['keep', 'null', 'hash', 'scramble', ...PLAUSIBLE_KINDS] as const;
-const RULE_HINT = `use ${WORDS.join(', ')}, shift, {constant: VALUE}, {json: {PATH: RULE}} or {sql: EXPRESSION}`;
+const RULE_FORMS = '{constant: VALUE}, {password: TEXT}, {json: {PATH: RULE}} or {sql: EXPRESSION}';
+const RULE_HINT = `use ${WORDS.join(', ')}, shift, ${RULE_FORMS}`;
 const CASES_HINT = 'list entries {when: CONDITION, then: RULE}, and last the rule for all other rows';
 /** For each rule that takes a value, its options. */
-const OPTIONS = { constant: [], shift: ['keep_order'], json: ['others'], yaml: ['others'], sql: ['mask'] } as const;
+const OPTIONS = {
+  constant: [],
+  password: [],
+  shift: ['keep_order'],
+  json: ['others'],
+  yaml: ['others'],
+  sql: ['mask'],
+} as const;
 const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'reviewed_objects'];
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
@@ -57,6 +67,7 @@ export function parseRules(document: unknown): MaskRules {
 /** Returns a rule in its shortest written form. */
 export function writeRule(rule: MaskRule): WrittenRule {
   if (rule.kind === 'constant') return { constant: rule.value };
+  if (rule.kind === 'password') return { password: rule.value };
   if (rule.kind === 'sql') return { sql: rule.expression, ...(rule.mask && { mask: writeRule(rule.mask) }) };
   if (rule.kind === 'cases') {
     return [...rule.cases.map((each) => ({ when: each.when, then: writeRule(each.rule) })), writeRule(rule.otherwise)];
@@ -152,6 +163,7 @@ export function parseRule(value: unknown, path: DocumentPath): MaskRule {
   const fields = fieldsOf(value, path, [kind, ...OPTIONS[kind as keyof typeof OPTIONS]]);
   const at = [...path, kind];
   if (kind === 'constant') return { kind, value: textOf(fields[kind], at) };
+  if (kind === 'password') return parsePassword(fields[kind], at);
   if (kind === 'shift') return parseShift(fields, path);
   if (kind === 'json' || kind === 'yaml') {
     const paths = entriesOf(fields[kind], at).map(([key, rule]) => parsePathRule(key, rule, [...at, key]));
@@ -186,6 +198,13 @@ function conditionOf(value: unknown, path: DocumentPath): string {
   const condition = textOf(value, path).trim();
   if (condition !== '') return condition;
   throw new RulesError(path, `the SQL condition is empty: write it after "${path.at(-1)}:"`);
+}
+
+function parsePassword(written: unknown, path: DocumentPath): ValueRule {
+  const value = textOf(written, path);
+  const sizeBytes = new TextEncoder().encode(value).length;
+  if (sizeBytes > 0 && sizeBytes <= PASSWORD_BYTES_MAX && !/\p{Cc}/u.test(value)) return { kind: 'password', value };
+  throw new RulesError(path, `invalid password: use 1 to ${PASSWORD_BYTES_MAX} bytes without control characters`);
 }
 
 function parseShift(fields: RulesDocument, path: DocumentPath): ValueRule {

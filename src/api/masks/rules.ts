@@ -37,6 +37,8 @@ export type ValueRule =
   | { readonly kind: 'null' }
   /** `value` is in the text format of the column's type. In a JSON document, it becomes a string. */
   | { readonly kind: 'constant'; readonly value: string }
+  /** Replaces a password hash with the hash of `value`, in the same format. */
+  | { readonly kind: 'password'; readonly value: string }
   | { readonly kind: PlausibleKind }
   /**
    * A one-to-one mask that keeps the format: digits stay digits, letters stay letters, and punctuation is unchanged.

@@ -3,11 +3,12 @@ import type { MaskVersion, PlausibleKind, ValueRule } from '../../api/masks/rule
 import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
 import { keyFor } from './keyed-hash.ts';
 import { inCaseOf, usualSpelling } from './letter-case.ts';
+import { passwordMask } from './password.ts';
 import { plausibleMask } from './plausible.ts';
 
 export type ValueMask = (value: string) => string;
 
-export type ScalarRule = Extract<ValueRule, { readonly kind: PlausibleKind | 'hash' | 'shift' }>;
+export type ScalarRule = Extract<ValueRule, { readonly kind: PlausibleKind | 'hash' | 'password' | 'shift' }>;
 
 /** Everything apart from the rule and the secret that determines a column's mask. */
 export interface ValueShape {
@@ -28,6 +29,7 @@ export const UUID = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 /** The mask returns undefined if the rule is `shift`, and the value is not a date. */
 export function scalarMask(rule: ScalarRule, shape: ValueShape, secret: string): (value: string) => string | undefined {
   const { baseType } = shape;
+  if (rule.kind === 'password') return passwordMask(rule.value, shape, secret);
   const key = keyFor(secret, rule.kind);
   if (rule.kind === 'shift') return dateShift(key, rule.days, rule.keepsOrder === true);
   if (baseType === 'float4') return (value) => maskFloat(key, value, Math.fround);

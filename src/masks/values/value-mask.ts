@@ -12,6 +12,7 @@ import {
   type PlausibleKind,
 } from '../../api/masks/rules.ts';
 import { documentMask } from './documents/document-mask.ts';
+import { PASSWORD_LENGTH_MIN } from './password.ts';
 import { lengthNeeded } from './plausible.ts';
 import { NUMBER_TYPES, scalarMask, TEXT_TYPES, type ValueMask, type ValueShape } from './scalar-mask.ts';
 
@@ -38,7 +39,7 @@ export function isNested(rule: ComputedRule, shape: ValueShape): boolean {
 export function misfitOf(kind: ComputedRule['kind'], shape: ValueShape): string | undefined {
   const { baseType, lengthMax, isUnique } = shape;
   if (!typesFor(kind).includes(baseType)) return `it does not apply to type ${baseType}`;
-  const needed = isPlausible(kind) ? lengthNeeded(kind, isUnique) : 0;
+  const needed = isPlausible(kind) ? lengthNeeded(kind, isUnique) : kind === 'password' ? PASSWORD_LENGTH_MIN : 0;
   return needed > (lengthMax ?? Infinity) ? `it needs ${needed} characters, and only ${lengthMax} fit` : undefined;
 }
 
@@ -67,6 +68,7 @@ function isPlausible(kind: string): kind is PlausibleKind {
 function typesFor(kind: ComputedRule['kind']): readonly string[] {
   if (kind === 'hash') return [...TEXT_TYPES, ...NUMBER_TYPES, 'money', 'uuid', 'bytea'];
   if (kind === 'scramble') return [...typesFor('hash'), ...DATE_TYPES, ...DOCUMENT_TYPES, 'inet'];
+  if (kind === 'password') return [...TEXT_TYPES, 'bytea'];
   if (kind === 'shift') return DATE_TYPES;
   if (kind === 'json') return [...DOCUMENT_TYPES, ...TEXT_TYPES];
   return kind === 'ip' ? [...TEXT_TYPES, 'inet'] : TEXT_TYPES;

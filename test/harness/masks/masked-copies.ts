@@ -28,7 +28,9 @@ export const SECRET = 'a secret that only the tests of masks use';
 const PG_VERSION = Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) as PgVersion;
 const RIGHTS = userPrivileges(OWNER_GROUP, NO_PASSWORD);
 
-type ShortRule = MaskRule | Exclude<MaskRule['kind'], 'constant' | 'shift' | 'json' | 'yaml' | 'sql' | 'cases'>;
+type ShortRule =
+  | MaskRule
+  | Exclude<MaskRule['kind'], 'constant' | 'password' | 'shift' | 'json' | 'yaml' | 'sql' | 'cases'>;
 /** Rules by `table` or `schema.table`, and by column. */
 export type ShortRules = Readonly<Record<string, 'empty' | Readonly<Record<string, ShortRule>>>>;
 type Options = Omit<DatabaseRules, 'name' | 'tables'>;
