@@ -62,19 +62,24 @@ export interface ClusterCopy {
   readonly withComments: (database?: string) => boolean;
   /** Whether to copy a setting of a role or database, given as `name=value`. The default is to copy all. */
   readonly withSetting?: (config: string) => boolean;
+  /** True if an interrupted copy had already called `fill`. The roles and databases that it created are kept. */
+  readonly isResumed?: boolean;
 }
 
 /** Copies roles and databases into a fresh cluster. `fill` creates the contents of each database. */
 export async function copyCluster(
   from: Server,
   to: Server,
-  { withTemplate, withComments, withSetting = () => true }: ClusterCopy,
+  { withTemplate, withComments, withSetting = () => true, isResumed = false }: ClusterCopy,
   fill: (database: string) => Promise<void>,
 ): Promise<void> {
   await withSession(from, ADMIN_DATABASE, (there) =>
     withSession(to, ADMIN_DATABASE, async (here) => {
-      await empty(here);
-      await copyRoles(there, here, withComments(), withSetting);
+      if (!isResumed) await empty(here);
+      const roles = await rolesOf(there);
+      if (!isResumed) await copyRoles(there, here, roles, withComments());
+      // Apply settings after all roles exist, because a setting can name another role.
+      await copyRoleSettings(here, roles, withSetting);
       for (const database of await databasesOf(there, withTemplate)) {
         await copyDatabase(from, to, there, here, database, withComments(database.name), withSetting, fill);
       }
@@ -108,13 +113,8 @@ interface Role {
   readonly settings: readonly string[];
 }
 
-async function copyRoles(
-  there: Client,
-  here: Client,
-  withComments: boolean,
-  withSetting: (config: string) => boolean,
-): Promise<void> {
-  const { rows: roles } = await there.query<Role>(
+async function rolesOf(there: Client): Promise<readonly Role[]> {
+  const { rows } = await there.query<Role>(
     `SELECT rolname AS name, rolpassword AS verifier, rolvaliduntil::text AS valid_until,
             shobj_description(a.oid, 'pg_authid') AS comment,
             concat_ws(' ',
@@ -130,6 +130,10 @@ async function copyRoles(
        FROM pg_authid AS a WHERE oid >= $1 AND rolname <> $2 ORDER BY oid`,
     [FIRST_NORMAL_OID, OWNER_GROUP],
   );
+  return rows;
+}
+
+async function copyRoles(there: Client, here: Client, roles: readonly Role[], withComments: boolean): Promise<void> {
   for (const { name, attributes, verifier, valid_until: validUntil, comment } of roles) {
     const role = `ROLE ${escapeIdentifier(name)}`;
     const until = validUntil === null ? '' : ` VALID UNTIL ${escapeLiteral(validUntil)}`;
@@ -147,7 +151,13 @@ async function copyRoles(
   for (const { sql } of group.rows) await here.query(sql);
   await copyMemberships(there, here);
   await copyParameterPrivileges(there, here);
-  // Apply settings after all roles exist, because a setting can name another role.
+}
+
+async function copyRoleSettings(
+  here: Client,
+  roles: readonly Role[],
+  withSetting: (config: string) => boolean,
+): Promise<void> {
   for (const { name, settings } of roles) {
     for (const config of settings.filter(withSetting)) {
       const setting = settingStatement(`ROLE ${escapeIdentifier(name)}`, config);
@@ -187,7 +197,8 @@ async function copyDatabase(
 ): Promise<void> {
   await withSession(from, name, (client) => rejectUnguardedFunctions(client, name));
   const properties = await withSession(from, name, propertiesOf);
-  if (name !== ADMIN_DATABASE && name !== 'template1') await admin.query(createDatabaseSql(name, properties));
+  const { rowCount } = await admin.query('SELECT FROM pg_database WHERE datname = $1', [name]);
+  if (rowCount === 0) await admin.query(createDatabaseSql(name, properties));
   if (owner !== null) {
     await admin.query(`ALTER DATABASE ${escapeIdentifier(name)} OWNER TO ${escapeIdentifier(owner)}`);
   }

@@ -211,6 +211,7 @@ export class Control implements WakeService {
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
+    this.masks.holdInterrupted();
     this.branches.temporary.sweep();
     this.masks.look();
     this.shards.sweep();

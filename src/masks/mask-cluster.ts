@@ -2,7 +2,7 @@
  * Fills and refreshes the databases of a masked branch. The rules of all databases are checked before anything is
  * written. This needs only superuser sessions and a list of changed rows, so it also works between plain servers.
  */
-import { DatabaseError } from 'pg';
+import { type Client, DatabaseError } from 'pg';
 import { isDeepStrictEqual } from 'node:util';
 import {
   type CopyNeeded,
@@ -13,6 +13,7 @@ import {
 } from '../api/masker/masker.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
+import { CopyJournal } from './core/copy-journal.ts';
 import { RejectedWrite } from './core/rejected-write.ts';
 import { NeedsCopy, type Open, Sessions, type Target } from './core/sessions.ts';
 import { explainRejection } from './explain-rejection.ts';
@@ -51,7 +52,13 @@ const OUT_OF_LOCKS = '53200';
 export async function fillCluster(parts: FillParts, job: MaskJob, watcher: MaskWatcher): Promise<MaskResult> {
   const { source, target, rights } = parts;
   await using sessions = new Sessions(rights, watcher.signal);
-  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, tally: new Tally(watcher) };
+  const [journal, tally] = [new CopyJournal(job), new Tally(watcher)];
+  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, tally, journal };
+  const inTarget = async (work: (client: Client) => Promise<void>): Promise<void> => {
+    const client = await target([...source.oids.keys()][0]!);
+    await work(client).finally(() => client.end());
+  };
+  if (job.isResumed === true) await inTarget((client) => journal.load(client));
   const plans = new Map<string, DatabasePlan>();
   for (const database of source.oids.keys()) plans.set(database, await planOf(run, job, database));
   const planned = [...source.oids].map(([database, oid]) => [plans.get(database)!, oid] as const);
@@ -62,6 +69,7 @@ export async function fillCluster(parts: FillParts, job: MaskJob, watcher: MaskW
     await sessions.close(session.client);
     await rights.dropRoles((name = database) => target(name));
   });
+  await inTarget((client) => journal.remove(client));
   return { ...run.tally.result, reviewedTables: planned.flatMap(([plan, oid]) => reviewedTables(plan, oid)) };
 }
 

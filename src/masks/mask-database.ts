@@ -9,16 +9,24 @@ import { mirrorPrivileges } from '../pg-tools/privileges/mirror.ts';
 import { relationKey } from '../pg-tools/schema/objects.ts';
 import type { Strategy } from '../pg-tools/schema/plan.ts';
 import { quoteName } from '../postgres/sql-text.ts';
+import type { CopyJournal } from './core/copy-journal.ts';
 import { RejectedWrite } from './core/rejected-write.ts';
 import { NeedsCopy, type Open, type Sessions, type Target } from './core/sessions.ts';
 import { nameOf } from './plan/catalog.ts';
 import type { DatabasePlan } from './plan/mask-plan.ts';
+import { copyRanges, type Lane } from './rows/copy-ranges.ts';
 import { copyLargeObjects, refreshLargeObjects } from './rows/large-objects.ts';
 import { type RowWork, rowWork, type SourceChange } from './rows/row-work.ts';
 import { setSequences } from './rows/sequences.ts';
 import { fillViews } from './rows/views.ts';
 import { deleteRows, hasNewValues, insertRows, type Sources } from './rows/write-rows.ts';
-import { mayHaveChangedSchema, removeEntries, runSteps, verifyTables } from './schema/apply-schema.ts';
+import {
+  mayHaveChangedSchema,
+  removeEntries,
+  runRecordedSteps,
+  runSteps,
+  verifyTables,
+} from './schema/apply-schema.ts';
 import { labelOf, majorOf, readSchema } from './schema/dump-entries.ts';
 import { rejectQuotedValues } from './schema/quoted-values.ts';
 import { redacted } from './schema/redaction.ts';
@@ -33,6 +41,8 @@ export interface MaskRun {
   readonly target: Open;
   readonly secret: string;
   readonly tally: Tally;
+  /** Present during a full copy. Work that it does not record is repeated after an interruption. */
+  readonly journal?: CopyJournal;
 }
 
 /** The state of the source from which the masked branch was last copied or refreshed. */
@@ -105,16 +115,25 @@ export async function maskDatabase(
 }
 
 async function write(
-  { secret, tally }: MaskRun,
+  run: MaskRun,
   { base, source, target }: Sources & { readonly target: Target },
   plan: DatabasePlan,
   schema: SchemaChange,
   from: Base | undefined,
 ): Promise<void> {
+  const { secret, tally, journal } = run;
   const { result } = tally;
   const database = plan.rules.name;
   target.useSettings(await readSettings(source));
+  // Commit the temporary role of a full copy, so that further sessions can use it.
+  await target.releaseLocks();
   const work = await rowWork(plan, schema, from);
+
+  const runPhase = (phase: 'additions' | 'restrictions' | 'completions'): Promise<void> => {
+    const checksRows = phase === 'restrictions';
+    if (journal === undefined) return runSteps(target, schema[phase], checksRows);
+    return runRecordedSteps(target, journal, [database, phase], schema[phase], checksRows);
+  };
 
   // All deletions precede all insertions, so that rows can exchange unique values, or move to a new partition.
   tally.report(database, 'schema');
@@ -126,25 +145,31 @@ async function write(
     if (isCleared) work[at] = { ...rows, changes: undefined };
   };
   for (const [at, each] of work.entries()) if (each.isFilled) await remove(at, each);
-  await runSteps(target, schema.additions);
+  await runPhase('additions');
   for (const [at, each] of work.entries()) {
     if (each.changes === undefined || (await hasNewValues(target, source, each, secret))) continue;
     await remove(at, { ...each, changes: undefined });
   }
-  await runSteps(target, schema.restrictions, true);
-  for (const each of work) {
-    await insertRows(target, { base, source }, each, secret, (count) => {
-      result.writtenRowCount += count;
-      tally.report(database, 'rows', nameOf(each.relation));
-    });
-    await target.releaseLocks();
-  }
+  await runPhase('restrictions');
+  const insert = (lane: Lane, rows: RowWork, onBatch: (count: number) => void): Promise<void> =>
+    insertRows(lane.target, { base, source: lane.source }, rows, secret, onBatch);
+  const onRows = ({ relation }: RowWork, count: number): void => {
+    result.writtenRowCount += count;
+    tally.report(database, 'rows', nameOf(relation));
+  };
+  const main = { source, target };
+  if (journal === undefined) for (const each of work) await insert(main, each, (count) => onRows(each, count));
+  else
+    await copyRanges(
+      { database, journal, main, insert, onRows, openLane: () => openLane(run, database, target) },
+      work,
+    );
   if (plan.rules.largeObjects === 'keep') {
     if (from === undefined) await copyLargeObjects(source, target);
     else await refreshLargeObjects(base!, source, target, from.pages, from.databaseOid);
   }
   tally.report(database, 'indexes');
-  await runSteps(target, schema.completions);
+  await runPhase('completions');
   await verifyTables(target, schema);
   if (schema !== NO_CHANGE && (await mirrorPrivileges(source, await target.as('platform'), await majorOf(source)))) {
     result.hasSchemaChanged = true;
@@ -160,6 +185,16 @@ async function write(
   result.notes.push(...notes.map((note) => `database ${database}: ${note}`));
   result.copiedTables.push(...copied.map(({ relation }) => `${database}.${nameOf(relation)}`));
   result.hasSchemaChanged ||= schema.removed.length + schema.created.length + schema.altered.length > 0;
+}
+
+async function openLane(run: MaskRun, database: string, first: Target): Promise<Lane & AsyncDisposable> {
+  const { sessions } = run;
+  const [source, target] = await Promise.all([
+    sessions.source(run.source, database),
+    sessions.sibling(run.target, database, first),
+  ]);
+  const close = async () => void (await Promise.all([sessions.close(source), sessions.close(target.client)]));
+  return { source, target, [Symbol.asyncDispose]: close };
 }
 
 function redactionNotes({ created, altered }: SchemaChange): string[] {

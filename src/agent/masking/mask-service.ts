@@ -33,6 +33,7 @@ export const maskService = {
 
   async fill(from: Server, to: Server, job: MaskJob, watcher: MaskWatcher): Promise<MaskOutcome> {
     const { databases } = job.rules;
+    const { isResumed = false } = job;
     const keeping = databases.filter(({ comments }) => comments === 'keep').map(({ name }) => name);
     const withComments = (database?: string): boolean =>
       database === undefined ? keeping.length > 0 && keeping.length === databases.length : keeping.includes(database);
@@ -43,7 +44,7 @@ export const maskService = {
       return !isSecret;
     };
     const createDatabases = (fill: (database: string) => Promise<void>): Promise<void> =>
-      copyCluster(from, to, { withTemplate: false, withComments, withSetting }, fill);
+      copyCluster(from, to, { withTemplate: false, withComments, withSetting, isResumed }, fill);
     const parts = { source: await clusterOf(from), target: opener(to), rights, createDatabases };
     const result = await fillCluster(parts, job, watcher);
     const notes = [

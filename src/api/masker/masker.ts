@@ -12,7 +12,7 @@ export interface ComputeMasker {
   /**
    * Copies roles, databases, schemas and masked rows from the compute `from` into the compute `to`, whose Postgres
    * cluster must still be an unused copy of the template. Starts both computes first, and suspends `to` at the end.
-   * After a failure, the caller must discard the timeline of `to`.
+   * After a failure, the caller must discard the timeline of `to`, or call again with `job.isResumed`.
    */
   fill(from: ComputeSpec, to: ComputeSpec, job: MaskJob, watcher: MaskWatcher): Promise<MaskOutcome>;
   /**
@@ -39,6 +39,11 @@ export interface MaskJob {
   readonly acceptsReplaced?: boolean;
   /** The current time for row filters. The default is the worker's clock. */
   readonly atMs?: number;
+  /**
+   * True to continue an interrupted fill, from the same state of the source. If that is impossible, the fill fails with
+   * the code `conflict`. Needs cluster version 15.
+   */
+  readonly isResumed?: boolean;
 }
 
 /** The identity of a table and its columns, which a rename does not change. The control plane stores it as JSON. */

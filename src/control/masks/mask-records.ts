@@ -76,6 +76,8 @@ export interface Review {
   readonly tables: readonly ReviewedTable[];
   /** The version of the masks in the branch's rows. The default is 1. */
   readonly maskVersion?: MaskVersion | undefined;
+  /** The temporary branches of an unfinished first copy (interrupted-copy.ts). */
+  readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number };
 }
 
 export function storedReview(metadata: Metadata, id: string): Review | undefined {

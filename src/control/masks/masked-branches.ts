@@ -29,6 +29,7 @@ import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
 import { inspect, tryCopy } from './inspection.ts';
+import { holdInterruptedCopies, INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
 import {
   headOfSource,
   type Masked,
@@ -50,7 +51,6 @@ import { recordRuleVersion } from './rule-versions.ts';
 const CLUSTER_VERSION = 8;
 /** The most scheduled refreshes that run at once. Each needs up to three computes. */
 const SCHEDULED_AT_ONCE_MAX = 2;
-const INTERRUPTED = 'the platform stopped during the refresh, so nothing of it was applied';
 const UNKNOWN_COLUMNS =
   'the source was upgraded, copied again or replaced, so a renamed column cannot be recognized: ' +
   'check that each rule "keep" still names the right column, then refresh with --accept-replaced';
@@ -173,6 +173,11 @@ export class MaskedBranches {
     });
   }
 
+  /** Call this before the first sweep of temporary branches. */
+  holdInterrupted(): void {
+    holdInterruptedCopies(this.#parts);
+  }
+
   /** Starts the refreshes that are due or were interrupted, and cancels those of deleted branches. */
   look(): void {
     const { metadata, operations, now } = this.#parts.context;
@@ -260,7 +265,9 @@ export class MaskedBranches {
     const { context, endpoints } = parts;
     const { metadata, storage } = context;
     const { branch, mask } = masked;
-    const state = await headOfSource(parts, sourceOf(metadata, masked));
+    const head = await headOfSource(parts, sourceOf(metadata, masked));
+    const interrupted = options.rules === undefined ? interruptedCopy(metadata, branch, head) : undefined;
+    const state = interrupted?.state ?? head;
     const previousRules = storedRules(metadata, branch.id);
     const given = (await options.rules?.(state)) ?? previousRules;
     if (given === undefined) {
@@ -296,8 +303,8 @@ export class MaskedBranches {
     const refresh = { branch, state, job, running, watcher, onWritten };
     const copy = async () => {
       maskVersion = usableMaskVersion(metadata);
-      if (branch.state === 'init') await tryCopy(parts, state, { ...job, maskVersion });
-      return runOf('copy', await copyInFull(parts, { ...refresh, job: { ...job, maskVersion } }));
+      if (branch.state === 'init' && !interrupted) await tryCopy(parts, state, { ...job, maskVersion });
+      return runOf('copy', await copyInFull(parts, { ...refresh, job: { ...job, maskVersion } }, interrupted));
     };
     if (branch.state === 'init') return copy();
 

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Table } from '../../pg-tools/schema/catalog.ts';
 import { relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { type Digest, Digests, KEYS_AT_ONCE } from './copy/digests.ts';
-import { isSmall } from './copy/ranges.ts';
+import { isSmall } from '../../pg-tools/table-ranges.ts';
 import type { RowSnapshot } from './copy/row-snapshot.ts';
 import type { Parts } from './parts.ts';
 import { SourceBusy } from './source/sessions.ts';

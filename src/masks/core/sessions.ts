@@ -60,11 +60,13 @@ export class Sessions implements AsyncDisposable {
 
   /** Opens a session on the masked branch, in a transaction in which ordinary triggers do not fire. */
   async target(open: Open, database: string, isHidden: boolean): Promise<Target> {
-    const client = await this.#open(open, database);
-    await client.query('SET session_replication_role = replica; SET check_function_bodies = off');
-    await client.query(`SET default_transaction_isolation = 'read committed'; SET synchronous_commit = on`);
-    await client.query('BEGIN');
+    const client = await this.#openTarget(open, database);
     return new Target(client, await this.rights.makeRole(client), isHidden);
+  }
+
+  /** Opens another session like `first`, whose role must have been committed. */
+  async sibling(open: Open, database: string, first: Target): Promise<Target> {
+    return first.inSession(await this.#openTarget(open, database));
   }
 
   /** Throws if the work was cancelled. From then on, the abort signal no longer closes the sessions. */
@@ -85,6 +87,14 @@ export class Sessions implements AsyncDisposable {
   async #closeAll(): Promise<void> {
     this.#isClosed = true;
     await Promise.all([...this.#clients].map((client) => this.close(client)));
+  }
+
+  async #openTarget(open: Open, database: string): Promise<Client> {
+    const client = await this.#open(open, database);
+    await client.query('SET session_replication_role = replica; SET check_function_bodies = off');
+    await client.query(`SET default_transaction_isolation = 'read committed'; SET synchronous_commit = on`);
+    await client.query('BEGIN');
+    return client;
   }
 
   async #open(open: Open, database: string): Promise<Client> {
@@ -116,6 +126,13 @@ export class Target {
     this.client = client;
     this.#role = role;
     this.#isHidden = isHidden;
+  }
+
+  /** Returns a target with the same role and settings, for another session. */
+  inSession(client: Client): Target {
+    const other = new Target(client, this.#role, this.#isHidden);
+    other.#rowSettings = this.#rowSettings;
+    return other;
   }
 
   /**

@@ -9,6 +9,7 @@ import { keyOf, type Part, type Relation } from '../plan/catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from '../plan/mask-plan.ts';
 import type { SchemaChange } from '../schema/schema-change.ts';
 import type { ChangedPart } from './changed-rows.ts';
+import type { RowSet } from './masked-rows.ts';
 
 export interface RowWork {
   readonly plan: TablePlan;
@@ -24,6 +25,8 @@ export interface RowWork {
   readonly changes?: readonly ChangedPart[] | undefined;
   /** Set if time has moved the table's filter. It is the condition that the rows in the relation satisfy. */
   readonly oldFilter?: string | undefined;
+  /** The one range to write, during a full copy. */
+  readonly only?: RowSet;
 }
 
 export interface SourceChange {

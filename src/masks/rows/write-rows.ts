@@ -150,8 +150,9 @@ async function* rowSets(
   there: Client | undefined,
   side: 'old' | 'new',
 ): AsyncGenerator<RowSet> {
-  const { parts, changes } = work;
-  if (changes === undefined) yield* parts.map((relation) => ({ relation }));
+  const { parts, changes, only } = work;
+  if (only !== undefined) yield only;
+  else if (changes === undefined) yield* parts.map((relation) => ({ relation }));
   else yield* replacedRows(work, here, there!, side);
 }
 

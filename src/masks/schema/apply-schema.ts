@@ -4,12 +4,14 @@ import type { ChangedPages } from '../../api/row-comparison.ts';
 import { IS_FOR_SUPERUSER, MAY_NEED_SUPERUSER } from '../../merge/core/dump-privileges.ts';
 import { list, type Table, tablesQuery } from '../../pg-tools/schema/catalog.ts';
 import { outlineOf } from '../../pg-tools/schema/table-changes.ts';
+import type { CopyJournal } from '../core/copy-journal.ts';
 import { isRejection, NeedsCopy, rejectionOf, type Target } from '../core/sessions.ts';
 import { RejectedWrite } from '../core/rejected-write.ts';
 import { type Entry, labelOf, majorOf, RELATIONS } from './dump-entries.ts';
 import type { SchemaChange, Step } from './schema-change.ts';
 
 const ENTRIES_PER_TRANSACTION = 100;
+const TRANSACTION_MS = 1000;
 /** Selects the catalogs that a schema dump reads. */
 const CATALOGS = `SELECT oid::regclass::text AS name, substr(pg_relation_filepath(oid), length('base/') + 1) AS file
   FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared
@@ -42,11 +44,28 @@ export async function removeEntries(target: Target, { removals }: SchemaChange):
 
 /** `checksRows` is true if every step may evaluate expressions on rows. */
 export async function runSteps(target: Target, steps: readonly Step[], checksRows = false): Promise<void> {
-  for (const [at, { entry, statements }] of steps.entries()) {
+  for (const { entry, statements } of steps) {
     for (const sql of statements) {
       await run(target, entry, sql, checksRows).catch((error: unknown) => rejected(error, 'create', entry));
     }
-    if (at % ENTRIES_PER_TRANSACTION === ENTRIES_PER_TRANSACTION - 1) await target.releaseLocks();
+  }
+}
+
+/** Runs the steps of a full copy that the journal does not have under `key`, in short transactions. */
+export async function runRecordedSteps(
+  target: Target,
+  journal: CopyJournal,
+  key: readonly string[],
+  steps: readonly Step[],
+  checksRows = false,
+): Promise<void> {
+  let end = Math.max(0, ...journal.finished(key).map((piece) => piece.end));
+  while (end < steps.length) {
+    const [start, untilMs] = [end, performance.now() + TRANSACTION_MS];
+    const last = Math.min(steps.length, start + ENTRIES_PER_TRANSACTION);
+    do await runSteps(target, [steps[end++]!], checksRows);
+    while (end < last && performance.now() < untilMs);
+    await journal.commit(target, key, { start, end });
   }
 }
 

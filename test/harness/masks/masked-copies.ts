@@ -151,6 +151,29 @@ export class MaskedCopy {
     return this.#remember(rules, await this.#fill(this.database, rules, acceptsReplaced));
   }
 
+  /** Makes or resumes a full copy. Interrupts it after `commitCount` transactions, and then returns undefined. */
+  async fillUntil(rules: MaskRules, commitCount: number, isResumed: boolean): Promise<MaskResult | undefined> {
+    if (!isResumed) this.database = await this.#servers.target.create();
+    const aborter = new AbortController();
+    const target = async (): Promise<Client> => {
+      const client = await this.#servers.target.open(this.database);
+      const query = client.query.bind(client) as (...args: unknown[]) => unknown;
+      client.query = ((first: unknown, ...rest: unknown[]) => {
+        if (first === 'COMMIT' && commitCount-- === 0) aborter.abort();
+        return query(first, ...rest);
+      }) as Client['query'];
+      return client;
+    };
+    const result = await fillCluster(
+      { source: this.#cluster(this.#source), target, rights: RIGHTS, createDatabases: (fill) => fill('app') },
+      { ...this.#job(rules), isResumed },
+      { signal: aborter.signal },
+    ).catch((error: unknown) => {
+      if (!aborter.signal.aborted) throw error;
+    });
+    return result ? this.#remember(rules, result) : undefined;
+  }
+
   async tryRefresh(job: Partial<RefreshJob> = {}, watcher: MaskWatcher = {}): Promise<MaskResult | CopyNeeded> {
     const { rules = this.#rules } = job;
     const comparison = { changed: await this.#changedPages(), isBase: true };

@@ -12,7 +12,7 @@ import type { Decoder } from '../stream/decoder.ts';
 import type { Blob, Scratch } from '../target/scratch.ts';
 import { ChangeScan, keysOf } from './change-scan.ts';
 import { keyCondition, withKeys } from './keys.ts';
-import { Portion } from './ranges.ts';
+import { Portion } from '../../../pg-tools/table-ranges.ts';
 import {
   changingError,
   type OpenTable,

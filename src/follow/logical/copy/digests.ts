@@ -10,7 +10,7 @@ import type { Parts } from '../parts.ts';
 import { ask } from '../source/sessions.ts';
 import type { Blob } from '../target/scratch.ts';
 import { keyColumns, keyCondition, withKeys } from './keys.ts';
-import { allRanges, type Extent } from './ranges.ts';
+import { allRanges, type Extent } from '../../../pg-tools/table-ranges.ts';
 import { RowLoader } from './row-loader.ts';
 import type { Projection, RowSnapshot } from './row-snapshot.ts';
 import type { Read } from './table-reader.ts';

@@ -9,7 +9,7 @@ import { zstdCompressSync, zstdDecompressSync } from 'node:zlib';
 import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import { ask } from '../source/sessions.ts';
 import { xminOf } from '../source/visibility.ts';
-import { pageRanges } from './ranges.ts';
+import { pageRanges } from '../../../pg-tools/table-ranges.ts';
 import { allColumns, type LoadingParts, RowLoader } from './row-loader.ts';
 import { nameOf, type OpenTable, type Projection, type RowSnapshot } from './row-snapshot.ts';
 

@@ -14,7 +14,7 @@ import {
   UNWATCHED,
   writtenSince,
 } from './large-object-watch.ts';
-import { Portion } from './ranges.ts';
+import { Portion } from '../../../pg-tools/table-ranges.ts';
 
 const OBJECTS_AT_ONCE = 32;
 const DIGESTS_AT_ONCE_MAX = 2_000;

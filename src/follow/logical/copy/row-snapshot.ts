@@ -12,7 +12,7 @@ import { hasYielded, LOCK_TIMEOUT_MS } from '../../source/guard.ts';
 import type { Probe } from '../source/probe.ts';
 import { ask, disconnect, SourceBusy, SourceError, sourceError, type SourceSessions } from '../source/sessions.ts';
 import { streamedForm } from '../stream/streamed-tables.ts';
-import type { Extent } from './ranges.ts';
+import type { Extent } from '../../../pg-tools/table-ranges.ts';
 import { SessionPool } from './session-pool.ts';
 
 /** What is read of the table `t`: a select list, and the format of COPY. */

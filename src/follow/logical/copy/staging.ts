@@ -9,7 +9,7 @@ import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { BranchState } from '../branch-state.ts';
 import { streamedForm } from '../stream/streamed-tables.ts';
 import type { Scratch } from '../target/scratch.ts';
-import { allRanges } from './ranges.ts';
+import { allRanges } from '../../../pg-tools/table-ranges.ts';
 import { allColumns } from './row-loader.ts';
 import type { OpenTable, RowSnapshot } from './row-snapshot.ts';
 import type { Read, Rows, TableReader } from './table-reader.ts';

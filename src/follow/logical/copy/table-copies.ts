@@ -16,7 +16,7 @@ import { ChangeScan, keysOf } from './change-scan.ts';
 import { type Digest, Digests } from './digests.ts';
 import { couldNotCopy } from './first-copy.ts';
 import { type PendingChanges, scanEnd } from './pending-changes.ts';
-import { isSmall } from './ranges.ts';
+import { isSmall } from '../../../pg-tools/table-ranges.ts';
 import { RowLoader } from './row-loader.ts';
 import { changingError, nameOf, RowSnapshot } from './row-snapshot.ts';
 import type { Rows } from './table-reader.ts';

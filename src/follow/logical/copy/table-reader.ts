@@ -15,7 +15,7 @@ import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Blob, Scratch } from '../target/scratch.ts';
 import { ChangeScan } from './change-scan.ts';
 import { type AssertSame, type Correction, Corrector, KeysUnknown, type ReadingParts } from './corrections.ts';
-import { allRanges, inRange, isSmall, type Range, Ranges } from './ranges.ts';
+import { allRanges, inRange, isSmall, type Range, Ranges } from '../../../pg-tools/table-ranges.ts';
 import {
   askAbout,
   changingError,

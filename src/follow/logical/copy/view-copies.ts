@@ -19,7 +19,7 @@ import type { Moment } from '../source/visibility.ts';
 import { ChangeScan } from './change-scan.ts';
 import { KeylessTables } from './keyless-tables.ts';
 import { scanEnd } from './pending-changes.ts';
-import { isSmall } from './ranges.ts';
+import { isSmall } from '../../../pg-tools/table-ranges.ts';
 import { nextReadAtMs } from './read-budget.ts';
 import { type LoadingParts, RowLoader } from './row-loader.ts';
 import { nameOf, type Projection, RowSnapshot } from './row-snapshot.ts';

@@ -95,14 +95,14 @@ export function pageRanges(extent: Extent, pageCount: number): string[] {
   );
 }
 
-/** Returns a condition on the table `t`. */
-export function inRange({ start, end }: Range, { major }: Extent): string {
+/** Returns a condition on the column `ctid`, by default that of the table `t`. */
+export function inRange({ start, end }: Range, { major }: Extent, ctid = 't.ctid'): string {
   const page = (location: number): number => Math.floor(location / PAGE_SLOTS);
   const tid = (location: number): string => `'(${page(location)},${location % PAGE_SLOTS})'`;
-  const bounds = `t.ctid >= ${tid(start)} AND t.ctid < ${tid(end)}`;
+  const bounds = `${ctid} >= ${tid(start)} AND ${ctid} < ${tid(end)}`;
   if (major >= 14) return bounds;
   // Postgres 13 has no TID range scan, so list the locations. A row takes at least 28 bytes of its page.
-  return `${bounds} AND t.ctid = ANY (ARRAY(SELECT format('(%s,%s)', page, item)::tid
+  return `${bounds} AND ${ctid} = ANY (ARRAY(SELECT format('(%s,%s)', page, item)::tid
     FROM generate_series(${page(start)}, ${page(end)}) AS page,
       generate_series(1, current_setting('block_size')::int / 28) AS item))`;
 }
