@@ -30,7 +30,10 @@ test('a full copy that is interrupted again and again keeps its finished ranges,
     counts.push(finished.length);
     result = await copy.fillUntil(rules, commitCount, true);
     const kept = new Set(await versions());
-    assert(finished.every((each) => kept.has(each)), 'no finished row is written again');
+    assert(
+      finished.every((each) => kept.has(each)),
+      'no finished row is written again',
+    );
   }
   assert(counts.some((count) => count > 0 && count < 2500) && counts.includes(2500), String(counts));
   assert.equal(result.writtenRowCount, 2600);

@@ -113,11 +113,15 @@ void describe('an interrupted first copy resumes', () => {
   const DIGEST = `SELECT md5(string_agg(events::text, '' ORDER BY id)) FROM events WHERE id < 2400; ${ALL_USERS}`;
   const [STAGED, ORIGINAL] = ['timeline_id = ancestor_timeline_id', 'timeline_id <> ancestor_timeline_id'];
   let shop: MaskedShop;
-  const temporaryEndpoints = (condition = 'true'): string[] => {
-    using state = new DatabaseSync(join(shop.platform.dataDir, 'state.db'), { timeout: 10_000, readOnly: true });
-    const rows = state.prepare(`SELECT id FROM branches WHERE holder = 'mask' AND ${condition}`).all();
-    return rows.map(({ id }) => `ep-${String(id)}`);
+  const storedIds = (text: string): string[] => {
+    using state = new DatabaseSync(join(shop.platform.dataDir, 'state.db'), { timeout: 10_000 });
+    return state
+      .prepare(text)
+      .all()
+      .map(({ id }) => String(id));
   };
+  const temporaryEndpoints = (condition = 'true'): string[] =>
+    storedIds(`SELECT 'ep-' || id AS id FROM branches WHERE holder = 'mask' AND ${condition}`);
   const query = async (branch: string, text: string): Promise<string[]> => {
     const client = await shop.platform.connectAdmin(temporaryEndpoints(branch)[0]!);
     return (await client.query<string[]>({ text, rowMode: 'array' }).finally(() => client.end())).rows.flat();
@@ -145,8 +149,7 @@ void describe('an interrupted first copy resumes', () => {
     await created;
     await shop.platform.start();
     await untilAtGate();
-    const jobs = JSON.parse(await shop.cli('jobs list -o json')) as { id: string; kind: string; status: string }[];
-    await shop.cli(`jobs cancel ${jobs.find(({ kind, status }) => kind === 'mask_copy' && status === 'running')!.id}`);
+    await shop.cli(`operations cancel ${storedIds('SELECT operation_id AS id FROM masked_branches')[0]}`);
     await waitUntil(async () => (await shop.status()) === undefined, 'the branch is removed');
     assert.deepEqual(temporaryEndpoints(), []);
   });
@@ -176,7 +179,10 @@ void describe('an interrupted first copy resumes', () => {
     await opener.end();
     const versions = (await shop.sql('safe', VERSIONS)).split('\n');
     assert.equal(versions.length, 2500);
-    assert(finished.every((each) => versions.includes(each)), 'no finished range was written again');
+    assert(
+      finished.every((each) => versions.includes(each)),
+      'no finished range was written again',
+    );
     assert.equal(await shop.sql('safe', `SELECT count(*) FROM pg_shseclabel; ${JOINED}`), '0\n20');
     assert.deepEqual(temporaryEndpoints(), []);
 
