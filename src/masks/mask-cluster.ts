@@ -23,6 +23,7 @@ import { changedRule, readPlan, rejectProblems, rulesFor } from './plan/check-ru
 import { changedFilter, withStoredFilters } from './plan/filters.ts';
 import { type DatabasePlan, planDatabase } from './plan/mask-plan.ts';
 import { replacedColumns, reviewedTables } from './plan/reviewed-columns.ts';
+import { withSeeds } from './plan/seed-plan.ts';
 
 export interface Cluster {
   readonly open: Open;
@@ -125,7 +126,7 @@ async function changedDatabases(
     };
     const [tables, after] = await Promise.all([isKnown ? oldTables() : [], planOf(run, job, database)]);
     const before = withStoredFilters(
-      planDatabase(tables, rules, job.maskVersion ?? 1),
+      withSeeds(planDatabase(tables, rules, job.maskVersion ?? 1)),
       job.reviewedTables,
       databaseOid,
     );

@@ -8,6 +8,7 @@ import type {
   MaskOutcome,
   MaskRefresh,
 } from '../../src/api/masker/masker.ts';
+import type { SeedsByDatabase } from '../../src/api/masks/seeds.ts';
 
 interface MaskedComputes {
   readonly specs: ReadonlyMap<string, ComputeSpec>;
@@ -36,6 +37,10 @@ export class FakeMasker implements ComputeMasker {
   constructor(computes: MaskedComputes, commit: (timelineId: string) => void) {
     this.#computes = computes;
     this.#commit = commit;
+  }
+
+  async takeSeeds(): Promise<SeedsByDatabase> {
+    return [['stratadb', { salt: '', tables: [] }]];
   }
 
   async inspect(): Promise<InspectedSource> {

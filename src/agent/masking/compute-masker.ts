@@ -14,6 +14,7 @@ import type {
   MaskRefresh,
   MaskWatcher,
 } from '../../api/masker/masker.ts';
+import type { SeedRequest, SeedsByDatabase } from '../../api/masks/seeds.ts';
 import type { Logger } from '../../base/log.ts';
 import type { SharedCpu } from '../../base/process/cpu-affinity.ts';
 import { WorkerPool } from '../../base/process/worker-pool.ts';
@@ -48,6 +49,10 @@ export class LocalComputeMasker implements ComputeMasker {
 
   inspect(endpointId: string, request: MaskInspection): Promise<InspectedSource> {
     return this.#workers.use((worker) => worker.inspect(this.#server(endpointId), request));
+  }
+
+  takeSeeds(endpointId: string, request: SeedRequest): Promise<SeedsByDatabase> {
+    return this.#workers.use((worker) => worker.takeSeeds(this.#server(endpointId), request));
   }
 
   async fill(from: ComputeSpec, to: ComputeSpec, job: MaskJob, watcher: MaskWatcher): Promise<MaskOutcome> {

@@ -1,9 +1,11 @@
 /** The methods that a mask worker process serves. It copies roles and databases, and src/masks/ does the rest. */
 import type { CopyNeeded, MaskInspection, MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
+import type { SeedRequest } from '../../api/masks/seeds.ts';
 import { ADMIN_DATABASE, NO_PASSWORD, OWNER_GROUP, readCatalog } from '../../compute/admin/admin.ts';
 import { openAdminSession, withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import { checkSource } from '../../masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster } from '../../masks/mask-cluster.ts';
+import { takeSeeds } from '../../masks/take-seeds.ts';
 import { maySetCredential } from '../../masks/schema/credentials.ts';
 import { userPrivileges } from '../../merge/core/user-privileges.ts';
 import { received } from '../merging/sent-comparison.ts';
@@ -30,6 +32,8 @@ const SHARED_STATE = `SELECT
 
 export const maskService = {
   inspect: async (source: Server, request: MaskInspection) => checkSource(await clusterOf(source), rights, request),
+
+  takeSeeds: async (server: Server, request: SeedRequest) => takeSeeds(await clusterOf(server), rights, request),
 
   async fill(from: Server, to: Server, job: MaskJob, watcher: MaskWatcher): Promise<MaskOutcome> {
     const { databases } = job.rules;

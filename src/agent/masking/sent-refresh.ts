@@ -9,6 +9,7 @@ export type SentRefresh = Omit<MaskRefresh, 'comparison'> & { readonly compariso
 export function maskerService(masker: ComputeMasker) {
   return {
     inspect: masker.inspect.bind(masker),
+    takeSeeds: masker.takeSeeds.bind(masker),
     fill: masker.fill.bind(masker),
     refresh: (endpointId: string, job: SentRefresh, watcher: MaskWatcher) =>
       masker.refresh(endpointId, { ...job, comparison: received(job.comparison) }, watcher),

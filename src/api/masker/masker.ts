@@ -5,10 +5,13 @@
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
 import type { MaskProblem, MaskRule, MaskRules, MaskVersion, MaskWarning } from '../masks/rules.ts';
+import type { SeedRequest, SeedsByDatabase } from '../masks/seeds.ts';
 
 export interface ComputeMasker {
   /** Checks rules against a running compute of the source, and describes its tables. Writes nothing. */
   inspect(endpointId: string, request: MaskInspection): Promise<InspectedSource>;
+  /** Reads a reference from its running compute, or fits the result to a running compute of the source. */
+  takeSeeds(endpointId: string, request: SeedRequest): Promise<SeedsByDatabase>;
   /**
    * Copies roles, databases, schemas and masked rows from the compute `from` into the compute `to`, whose Postgres
    * cluster must still be an unused copy of the template. Starts both computes first, and suspends `to` at the end.

@@ -55,9 +55,11 @@ const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
 /** Throws a `RulesError` for the first mistake. */
 export function parseRules(document: unknown): MaskRules {
-  const { databases } = fieldsOf(document, [], ['databases']);
+  const { databases, reference } = fieldsOf(document, [], ['databases', 'reference']);
   if (databases === undefined) throw new RulesError([], 'there is no key "databases": run "strata masks suggest"');
+  if (reference === '') throw new RulesError(['reference'], 'the reference has no name: write it after "reference:"');
   return {
+    ...(reference !== undefined && { reference: textOf(reference, ['reference']) }),
     databases: entriesOf(databases, ['databases']).map(([name, each]) =>
       parseDatabase(name, each, ['databases', name]),
     ),

@@ -4,6 +4,7 @@
  * Every mask is a function of the value and the branch's secret, so equal values stay equal. NULL stays NULL, except
  * under an SQL expression. A mask on an array column applies to each element.
  */
+import type { Seeds } from './seeds.ts';
 
 /** The masks that replace text with a plausible value. `ip` also applies to `inet`. */
 export const PLAUSIBLE_KINDS = [
@@ -129,6 +130,8 @@ export interface DatabaseRules {
    * column. This lists the objects that are copied nevertheless, as the error names them: `VIEW public.staff`.
    */
   readonly reviewedObjects?: readonly string[];
+  /** What the control plane has read from the reference. It is no part of the rules file. */
+  readonly seeds?: Seeds;
 }
 
 export function isDocumentRule(rule: MaskRule): rule is DocumentRule {
@@ -147,6 +150,8 @@ export function canReveal(rule: MaskRule): boolean {
 }
 
 export interface MaskRules {
+  /** The name of the branch or project whose seed values are kept. */
+  readonly reference?: string;
   readonly databases: readonly DatabaseRules[];
 }
 

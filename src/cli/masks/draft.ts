@@ -15,7 +15,12 @@ const HEADER = `# Masking rules for Strata, drafted by "strata masks suggest". C
 databases:
 `;
 
-export function draftRules(tables: readonly SuggestedTable[], isJson: boolean, file?: RulesFile): Draft {
+export function draftRules(
+  tables: readonly SuggestedTable[],
+  isJson: boolean,
+  file?: RulesFile,
+  reference?: string,
+): Draft {
   const before = file === undefined ? HEADER : withLineFeeds(file.text);
   const yaml: Document = parseDocument(before, YAML_OPTIONS);
   const known = new Map(
@@ -24,7 +29,10 @@ export function draftRules(tables: readonly SuggestedTable[], isJson: boolean, f
     ),
   );
   const added: SuggestedColumn[] = [];
-  let isChanged = file === undefined;
+  const hasNewReference = reference !== undefined && yaml.get('reference') !== reference;
+  if (hasNewReference && yaml.has('reference')) yaml.set('reference', reference);
+  else if (hasNewReference) prependReference(yaml.contents as YAMLMap<Scalar>, reference);
+  let isChanged = file === undefined || hasNewReference;
   for (const { database, schema, name, columns } of tables) {
     const rules = known.get(joinName([database, schema, name]));
     const missing = columns.filter((column) => !rules?.columns.some((each) => each.name === column.name));
@@ -39,6 +47,13 @@ export function draftRules(tables: readonly SuggestedTable[], isJson: boolean, f
   const indent = /^ +(?=[^\s#])/m.exec(before)?.[0].length ?? 2;
   const text = isJson ? `${JSON.stringify(yaml.toJS(), undefined, indent)}\n` : yaml.toString({ indent, lineWidth: 0 });
   return { text: file?.text.includes('\r\n') === true ? text.replaceAll('\n', '\r\n') : text, added };
+}
+
+/** The comment at the top of the file stays there. */
+function prependReference({ items }: YAMLMap<Scalar>, reference: string): void {
+  const [key, first] = [new Scalar('reference'), items[0]!.key];
+  [key.commentBefore, first.commentBefore] = [first.commentBefore ?? null, null];
+  items.unshift(new Pair(key, new Scalar(reference)));
 }
 
 /**

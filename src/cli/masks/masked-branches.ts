@@ -30,6 +30,7 @@ interface RefreshOptions extends ProjectOptions {
   readonly rules?: string;
   readonly full?: true;
   readonly acceptReplaced?: true;
+  readonly rereadReference?: true;
 }
 
 const REFRESH_HELP: CommandHelp = {
@@ -88,6 +89,7 @@ export function refreshCommand(context: CliContext): Command {
     .option('--rules <file>', 'use these rules from now on; a changed rule causes a full copy')
     .option('--full', 'copy everything again, instead of applying the changes')
     .option('--accept-replaced', 'confirm that the rules still fit after columns or tables were renamed or replaced')
+    .option('--reread-reference', 'read the reference of the rules again, after it got new migrations or seeds')
     .action(async (wanted: string, options: RefreshOptions) => {
       const file = options.rules === undefined ? undefined : await readRules(context, options.rules);
       const { api, project } = await openProject(context, options);
@@ -99,7 +101,12 @@ export function refreshCommand(context: CliContext): Command {
           isIgnored: ({ kind }) => kind === 'unknown',
         });
       }
-      const body = { rules: file?.document, full: options.full, accept_replaced: options.acceptReplaced };
+      const body = {
+        rules: file?.document,
+        full: options.full,
+        accept_replaced: options.acceptReplaced,
+        reread_reference: options.rereadReference,
+      };
       const refreshed = await api
         .request('POST /projects/:project/branches/:branch/refresh', { ...branchParams(branch), body })
         .catch((error: unknown) => {

@@ -1,6 +1,7 @@
 /** `strata masks suggest | check | preview | status | schedule | purge`. */
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { Command } from 'commander';
+import { parseRules } from '../../api/masks/rules-document.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Masking } from '../../api/v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -30,6 +31,11 @@ are masked elsewhere. Warnings do not change the exit status.`,
 };
 const ADDED_SHOWN = 20;
 
+interface SuggestOptions extends ProjectOptions {
+  readonly file?: string;
+  readonly reference?: string;
+}
+
 export function masksCommand(context: CliContext): Command {
   return new Command('masks')
     .description('draft and check masking rules, and monitor masked branches')
@@ -46,40 +52,45 @@ function suggestCommand(context: CliContext): Command {
   return projectCommand('suggest', 'draft masking rules for the columns of a branch', SUGGEST_HELP)
     .argument('[branch]', 'name or ID of the source branch (default: the default branch)')
     .option('--file <path>', 'write this rules file, or add only the missing rules to it (default: standard output)')
-    .action(
-      async (branch: string | undefined, { file: path, ...options }: ProjectOptions & { readonly file?: string }) => {
-        const target = path === undefined ? undefined : pathIn(context, path);
-        const existing =
-          target !== undefined && existsSync(target) && statSync(target).size > 0
-            ? await readRules(context, path!)
-            : undefined;
-        if (existing?.text.includes('\uFFFD') === true) {
-          throw new CliError(`cannot update ${path}, because it is not valid UTF-8: save it as UTF-8`, 2);
-        }
-        const { api, params } = await openBranch(context, { ...options, branch });
-        const { tables } = await api.request('GET /projects/:project/branches/:branch/masks/suggestions', params);
-        const { text, added } = (await import('./draft.ts')).draftRules(tables, /\.json$/i.test(path ?? ''), existing);
-        if (target === undefined) return show(context, options, { tables }, () => text.trimEnd());
-        if (text !== existing?.text) writeFileSync(target, text);
-        const doubtful = added.filter(({ doubt }) => doubt !== undefined);
-        const listed =
-          existing === undefined && !/\.json$/i.test(path!) ? [] : existing === undefined ? doubtful : added;
-        const review = doubtful.length === 0 ? '' : `, of which ${doubtful.length} are guesses that you must review`;
-        const lines = [
-          added.length === 0
-            ? `${path} has a rule for every column`
-            : `added ${formatCount(added.length, 'rule')} to ${path}${review}`,
-          ...listed
-            .slice(0, ADDED_SHOWN)
-            .map(
-              ({ name, rule, doubt }) =>
-                `  ${name}: ${typeof rule === 'string' ? rule : JSON.stringify(rule)}${doubt ? ` (${doubt})` : ''}`,
-            ),
-          ...(listed.length > ADDED_SHOWN ? [`  and ${listed.length - ADDED_SHOWN} more`] : []),
-        ];
-        show(context, options, { file: path, added }, () => printable(lines.join('\n')));
-      },
-    );
+    .option('--reference <name>', 'keep the values of this project or branch, which has only migrations and seeds')
+    .action(async (branch: string | undefined, { file: path, ...options }: SuggestOptions) => {
+      const target = path === undefined ? undefined : pathIn(context, path);
+      const existing =
+        target !== undefined && existsSync(target) && statSync(target).size > 0
+          ? await readRules(context, path!)
+          : undefined;
+      if (existing?.text.includes('\uFFFD') === true) {
+        throw new CliError(`cannot update ${path}, because it is not valid UTF-8: save it as UTF-8`, 2);
+      }
+      const { api, params } = await openBranch(context, { ...options, branch });
+      const reference = options.reference ?? (existing && parseRules(existing.document).reference);
+      const route = 'GET /projects/:project/branches/:branch/masks/suggestions';
+      const { tables } = await api.request(route, { ...params, query: { reference } });
+      const { text, added } = (await import('./draft.ts')).draftRules(
+        tables,
+        /\.json$/i.test(path ?? ''),
+        existing,
+        reference,
+      );
+      if (target === undefined) return show(context, options, { tables }, () => text.trimEnd());
+      if (text !== existing?.text) writeFileSync(target, text);
+      const doubtful = added.filter(({ doubt }) => doubt !== undefined);
+      const listed = existing === undefined && !/\.json$/i.test(path!) ? [] : existing === undefined ? doubtful : added;
+      const review = doubtful.length === 0 ? '' : `, of which ${doubtful.length} are guesses that you must review`;
+      const lines = [
+        added.length === 0
+          ? `${path} has a rule for every column`
+          : `added ${formatCount(added.length, 'rule')} to ${path}${review}`,
+        ...listed
+          .slice(0, ADDED_SHOWN)
+          .map(
+            ({ name, rule, doubt }) =>
+              `  ${name}: ${typeof rule === 'string' ? rule : JSON.stringify(rule)}${doubt ? ` (${doubt})` : ''}`,
+          ),
+        ...(listed.length > ADDED_SHOWN ? [`  and ${listed.length - ADDED_SHOWN} more`] : []),
+      ];
+      show(context, options, { file: path, added }, () => printable(lines.join('\n')));
+    });
 }
 
 function checkCommand(context: CliContext): Command {

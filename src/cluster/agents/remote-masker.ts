@@ -15,6 +15,7 @@ export function remoteMasker(table: ComputeTable): ComputeMasker {
   };
   return {
     inspect: async (endpointId, request) => maskerOf(agentOf(endpointId)).inspect(endpointId, request),
+    takeSeeds: async (endpointId, request) => maskerOf(agentOf(endpointId)).takeSeeds(endpointId, request),
     fill: async (from, to, job, watcher) => {
       await table.start(from);
       const node = agentOf(from.endpointId);

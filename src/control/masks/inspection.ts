@@ -26,16 +26,25 @@ const CHECK_SECRET = 'the secret with which rules are checked';
  * secret is random.
  */
 export function inspect(
-  { context, pastBranches, endpoints }: MaskParts,
-  { source, timelineId, lsn }: SourceState,
+  parts: MaskParts,
+  state: SourceState,
   request: Omit<MaskInspection, 'secret'> & { readonly secret?: string },
 ): Promise<InspectedSource> {
+  const inspection = { secret: randomUUID(), withOriginals: true, ...request };
+  return withComputeAt(parts, state, (id) => parts.context.masker.inspect(id, inspection), request.trial !== undefined);
+}
+
+/** Runs `work` with a hidden compute that shows a state of a branch. */
+export function withComputeAt<T>(
+  { pastBranches, endpoints }: MaskParts,
+  { source, timelineId, lsn }: SourceState,
+  work: (endpointId: string) => Promise<T>,
+  isWritten = false,
+): Promise<T> {
   const point = { branchId: source.id, timelineId, lsn: formatLsn(lsn), isIsolated: true, purpose: 'mask' } as const;
-  const writes = request.trial && ({ isWritten: true, hidesSecrets: true } as const);
+  const writes = isWritten && ({ isWritten, hidesSecrets: true } as const);
   return pastBranches.use(source.project_id, { ...point, ...writes }, (past) =>
-    endpoints.lifecycle.withAwakeCompute(past, ({ id }) =>
-      context.masker.inspect(id, { secret: randomUUID(), withOriginals: true, ...request }),
-    ),
+    endpoints.lifecycle.withAwakeCompute(past, ({ id }) => work(id)),
   );
 }
 

@@ -101,7 +101,7 @@ function withRules(rules: MaskRules, added: readonly ProposedRule[]): MaskRules 
         : { schema, name, columns: [...(was?.columns ?? []), { name: column!, rule }] };
     databases = replaced(databases, own, { ...own, tables: replaced(own.tables, was, table) });
   }
-  return { databases };
+  return { ...rules, databases };
 }
 
 function replaced<T>(items: readonly T[], old: T | undefined, item: T): T[] {

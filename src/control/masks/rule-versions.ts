@@ -3,6 +3,7 @@
  * rule which was corrected later. A version starts at a point of a masked timeline. It covers everything that descends
  * from that point, because later states keep it in their history.
  */
+import { hash } from 'node:crypto';
 import type { BranchPoint } from '../../api/control.ts';
 import { canReveal, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
@@ -85,6 +86,12 @@ function isRenamed(name: string, rule: string, earlierNames: ReadonlySet<string>
 
 /** Lists the rules and options that let anything of the source through, each with a unique name. */
 function* revealingRules({ databases }: MaskRules): Generator<[name: string, rule: string]> {
+  for (const { name, seeds } of databases.filter((each) => each.seeds !== undefined)) {
+    yield [
+      `reference of ${nameOf(name)}`,
+      JSON.stringify({ kind: 'seeds', of: hash('sha256', JSON.stringify(seeds)) }),
+    ];
+  }
   for (const { name: database, tables, largeObjects, comments, defaults, reviewedObjects = [] } of databases) {
     const options = Object.entries({ 'large objects': largeObjects, comments, defaults });
     const kept = options.flatMap(([option, value]) => (value === 'keep' ? option : []));

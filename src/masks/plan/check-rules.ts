@@ -16,6 +16,7 @@ import { casesProblem, readsRow } from './cases.ts';
 import { keyOf, nameOf, readTables, type Table } from './catalog.ts';
 import { withFilters } from './filters.ts';
 import { type ColumnPlan, type DatabasePlan, planDatabase, problemOf } from './mask-plan.ts';
+import { withSeeds } from './seed-plan.ts';
 
 const LISTED_PROBLEMS_MAX = 20;
 
@@ -30,7 +31,7 @@ export async function readPlan(
   maskVersion: MaskVersion,
   atMs = Date.now(),
 ): Promise<DatabasePlan> {
-  const unfiltered = planDatabase(await readTables(source), rules, maskVersion);
+  const unfiltered = withSeeds(planDatabase(await readTables(source), rules, maskVersion));
   await source.query(USERS_PATH);
   const plan = await withFilters(source, unfiltered, atMs);
   const problems = [...plan.problems];
@@ -74,6 +75,7 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
     rules.comments ?? 'omit',
     rules.defaults ?? 'mask',
   ];
+  if (!isDeepStrictEqual(before.rules.seeds, after.rules.seeds)) return 'the reference has changed';
   const isDropped = (name: string): boolean => after.rules.reviewedObjects?.includes(name) !== true;
   if (!isDeepStrictEqual(options(before), options(after)) || before.rules.reviewedObjects?.some(isDropped) === true) {
     return `the options of database ${after.rules.name} have changed`;

@@ -12,6 +12,7 @@ import {
   type MaskVersion,
   type TableRules,
 } from '../../api/masks/rules.ts';
+import type { SeedColumn, SeedTable } from '../../api/masks/seeds.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { isComputed, misfitOf, valueMask, type ValueShape } from '../values/value-mask.ts';
 import { selectOfCases } from './cases.ts';
@@ -25,6 +26,25 @@ export interface ColumnPlan {
   readonly shape: ValueShape;
   /** The SQL that reads the column in the source. Only `maskedRows` can turn its result into the masked value. */
   readonly select: string;
+  /** Present if the column keeps values of the reference. */
+  readonly seeds?: TableSeeds;
+}
+
+/** What a table needs to keep its seed values. Each column that can keep one has it. */
+export interface TableSeeds {
+  readonly salt: string;
+  /** The reference's rows, with only the columns that the source has too. */
+  readonly seed: SeedTable;
+  /** For each column of `seed`, the source's column and, unless it is generated, its plan. */
+  readonly columns: readonly { readonly column: Column; readonly plan: ColumnPlan | undefined }[];
+  readonly byRow: readonly ColumnPlan[];
+  readonly byValue: ReadonlyMap<ColumnPlan, SeedValues>;
+  /** If two plans have the same signature, they keep the same cells. */
+  readonly signature: string;
+}
+
+export interface SeedValues extends Pick<SeedColumn, 'isFolded'> {
+  readonly digests: ReadonlySet<string>;
 }
 
 export interface TablePlan {

@@ -14,6 +14,7 @@ import { readsRow } from '../plan/cases.ts';
 import { nameOf, type Relation, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
 import { isComputed, isNested, type ValueMask, valueMask, type ValueShape } from '../values/value-mask.ts';
+import { withSeedValues } from './seed-rows.ts';
 
 /** Some rows of a table or partition. */
 export interface RowSet {
@@ -32,7 +33,17 @@ const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
 
 /** Yields batches of whole lines. `table` is the table of the plan, with its filter. */
-export async function* maskedRows(
+export function maskedRows(
+  source: Client,
+  table: Table,
+  columns: readonly ColumnPlan[],
+  rows: RowSet,
+  secret: string,
+): AsyncGenerator<Buffer> {
+  return withSeedValues(columns, secret, (all) => rowsByRules(source, table, all, rows, secret));
+}
+
+async function* rowsByRules(
   source: Client,
   table: Table,
   columns: readonly ColumnPlan[],

@@ -7,6 +7,7 @@ import { type ChangedPages, fileKey } from '../../api/row-comparison.ts';
 import { readsRow } from '../plan/cases.ts';
 import { keyOf, type Part, type Relation } from '../plan/catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from '../plan/mask-plan.ts';
+import { keepsAlike } from '../plan/seed-plan.ts';
 import type { SchemaChange } from '../schema/schema-change.ts';
 import type { ChangedPart } from './changed-rows.ts';
 import type { RowSet } from './masked-rows.ts';
@@ -58,6 +59,7 @@ export async function rowWork(
       if (was.part.oid !== part.oid || was.part.file !== part.file) return false;
       // A rule that reads the row gives each existing row its own value in a new column.
       if (newColumns.some(({ rule }) => readsRow(rule))) return false;
+      if (!keepsAlike(was.plan, plan)) return false;
       return masksAlike(was.plan, { ...plan, columns: oldColumns }, hasNewCode);
     };
     if (change === undefined || !parts.every(isSame)) return [work];

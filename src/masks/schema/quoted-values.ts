@@ -9,6 +9,7 @@ import { arrayLiteral, literal, ownRows, quoteName } from '../../postgres/sql-te
 import { withoutValues } from '../core/sessions.ts';
 import { keyOf, nameOf } from '../plan/catalog.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan/mask-plan.ts';
+import { isSeedValue } from '../plan/seed-plan.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
 
 /**
@@ -79,7 +80,7 @@ export async function rejectQuotedValues(
       throw withoutValues(error, `table ${nameOf(table)}`);
     });
     for (const [at, value] of rows.flatMap((row) => [...row.entries()])) {
-      for (const { entry } of value === null ? [] : (quoting.get(value) ?? [])) {
+      for (const { entry } of value === null || isSeedValue(searched[at]!, value) ? [] : (quoting.get(value) ?? [])) {
         found.set(labelOf(entry), `${nameOf(table)}.${searched[at]!.column.name}`);
       }
     }
@@ -98,6 +99,7 @@ export function maskedDefault(plan: ColumnPlan, expression: string, secret: stri
   const [, quoted, number] = CONSTANT.exec(expression) ?? [];
   const value = quoted?.replaceAll("''", "'") ?? number;
   if (value === undefined || !isMask(rule) || rule.kind === 'shift' || !isTelling(value)) return undefined;
+  if (isSeedValue(plan, value)) return undefined;
   return literal(maskedValue({ ...plan, rule }, value, secret) ?? null);
 }
 

@@ -13,11 +13,13 @@ import {
   NEWEST_MASK_VERSION,
   type TableRules,
 } from '../../../src/api/masks/rules.ts';
+import type { Seeds } from '../../../src/api/masks/seeds.ts';
 import { type ChangedPages, fileKey } from '../../../src/api/row-comparison.ts';
 import { createOwnerGroup, NO_PASSWORD, OWNER_GROUP, OWNER_ROLE_OPTIONS } from '../../../src/compute/admin/admin.ts';
 import { checkSource } from '../../../src/masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster, type RefreshJob } from '../../../src/masks/mask-cluster.ts';
 import type { MaskResult } from '../../../src/masks/mask-database.ts';
+import { takeSeeds } from '../../../src/masks/take-seeds.ts';
 import { userPrivileges } from '../../../src/merge/core/user-privileges.ts';
 import { runPgDump } from '../../../src/pg-tools/pg-dump/pg-dump.ts';
 import { BUNDLED } from '../../../src/pg-tools/pg-dump/programs.ts';
@@ -143,6 +145,13 @@ export class MaskedCopy {
   inspect(rules: MaskRules, options: Partial<MaskInspection> = {}) {
     const request = { rules, secret: SECRET, sampleRowCount: 0, ...options };
     return checkSource(this.#cluster(this.#source), RIGHTS, request);
+  }
+
+  /** Returns the rules with the seeds of another source, which serves as the reference. */
+  async withReference(rules: MaskRules, reference: MaskedCopy): Promise<MaskRules> {
+    const taken = await takeSeeds(reference.#cluster(reference.#source), RIGHTS, { salt: 'a salt' });
+    const [[, seeds]] = (await takeSeeds(this.#cluster(this.#source), RIGHTS, { taken })) as [[string, Seeds]];
+    return { ...rules, databases: rules.databases.map((database) => ({ ...database, seeds })) };
   }
 
   /** Makes a full masked copy. By default, the rules are accepted even for columns that were renamed or re-created. */

@@ -192,6 +192,7 @@ export const maskRoutes = {
         rules,
         full: described(flag, 'Copy everything again'),
         accept_replaced: described(flag, 'Let a column take the rule of an earlier column with the same name'),
+        reread_reference: described(flag, 'Read the current state of the reference that the rules name'),
       }),
     ),
     response: record({ masking, run, operations }),
@@ -235,6 +236,7 @@ export const maskRoutes = {
     action: 'masks.manage',
     operation: 'mask',
     summary: 'Suggest a masking rule for each column of a source branch. The response contains no values.',
+    query: object({ reference: described(text, 'The reference whose seed values the rules will keep') }),
     response: record({ tables: list(suggestedTable) }),
   },
 

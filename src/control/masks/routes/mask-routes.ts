@@ -11,10 +11,11 @@ import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkedRules, inspect, maskedTables, NO_RULES, previewOf, problemsOf, tryRules } from '../inspection.ts';
-import { headOfSource, maskedBranches, sourceOf, type SourceState, updateMask } from '../mask-records.ts';
+import { checkedRules, inspect, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules, updateMask } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
+import { requireReference, rulesForDraft, rulesWithReference, withReference } from '../reference.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
@@ -34,22 +35,30 @@ export function registerMasks(api: ApiScope): void {
     control.masks.requireSupported(source);
     return headOfSource(control, source);
   };
+  const rulesToTry = async (request: OfBranch, document: unknown) => {
+    const { metadata } = control.context;
+    const given = acceptRules(metadata, document);
+    const state = await headOf(request);
+    const stored = rulesWithReference(metadata, state.source, given.reference);
+    return { state, rules: await withReference(control, request.access, state, given, stored) };
+  };
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
-    const rules = acceptRules(control.context.metadata, request.body.rules);
-    const state = await headOf(request);
+    const { state, rules } = await rulesToTry(request, request.body.rules);
     if (request.query.sample !== 'false') return tryRules(control, state, rules);
     return { problems: await problemsOf(control, state, rules), warnings: [] };
   });
 
   serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
     request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
-    const rules = acceptRules(control.context.metadata, request.body.rules);
-    return previewOf(control, await headOf(request), rules, request.body);
+    const { state, rules } = await rulesToTry(request, request.body.rules);
+    return previewOf(control, state, rules, request.body);
   });
 
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
-    const source = await inspect(control, await headOf(request), { rules: NO_RULES, sampleRowCount: SAMPLE_ROW_COUNT });
+    const state = await headOf(request);
+    const rules = await rulesForDraft(control, request.access, state, request.query.reference);
+    const source = await inspect(control, state, { rules, sampleRowCount: SAMPLE_ROW_COUNT });
     const tables = [];
     for (const table of source.tables) {
       await ownTurn();
@@ -75,11 +84,12 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
       const next = 'request a read_only endpoint, and create a child branch for writing';
       throw new StrataError('bad-request', `a masked branch cannot have a read-write endpoint: ${next}`);
     }
-    const rules = acceptRules(metadata, body.rules);
+    const given = acceptRules(metadata, body.rules);
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
     masks.requireSupported(source);
-    await checkedRules(control, await headOfSource(control, source), rules);
+    const state = await headOfSource(control, source);
+    const rules = await checkedRules(control, state, await withReference(control, access, state, given));
     const created = masks.create(project, source, { ...asked, refreshSeconds: body.refresh_interval_seconds }, checked);
     const options = { rules: () => Promise.resolve(rules), onProgress: progressReporter() };
     const { run, operationId } = await masks.refresh(created, options).catch((error: unknown) => {
@@ -104,15 +114,30 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/refresh', async (request) => {
     const { params, access } = request;
-    rejectUnsupportedFields(request.body, { rules: 'served', full: 'served', accept_replaced: 'served' });
+    rejectUnsupportedFields(request.body, {
+      rules: 'served',
+      full: 'served',
+      accept_replaced: 'served',
+      reread_reference: 'served',
+    });
     const masked = masks.refreshable(params.project, params.branch);
     const { rules: document, full: isFull, accept_replaced: acceptsReplaced } = request.body ?? {};
-    if (document !== undefined || isFull === true || acceptsReplaced === true) {
+    const rereads = request.body?.reread_reference === true;
+    if (document !== undefined || rereads || isFull === true || acceptsReplaced === true) {
       access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
     }
-    const rules = document && acceptRules(metadata, document);
+    const given = document && acceptRules(metadata, document);
+    const rulesFor = async (state: SourceState) => {
+      const stored = storedRules(metadata, masked.branch.id);
+      const rules = rereads ? requireReference(given ?? stored) : given!;
+      return checkedRules(
+        control,
+        state,
+        await withReference(control, access, state, rules, rereads ? undefined : stored),
+      );
+    };
     const options = {
-      rules: rules && ((state: SourceState) => checkedRules(control, state, rules)),
+      rules: given !== undefined || rereads ? rulesFor : undefined,
       isFull,
       acceptsReplaced,
       onProgress: progressReporter(),

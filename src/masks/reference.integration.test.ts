@@ -1,0 +1,203 @@
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import { type MaskedCopy, rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
+import type { MaskRules } from '../api/masks/rules.ts';
+
+const servers = new Servers();
+before(() => servers.start());
+after(() => servers.stop());
+
+/** Masks a source that has the schema and `rows`, with a reference that has the schema and `seeds`. */
+async function masked(
+  schema: string,
+  seeds: string,
+  rows: string,
+  short: ShortRules,
+): Promise<[MaskedCopy, MaskRules]> {
+  const reference = await servers.create(`${schema}; ${seeds}`);
+  const copy = await servers.create(`${schema}; ${rows}`);
+  const rules = await copy.withReference(rulesOf(short), reference);
+  await copy.fill(rules);
+  return [copy, rules];
+}
+
+/** Returns the rows of a table, with `*` for each cell that differs from the source's. `id` must be kept. */
+async function keptIn(copy: MaskedCopy, table: string): Promise<string[]> {
+  const query = `SELECT * FROM ${table} ORDER BY id`;
+  const [theirs, ours] = await Promise.all([copy.inSource(query), copy.inCopy(query)]);
+  const shown = (cell: unknown, original: unknown): string => (String(cell) === String(original) ? String(cell) : '*');
+  return ours.map((row, at) => row.map((cell, column) => shown(cell, theirs[at]![column])).join(' '));
+}
+
+test('seed rows stay, but not people who have the name or the ID of a seed', async () => {
+  const seeds = `INSERT INTO users VALUES (1, 'admin', 'Ada', 'admin@seed.test', 'Admin'),
+      (2, 'bot', 'Bob', 'bot@seed.test', 'Bot'), (3, 'demo', 'Dana', 'demo@seed.test', 'User'),
+      (4, 'john', 'John', 'john@seed.test', 'User');
+    INSERT INTO people VALUES (1, 'admin', 'Ada', 'Root'), (2, '', 'Anonymous', 'Guest'), (3, 'demo', 'Dana', 'Doe')`;
+  const [copy] = await masked(
+    `CREATE TABLE users (id int PRIMARY KEY, login text UNIQUE, name text, email text, type text);
+    CREATE TABLE people (id int PRIMARY KEY, login text, first text, last text)`,
+    seeds,
+    `INSERT INTO users VALUES (1, 'admin', 'Ada', 'real@real.test', 'Admin'), (3, 'dana', 'Dana', 'd@real.test', 'User'),
+      (7, 'bot', 'Bob', 'bot@seed.test', 'Bot'), (8, 'ada', 'Ada', 'a@real.test', 'Admin'),
+      (9, 'john', 'John', 'j@real.test', 'Guest');
+    INSERT INTO people VALUES (1, 'admin', 'Ada', 'Real'), (2, '', 'Anonymous', 'Guest'), (3, 'dd', 'Dana', 'Doe'),
+      (4, '', 'Anonymous', 'Guest')`,
+    {
+      users: { id: 'keep', login: 'username', name: 'first_name', email: 'email', type: 'text' },
+      people: { id: 'keep', login: 'username', first: 'first_name', last: 'last_name' },
+    },
+  );
+  const users = ['1 admin Ada * Admin', '3 * * * User', '7 bot Bob bot@seed.test Bot', '8 * * * *', '9 * * * *'];
+  assert.deepEqual(await keptIn(copy, 'users'), users);
+  assert.deepEqual(await keptIn(copy, 'people'), ['1 admin Ada *', '2  Anonymous Guest', '3 * * *', '4  * *']);
+});
+
+test('seeds are found by natural keys, through foreign keys to other IDs, and without any key', async () => {
+  const [copy] = await masked(
+    `CREATE TABLE types (id int PRIMARY KEY, app text, model text, UNIQUE (app, model));
+    CREATE TABLE permissions (id int PRIMARY KEY, name text, type_id int REFERENCES types, code text, UNIQUE (type_id, code));
+    CREATE TABLE settings (id int PRIMARY KEY, name text, value text);
+    CREATE TABLE loose (id int, label text, at timestamptz DEFAULT clock_timestamp())`,
+    `INSERT INTO types VALUES (1, 'auth', 'user'), (2, 'auth', 'token');
+    INSERT INTO permissions VALUES (1, 'Can add user', 1, 'add_user'), (2, 'Can add token', 2, 'add_token');
+    INSERT INTO settings VALUES (1, 'theme', E'a\\tb\\\\ü\\n'), (2, 'title', 'Demo');
+    INSERT INTO loose VALUES (1, 'first'), (2, 'second')`,
+    `INSERT INTO types VALUES (1, 'shop', 'order'), (5, 'auth', 'token'), (6, 'auth', 'user');
+    INSERT INTO permissions VALUES (7, 'Can add user', 6, 'add_user'), (8, 'Can add token', 5, 'add_token'),
+      (9, 'Can add user', 1, 'add_user');
+    INSERT INTO settings VALUES (1, 'title', 'Our shop'), (2, 'theme', E'a\\tb\\\\ü\\n');
+    INSERT INTO loose VALUES (1, 'first'), (3, 'second')`,
+    {
+      types: { id: 'keep', app: 'hash', model: 'hash' },
+      permissions: { id: 'keep', name: 'text', type_id: 'keep', code: 'hash' },
+      settings: { id: 'keep', name: 'text', value: 'text' },
+      loose: { id: 'keep', label: 'text', at: 'null' },
+    },
+  );
+  assert.deepEqual(await keptIn(copy, 'types'), ['1 * *', '5 auth token', '6 auth user']);
+  const permissions = ['7 Can add user 6 add_user', '8 Can add token 5 add_token', '9 * 1 *'];
+  assert.deepEqual(await keptIn(copy, 'permissions'), permissions);
+  assert.deepEqual(await keptIn(copy, 'settings'), ['1 title *', '2 theme a\tb\\ü\n']);
+  assert.deepEqual(await keptIn(copy, 'loose'), ['1 first *', '3 * *']);
+});
+
+test('credentials are masked although production never changed them, and stated results always apply', async () => {
+  const settings = [
+    ['smtp_password', 'changeme', false],
+    ['stripe.apiKey', 'sesame', false],
+    ['secret_key_base', 'my_secret', false],
+    ['mailer', '{"host": "localhost", "password": "hunter"}', false],
+    ['ldap', 'bind: admin\nbind_pw: hunter', false],
+    ['queue', 'amqp://guest:guest@localhost', false],
+    ['instance', '3f786850e387550fdab836ed7e6dc881', false],
+    ['signer', 'Zk9xT2bQw7LmA4vR8sYc', false],
+    ['digest_of_admin', '$2a$10$abcdefghijklmnopqrstuv', false],
+    ['host', 'localhost', false],
+    ['password_min_length', '812', true],
+    ['adapter', 'Auth::OAuth2AccessTokenProvider', true],
+    ['permissions', '---\n- :add_issues\n- :view_tokens\n', true],
+  ] as const;
+  const rows = `INSERT INTO settings VALUES ${settings.map(([key, value], at) => `(${at}, '${key}', '${value}')`).join()};
+    INSERT INTO users VALUES (1, 'admin', 'admin', 'pepper', 'Hello', 'Hello'); INSERT INTO api_tokens VALUES (1, 'letmein');
+    INSERT INTO logs VALUES (1)`;
+  const [copy, rules] = await masked(
+    `CREATE TABLE settings (id int PRIMARY KEY, key text UNIQUE, value text); CREATE TABLE logs (id int);
+    CREATE TABLE users (id int PRIMARY KEY, login text, "hashedPassword" text, salt text, a text, b text);
+    CREATE TABLE api_tokens (id int PRIMARY KEY, key text)`,
+    rows,
+    rows,
+    {
+      settings: {
+        id: 'keep',
+        key: { kind: 'sql', expression: 'lower(key)', mask: { kind: 'hash' } },
+        value: {
+          kind: 'cases',
+          cases: [{ when: `key = 'host'`, rule: { kind: 'null' } }],
+          otherwise: { kind: 'hash' },
+        },
+      },
+      users: {
+        id: 'keep',
+        login: 'hash',
+        hashedPassword: 'hash',
+        salt: 'hash',
+        a: 'null',
+        b: { kind: 'constant', value: 'x' },
+      },
+      api_tokens: { id: 'keep', key: 'hash' },
+      logs: 'empty',
+    },
+  );
+  const expected = settings.map(([key, value, isKept], at) => `${at} ${key} ${isKept ? value : '*'}`);
+  assert.deepEqual(await keptIn(copy, 'settings'), expected);
+  assert.deepEqual(await keptIn(copy, 'users'), ['1 admin * * * *']);
+  assert.deepEqual(await keptIn(copy, 'api_tokens'), ['1 *']);
+  assert.deepEqual(await keptIn(copy, 'logs'), []);
+  assert.doesNotMatch(JSON.stringify(rules), /changeme|Hello|add_issues/);
+});
+
+test('keys stay unique and foreign keys match, even if every possible value is in use', async () => {
+  const letters = (last: number): string => `SELECT chr(n) AS c, n FROM generate_series(97, ${last}) n`;
+  const rows = (last: number): string => `INSERT INTO codes SELECT n, c FROM (${letters(last)}) l;
+    INSERT INTO tags SELECT n, c FROM (${letters(last)}) l;
+    INSERT INTO pairs SELECT a.n * 1000 + b.n, a.c, b.c FROM (${letters(last)}) a, (${letters(last)}) b`;
+  const [copy] = await masked(
+    `CREATE TABLE codes (id int, code varchar(1) PRIMARY KEY); CREATE TABLE tags (id int PRIMARY KEY, tag varchar(1));
+    CREATE UNIQUE INDEX ON tags (lower(tag));
+    CREATE TABLE pairs (id int PRIMARY KEY, a varchar(1), b varchar(1), UNIQUE (a, b));
+    CREATE TABLE uses (id int PRIMARY KEY, code text REFERENCES codes)`,
+    rows(109),
+    `${rows(122)}; INSERT INTO uses SELECT * FROM codes`,
+    {
+      ...{ codes: { id: 'keep', code: 'hash' }, tags: { id: 'keep', tag: 'hash' } },
+      ...{ pairs: { id: 'keep', a: 'hash', b: 'hash' }, uses: { id: 'keep' } },
+    },
+  );
+  const counts = `SELECT (SELECT count(*)::int FROM uses JOIN codes USING (id, code)),
+    (SELECT count(*)::int FROM codes WHERE id <= 109 AND code = chr(id)),
+    (SELECT count(*)::int FROM tags WHERE id <= 109 AND tag = chr(id)),
+    (SELECT count(*)::int FROM pairs WHERE a <= 'm' AND b <= 'm' AND id = ascii(a) * 1000 + ascii(b))`;
+  assert.deepEqual(await copy.inCopy(counts), [[26, 13, 13, 169]]);
+  await copy.inSource(
+    `DELETE FROM uses WHERE id % 2 = 0; UPDATE codes SET id = -id; DELETE FROM pairs WHERE id % 3 = 0`,
+  );
+  assert.deepEqual((await copy.refresh()).copiedTables, []);
+  await copy.assertFresh();
+});
+
+test('refreshes equal a new copy while production edits its seeds, and another reference needs a full copy', async () => {
+  const schema = `CREATE TABLE states (name text PRIMARY KEY, label text CHECK (label <> 'Reserved'), note text);
+    CREATE TABLE users (login text NOT NULL UNIQUE, id int, full_name text, state text DEFAULT 'pending' REFERENCES states);
+    CREATE TABLE loose (label text)`;
+  const seeds = `INSERT INTO states VALUES ('pending', 'Pending'), ('closed', 'Closed');
+    INSERT INTO users VALUES ('admin', 1, 'Administrator', 'pending'); INSERT INTO loose VALUES ('one'), ('two');
+    CREATE VIEW closed AS SELECT name FROM states WHERE label = 'Closed'`;
+  const short: ShortRules = {
+    states: { name: 'hash', label: 'text', note: 'text', color: 'hash' },
+    users: { login: 'username', id: 'keep', full_name: 'name' },
+    loose: { label: 'text' },
+  };
+  const ahead = `${seeds}; ALTER TABLE states ADD color text DEFAULT 'red'`;
+  const [copy] = await masked(schema, ahead, `${seeds}; INSERT INTO users VALUES ('ann', 2, 'Ann', 'closed')`, short);
+  assert.deepEqual(await copy.inCopy('TABLE closed'), [['closed']]);
+  for (const change of [
+    `UPDATE users SET full_name = 'Real Person' WHERE id = 1; UPDATE states SET label = 'Waiting' WHERE name = 'pending'`,
+    `UPDATE users SET login = 'root' WHERE id = 1; DELETE FROM loose WHERE label = 'one'`,
+    `UPDATE users SET login = 'admin', full_name = 'Administrator' WHERE id = 1; INSERT INTO loose VALUES ('two')`,
+  ]) {
+    await copy.inSource(change);
+    assert.deepEqual((await copy.refresh()).copiedTables, []);
+    await copy.assertFresh(change);
+  }
+  await copy.inSource(`ALTER TABLE states ADD color text DEFAULT 'red'`);
+  await copy.refresh({ acceptsReplaced: true });
+  await copy.assertFresh();
+  assert.deepEqual(await copy.inCopy('SELECT DISTINCT color FROM states'), [['red']]);
+  assert.deepEqual(await keptIn(copy, 'users'), ['admin 1 Administrator pending', '* 2 * closed']);
+  assert.deepEqual(await copy.inCopy(`INSERT INTO users (login) VALUES ('new') RETURNING state`), [['pending']]);
+  const other = await copy.withReference(rulesOf(short), await servers.create(`${schema}; ${seeds}`));
+  for (const rules of [other, rulesOf(short)]) {
+    assert.deepEqual(await copy.tryRefresh({ rules }), { needsCopy: 'the reference has changed' });
+  }
+});
