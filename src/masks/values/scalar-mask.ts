@@ -51,7 +51,9 @@ export function unpadded({ baseType }: ValueShape, mask: ValueMask): ValueMask {
 }
 
 export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret: string): ValueMask {
-  const { isUnique, isCaseInsensitive, maskVersion = 1 } = shape;
+  const { isCaseInsensitive, maskVersion = 1 } = shape;
+  // A user name is often joined, so it must not depend on whether its column is unique.
+  const isUnique = shape.isUnique || (maskVersion > 1 && kind === 'username');
   const key = keyFor(secret, kind);
   const room = shape.lengthMax ?? Infinity;
   const mask: ValueMask =
@@ -65,7 +67,7 @@ export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret
       return inCaseOf(key, text, text.toLowerCase(), mask(text.toLowerCase()));
     };
   }
-  const isOneToOne = isUnique || kind === 'email' || kind === 'username' || kind === 'ip';
+  const isOneToOne = isUnique || kind === 'email' || kind === 'ip';
   return (text) => {
     const usual = usualSpelling(kind, text);
     const masked = mask(usual);

@@ -6,6 +6,7 @@ import { hashText } from './keyed-hash.ts';
 import { type ComputedRule, valueMask, type ValueShape } from './value-mask.ts';
 
 const HASH = { kind: 'hash' } as const;
+const UPPER_UUID = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11';
 
 function maskOf(rule: ComputedRule, shape: Partial<ValueShape> = {}, secret = 'golden') {
   const plain = { baseType: 'text', isArray: false, lengthMax: null, isUnique: false, isCaseInsensitive: false };
@@ -154,4 +155,51 @@ test('JSON paths mask their values, and keep or remove the others', () => {
   assert.equal(keep!('{"contact":[{"email":"a"}]}'), '{"contact":[{"email":"x"}]}');
   assert.equal(keep!('{"contact":"{\\"email\\":\\"a\\"}"}'), '{"contact":null}');
   assert.equal(keep!('"encoded"'), 'null');
+});
+
+const SPELLINGS = [
+  'ann lee@corp.test',
+  'Ann Lee@Corp.Test',
+  'ANN LEE@CORP.TEST',
+  'Ann lee@corp.test',
+  'ann lee@corp.tesT',
+];
+
+// If this test fails, refreshes of stored branches would no longer find their rows. Do not change the values.
+test('each mask version keeps its results for the case variants of a value', () => {
+  const digest = (maskVersion: 1 | 2): string => {
+    const shapes = [{}, { isUnique: true }, { isCaseInsensitive: true }, { lengthMax: 32 }];
+    const all = [...PLAUSIBLE_KINDS, 'hash' as const].flatMap((kind) =>
+      shapes.flatMap((shape) => [...SPELLINGS, 'Émile', UPPER_UUID].map(maskOf({ kind }, { ...shape, maskVersion }))),
+    );
+    return createHash('sha256').update(all.join()).digest('hex').slice(0, 32);
+  };
+  assert.deepEqual([digest(1), digest(2)], ['521630453b3bdd96e0223c5488b39730', '77f4fae06feb51c4b5352f13b642f52d']);
+});
+
+test('version 2 keeps the results of version 1 for the usual spelling of a value', () => {
+  const usual = { email: 'ann@corp.test', username: 'ann', name: "Émile O'Neil", text: 'Call me', hash: 'aB-1' };
+  for (const [kind, value] of Object.entries(usual)) {
+    const rule = { kind } as ComputedRule;
+    for (const isUnique of [false, true]) {
+      assert.equal(maskOf(rule, { isUnique, maskVersion: 2 })(value), maskOf(rule, { isUnique })(value));
+    }
+  }
+});
+
+test('in version 2, case variants stay equal in lower case, and distinct in a unique column', () => {
+  for (const kind of [...PLAUSIBLE_KINDS.filter((each) => each !== 'url'), 'hash' as const]) {
+    for (const values of [SPELLINGS, [UPPER_UUID, UPPER_UUID.toLowerCase()]]) {
+      if (kind === 'phone' && values !== SPELLINGS) continue;
+      const masked = values.map(maskOf({ kind }, { isUnique: true, maskVersion: 2 }));
+      assert.equal(new Set(masked).size, values.length, kind);
+      assert.equal(new Set(masked.map((value) => value.toLowerCase())).size, 1, kind);
+      const [asText, asCitext] = [false, true].map((isCaseInsensitive) =>
+        values.map(maskOf({ kind }, { isCaseInsensitive, maskVersion: 2 })),
+      );
+      assert.deepEqual(asText, asCitext, kind);
+    }
+  }
+  const short = (isUnique: boolean) => maskOf({ kind: 'username' }, { lengthMax: 8, isUnique, maskVersion: 2 })('ann');
+  assert.equal(short(false), short(true));
 });

@@ -7,6 +7,7 @@ import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts
 import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
 import { holdersOf } from '../../access/lineage.ts';
+import { storedReview, updateRules } from '../mask-records.ts';
 import { maskMetrics } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { copyMetadata } from '../../metadata/metadata-copy.ts';
@@ -65,6 +66,31 @@ test('rules that release 0.13 does not know are rejected until the cluster has v
   }
   settings.set('cluster-version', '15');
   await refresh({ rules: filtered });
+});
+
+test('a branch gets the newest masks only at a full copy, and only once the cluster has version 15', async () => {
+  await using api = new Api();
+  const { metadata, masker } = api.world;
+  const settings = new Settings(metadata);
+  settings.set('cluster-version', '14');
+  const { id, write, refresh } = await maskedTeam(api);
+  const run = async (options?: Json) => {
+    write();
+    return [(await refresh(options)).method, masker.jobs.at(-1)!.maskVersion ?? 1];
+  };
+  assert.deepEqual(await run({ full: true }), ['copy', 1]);
+  // Release 0.13 stores no version.
+  const { maskVersion: _, ...review } = storedReview(metadata, id)!;
+  updateRules(metadata, id, { review: JSON.stringify(review) });
+  settings.set('cluster-version', '15');
+  assert.deepEqual(await run(), ['changes', 1]);
+  failAt(api, 'fill');
+  await assert.rejects(run({ full: true }));
+  masker.onStep = () => {};
+  assert.deepEqual(await run(), ['changes', 1]);
+  assert.deepEqual(await run({ rules: rulesWith('hash') }), ['copy', 2]);
+  assert.equal((await refresh()).method, 'none');
+  assert.deepEqual(await run(), ['changes', 2]);
 });
 
 test('a masked branch shares no history with its source, and only refreshes can change it', async () => {

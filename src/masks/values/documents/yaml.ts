@@ -82,11 +82,15 @@ class Copier {
   /** Returns undefined for a node that is removed. The keys of a set (`isInSet`) are its values. */
   copy(given: unknown, position: Position, isInSet = false): yaml.Node | undefined {
     const node = (this.#targets.get(given) ?? given ?? new yaml.Scalar('')) as Value;
-    // An alias stays one unless other rules apply to it. A kept alias never reveals what was masked at its anchor.
-    const earlier = this.#copies.get(node)?.find((each) => position.isKept || each.position.equals(position));
+    const copies = this.#copies.get(node) ?? [];
+    // An alias stays one unless other rules apply to it. It must not reveal what was masked at its anchor.
+    const earlier = copies.find((each) => position.isKept || each.position.equals(position));
+    if (earlier === undefined && position.action?.kind === 'keep' && copies.some((each) => !each.position.isKept)) {
+      return this.copy(node, position.scrambled(), isInSet);
+    }
     if (earlier !== undefined) return new yaml.Alias((earlier.copy.anchor ??= String(++this.#anchorCount)));
     const remember = <Copy extends Value>(copy: Copy): Copy => {
-      if (node.anchor !== undefined) this.#copies.set(node, [...(this.#copies.get(node) ?? []), { position, copy }]);
+      if (node.anchor !== undefined) this.#copies.set(node, [...copies, { position, copy }]);
       return copy;
     };
     if (yaml.isScalar(node)) {
@@ -95,7 +99,7 @@ class Copier {
     }
     if (!position.isEntered) {
       const replacement = position.replacement();
-      return replacement && scalarNode(replacement);
+      return replacement && remember(scalarNode(replacement));
     }
     const copy = remember(yaml.isSeq(node) ? new yaml.YAMLSeq() : new yaml.YAMLMap());
     if (node.tag !== undefined) copy.tag = node.tag;

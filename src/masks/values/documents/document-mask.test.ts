@@ -1,0 +1,133 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { parse } from 'yaml';
+import { parseRules, writeRule } from '../../../api/masks/rules-document.ts';
+import { type ComputedRule, valueMask, type ValueShape } from '../value-mask.ts';
+
+function ruleOf(written: unknown): ComputedRule {
+  const { databases } = parseRules({ databases: { app: { tables: { t: { c: written } } } } });
+  return databases[0]!.tables[0]!.columns[0]!.rule as ComputedRule;
+}
+
+function maskOf(written: unknown, shape: Partial<ValueShape> = {}) {
+  const plain = { baseType: 'text', isArray: false, lengthMax: null, isUnique: false, isCaseInsensitive: false };
+  return valueMask(ruleOf(written), { ...plain, maskVersion: 2, ...shape }, 'golden');
+}
+
+const JSONB = { baseType: 'jsonb' };
+const ALL = { '*': 'scramble' };
+const scramble = maskOf('scramble');
+
+test('the rule yaml is written as it was parsed', () => {
+  const written = { yaml: { theme: 'keep', ...ALL }, others: 'keep' };
+  assert.deepEqual(writeRule(ruleOf(written)), written);
+});
+
+// If this test fails, refreshes of stored branches would no longer find their rows. Do not change the values.
+test('scramble keeps the shape of each kind of text', () => {
+  const pinned = {
+    'Ann Smith': 'Bvk Mgjlm',
+    'Ann@x.de': 'Carl.campos.k9ne09xherjs@example.com',
+    '1990-02-28': '1990-04-26',
+    '2024-02-29T23:00:00-05:00': '2024-02-03T23:00:00-05:00',
+    '12:30': '06:48',
+    '-12.50': '-65.40',
+    '007': '009',
+    '+1 415 555 0100': '+2 880 026 8584',
+    '10.0.0.1': '3.83.156.138',
+    'https://a.b/c': 'https://example.com/3twa6d5rxt7t',
+    'mailto:a@b.c': 'mailto:v@n.s',
+    '00000000-0000-0000-0000-000000000001': '43d17d06-5128-4af6-a69c-a94e9db6627a',
+    '{"ann@x.de": [1, "x"]}': '{"carl.campos.k9ne09xherjs@example.com":[3,"r"]}',
+    '---\n- Ann\n': '---\n- Xaj\n',
+  };
+  assert.deepEqual(Object.keys(pinned).map(scramble), Object.values(pinned));
+  for (const text of ['', 'true', 'no', 'f', '0']) assert.equal(scramble(text), text);
+  assert.deepEqual(['-$1,234.50', '$0.00'].map(maskOf('scramble', { baseType: 'money' })), ['-$1,198.40', '$0.00']);
+});
+
+test('scramble agrees with the rule for each kind of value, and is one to one', () => {
+  assert.equal(scramble('Ann@x.de'), maskOf('email')('Ann@x.de'));
+  assert.equal(scramble('1234'), maskOf('hash', { baseType: 'int4' })('1234'));
+  assert.equal(
+    scramble('2024-02-29 12:00:00+00'),
+    maskOf('shift', { baseType: 'date' })('2024-02-29') + ' 12:00:00+00',
+  );
+  assert.equal(Date.parse(scramble('2024-02-29T23:00:00-05:00')), Date.parse(scramble('2024-03-01T04:00:00Z')));
+  const characters = Array.from('abcdefghijklmnopqrstuvwxyz0123456789.-');
+  const texts = [...characters, ...characters.flatMap((first) => characters.map((second) => first + second))];
+  assert.equal(new Set(texts.map(scramble)).size, texts.length);
+  for (const text of ['0001-01-01T00:00:00Z', '9999-12-31']) assert(!Number.isNaN(Date.parse(scramble(text))));
+});
+
+test('scramble masks the keys that are personal, unless a path names them', () => {
+  const personal = ['ann@corp.test', 'Ann Smith', '+14155550100', '10.0.0.1'];
+  const document = JSON.stringify(Object.fromEntries([...personal, 'role', 'Last login'].map((key) => [key, true])));
+  const masked = maskOf({ json: { ...ALL, 'Last login': 'keep' } }, JSONB)(document);
+  assert.deepEqual(Object.keys(JSON.parse(masked) as object), [...personal.map(scramble), 'role', 'Last login']);
+});
+
+test('version 2 keeps dates and documents inside JSON strings valid, and version 1 keeps its results', () => {
+  const rule = { json: { at: 'hash', inner: 'hash', note: 'shift', 'deep.email': 'null' }, others: 'keep' };
+  const inner = '{"id":7,"a@b.c":"true"}';
+  const document = JSON.stringify({ at: '1990-02-28', inner, note: '1990-02-28 met Ann', deep: '{"email":"a"}' });
+  const [first, second] = ([1, 2] as const).map((maskVersion) => maskOf(rule, { ...JSONB, maskVersion })(document));
+  assert.deepEqual(JSON.parse(first!), { at: '6145-69-73', inner: '{"vl":4,"a@z.q":"effb"}', note: '1990-04-26 met Ann', deep: null });
+  assert.deepEqual(JSON.parse(second!), {
+    ...{ at: '1990-04-26', inner: `{"id":9,"${scramble('a@b.c')}":"true"}` },
+    ...{ note: null, deep: '{"email":null}' },
+  });
+});
+
+test("YAML keeps Rails' tags, symbols, types and aliases, and loses its comments", () => {
+  const lines = [
+    ['--- !ruby/hash:ActiveSupport::HashWithIndifferentAccess'],
+    [':theme: dark # Ann likes it', ':theme: dark'],
+    [':owner: &ann', ':owner: &1'],
+    ['  name: Ann Smith', '  name: Bvk Mgjlm'],
+    ['  role: :admin', '  role: :zmtle'],
+    ['  at: 2024-01-01 12:00:00.000000000 Z', '  at: 2024-01-14 12:00:00.000000000 Z'],
+    ["  zip: '01234'", "  zip: '01198'"],
+    ['  age: 42', '  age: 33'],
+    ['  active: true'],
+    ['  none:'],
+    ['again: *ann', 'again: *1'],
+    ['bytes: !binary QW5u', 'bytes: !binary WGFq'],
+    ['sum: !ruby/object:BigDecimal 18:0.1234e2', 'sum: !ruby/object:BigDecimal 18:0.6631e2'],
+    ['zone: !ruby/object:ActiveSupport::TimeZone\n  name: Etc/UTC'],
+    ['set: !ruby/object:Set\n  hash:'],
+    ['    Ann: true', '    Xaj: true'],
+    ['loop: &l [*l]', 'loop: &2\n  - *2'],
+  ];
+  const [source, expected] = [0, -1].map((at) => lines.map((line) => `${line.at(at)}\n`).join(''));
+  assert.equal(maskOf({ yaml: { theme: 'keep', ...ALL } })(source!), expected);
+});
+
+test('a YAML alias gets the rule of its own path, and never reveals a masked anchor', () => {
+  const source = '---\na: &1 {name: Ann}\nb: *1\nc:\n  <<: *1\n';
+  const masked = (yaml: object) => parse(maskOf({ yaml, others: 'keep' })(source), { merge: true }) as unknown;
+  const [kept, hidden] = [{ name: 'Ann' }, { name: 'Xaj' }];
+  assert.deepEqual(masked({ 'a.name': 'hash' }), { a: hidden, b: hidden, c: hidden });
+  assert.deepEqual(masked({ 'a.name': 'hash', '*.fax': 'null' }), { a: hidden, b: hidden, c: hidden });
+  assert.deepEqual(masked({ 'c.name': 'hash' }), { a: kept, b: kept, c: hidden });
+  const laughs = Array.from({ length: 40 }, (_, n) => `k${n + 1}: &n${n + 1} [*n${n}, *n${n}]\n`).join('');
+  assert(maskOf({ yaml: ALL })(`---\nk0: &n0 Ann\n${laughs}`).length < 2000);
+});
+
+test('a text that is no document is masked as plain text, even if other parts are kept', () => {
+  const texts = ['Zqxj', '"Zqxj"', 'Zqxj Smith: call me', '{"a": "Zqxj', '---\na: "Zqxj', '--- Zqxj', '# Zqxj'];
+  texts.push('---\na: *Zqxj', '--- a\n--- Zqxj', `${'['.repeat(20_000)}"Zqxj"${']'.repeat(20_000)}`);
+  for (const rule of [{ json: {}, others: 'keep' }, { yaml: {}, others: 'keep' }, 'scramble']) {
+    const mask = maskOf(rule);
+    for (const text of texts) assert.doesNotMatch(mask(text), /Zqxj|^$/);
+    assert.deepEqual(['', '42', 'null'].map(mask), ['', '33', 'null']);
+  }
+});
+
+test('a document stays valid within the length of its column', () => {
+  const document = '{"to":"ann@x.de","at":"1990-02-28"}';
+  const within = (paths: object) => maskOf({ json: paths }, { lengthMax: document.length })(document);
+  assert.match(within(ALL), /^{"to":"(?!ann)[a-z]{3}@[a-z]\.[a-z]{2}","at":"1990-04-26"}$/);
+  assert.equal(within({ '*': { constant: 'a long constant' } }), '{}');
+  assert.match(maskOf('scramble', { lengthMax: 8 })('ann@x.de'), /^(?!ann)[a-z]{3}@[a-z]\.[a-z]{2}$/);
+});
