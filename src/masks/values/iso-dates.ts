@@ -3,8 +3,10 @@ import { dateShift } from './formats.ts';
 import { keyFor } from './keyed-hash.ts';
 
 const TIME = String.raw`[Tt ]([01]\d|2[0-3]):([0-5]\d)(?::[0-6]\d(?:[.,]\d{1,9})?)?`;
-const ZONE = String.raw` ?(?:[Zz]|UTC|GMT|([+-])([01]\d)(?::?([0-5]\d))?)`;
-const ISO_DATE = new RegExp(String.raw`^(\d{4}-\d\d-\d\d)(?:${TIME}(?:${ZONE})?)?$`);
+const ZONE = String.raw` ?(?:[Zz]|([+-])([01]\d)(?::?([0-5]\d))?)`;
+/** Some languages append the zone's name, as in `+0100 CET` and `+01:00[Europe/Paris]`. */
+const ZONE_NAME = String.raw` ?(?:UTC|[A-Z]{1,3}T)|\[(?:UTC|[A-Z]\w+/[\w/+-]+)\]`;
+const ISO_DATE = new RegExp(String.raw`^(\d{4}-\d\d-\d\d)(?:${TIME}(?:${ZONE})?(?:${ZONE_NAME})?)?$`);
 const DATE_LENGTH = 'YYYY-MM-DD'.length;
 const [MINUTE_MS, DAY_MS] = [60_000, 86_400_000];
 

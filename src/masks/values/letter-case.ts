@@ -1,6 +1,6 @@
 /**
- * Makes a mask independent of letter case. Texts that differ only in case get masks that differ at most in case, so they
- * stay equal under `lower()` and as `citext`, and can stay distinct in a case-sensitive unique column.
+ * Makes a mask independent of letter case. Texts that differ only in case get masks that differ at most in case, so
+ * they stay equal under `lower()` and as `citext`, and can stay distinct in a case-sensitive unique column.
  */
 import type { PlausibleKind } from '../../api/masks/rules.ts';
 import { Draws, type Key } from './keyed-hash.ts';

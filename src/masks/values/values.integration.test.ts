@@ -46,7 +46,8 @@ test('a version 1 branch keeps its masks in a refresh, and a version 2 copy keep
     INSERT INTO users VALUES ('Ann@corp.test', 0), ('ann@corp.test', 0), ('ANN@CORP.TEST', 0);
     INSERT INTO invitations VALUES ('Ann@corp.test', 'Ann@corp.test')`);
   const rules = rulesOf({ users: { email: 'email', visits: 'keep' }, invitations: { ci: 'email', padded: 'email' } });
-  const joins = `SELECT count(*) FILTER (WHERE email::citext = ci), count(*) FILTER (WHERE lower(email) = lower(padded)),
+  const joins = `SELECT count(*) FILTER (WHERE email::citext = ci),
+    count(*) FILTER (WHERE lower(email) = lower(padded)),
     count(*) FILTER (WHERE email = ci AND email = padded) FROM users, invitations`;
   for (const maskVersion of [1, 2] as const) {
     copy.maskVersion = maskVersion;

@@ -30,6 +30,7 @@ test('scramble keeps the shape of each kind of text', () => {
     'Ann@x.de': 'Carl.campos.k9ne09xherjs@example.com',
     '1990-02-28': '1990-04-26',
     '2024-02-29T23:00:00-05:00': '2024-02-03T23:00:00-05:00',
+    '1990-02-28 10:00:00 +0100 CET': '1990-04-26 10:00:00 +0100 CET',
     '12:30': '06:48',
     '-12.50': '-65.40',
     '007': '009',
@@ -72,7 +73,12 @@ test('version 2 keeps dates and documents inside JSON strings valid, and version
   const inner = '{"id":7,"a@b.c":"true"}';
   const document = JSON.stringify({ at: '1990-02-28', inner, note: '1990-02-28 met Ann', deep: '{"email":"a"}' });
   const [first, second] = ([1, 2] as const).map((maskVersion) => maskOf(rule, { ...JSONB, maskVersion })(document));
-  assert.deepEqual(JSON.parse(first!), { at: '6145-69-73', inner: '{"vl":4,"a@z.q":"effb"}', note: '1990-04-26 met Ann', deep: null });
+  assert.deepEqual(JSON.parse(first!), {
+    at: '6145-69-73',
+    inner: '{"vl":4,"a@z.q":"effb"}',
+    note: '1990-04-26 met Ann',
+    deep: null,
+  });
   assert.deepEqual(JSON.parse(second!), {
     ...{ at: '1990-04-26', inner: `{"id":9,"${scramble('a@b.c')}":"true"}` },
     ...{ note: null, deep: '{"email":null}' },
@@ -103,6 +109,11 @@ test("YAML keeps Rails' tags, symbols, types and aliases, and loses its comments
   assert.equal(maskOf({ yaml: { theme: 'keep', ...ALL } })(source!), expected);
 });
 
+test('YAML needs no header if it has several lines, or a key that a path names', () => {
+  const mask = maskOf({ yaml: { Theme: 'keep', ...ALL } });
+  assert.deepEqual(['Theme: dark', 'name: Ann\n'].map(mask), ['Theme: dark', 'name: Xaj\n']);
+});
+
 test('a YAML alias gets the rule of its own path, and never reveals a masked anchor', () => {
   const source = '---\na: &1 {name: Ann}\nb: *1\nc:\n  <<: *1\n';
   const masked = (yaml: object) => parse(maskOf({ yaml, others: 'keep' })(source), { merge: true }) as unknown;
@@ -116,6 +127,7 @@ test('a YAML alias gets the rule of its own path, and never reveals a masked anc
 
 test('a text that is no document is masked as plain text, even if other parts are kept', () => {
   const texts = ['Zqxj', '"Zqxj"', 'Zqxj Smith: call me', '{"a": "Zqxj', '---\na: "Zqxj', '--- Zqxj', '# Zqxj'];
+  texts.push('ann.Zqxj: call me', '- Zqxj');
   texts.push('---\na: *Zqxj', '--- a\n--- Zqxj', `${'['.repeat(20_000)}"Zqxj"${']'.repeat(20_000)}`);
   for (const rule of [{ json: {}, others: 'keep' }, { yaml: {}, others: 'keep' }, 'scramble']) {
     const mask = maskOf(rule);

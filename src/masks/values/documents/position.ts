@@ -82,11 +82,16 @@ export class Position {
     return new Position(this.#context, paths, this.action);
   }
 
+  /** Returns true if a path names this child, other than by `*`. */
+  names(name: string): boolean {
+    return this.#deeper.some(({ steps }) => steps[0] === name);
+  }
+
   /** Returns the key that the child `name` gets. Only a key that is personal, and that no path names, can change. */
   key(name: string): string {
     const paths = this.#deeper.filter(({ steps: [step] }) => step === '*' || step === name);
     const isScrambled = this.action?.kind === 'scramble' || paths.some(({ action }) => action.kind === 'scramble');
-    if (!isScrambled || !isPersonalKey(name) || paths.some(({ steps }) => steps[0] === name)) return name;
+    if (!isScrambled || !isPersonalKey(name) || this.names(name)) return name;
     return this.#context.scramble.apply({ type: 'string', text: name }).text;
   }
 

@@ -24,14 +24,15 @@ export function hasYamlHeader(text: string): boolean {
 
 /**
  * Returns undefined if the text is not one YAML document. Much prose is valid YAML, so a text without `---` counts only
- * if it is a collection, and all keys at its top look like names of fields.
+ * if a path names one of its keys, or if it has a line break and all keys at its top look like names of fields.
  */
 export function maskYaml(text: string, top: Position): string | undefined {
   const source = yaml.parseDocument(text, OPTIONS);
   const { contents } = source;
   if (source.errors.length > 0 || contents === null) return undefined;
   const hasHeader = source.directives.docStart === true;
-  if (!hasHeader && !hasFields(contents)) return undefined;
+  const isNamed = yaml.isMap(contents) && contents.items.some(({ key }) => top.names(String(key).replace(/^:/, '')));
+  if (!hasHeader && !isNamed && !(text.includes('\n') && hasFields(contents))) return undefined;
   const targets = aliasTargets(source);
   if (targets === undefined) return undefined;
   const masked = new yaml.Document(undefined, OPTIONS);
