@@ -125,7 +125,7 @@ export interface MaskOutcome {
   readonly reviewedTables: readonly ReviewedTable[];
 }
 
-export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret'> {
+export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs'> {
   /** For `trial`. The default is the newest. */
   readonly maskVersion?: MaskVersion;
   /** The number of rows to sample from each table. Zero reads no rows. */

@@ -92,9 +92,20 @@ export async function checkedRules(parts: MaskParts, state: SourceState, rules: 
 
 /** Throws if a copy would fail on a sample. With another secret, a sample could fail where the copy succeeds. */
 export async function tryCopy(parts: MaskParts, state: SourceState, job: MaskJob): Promise<void> {
-  const { rules, secret, maskVersion = 1 } = job;
+  const { rules, secret, maskVersion = 1, atMs } = job;
   const trial = { withSearches: false, stepMs: TRIAL_MS };
-  rejectProblems((await inspect(parts, state, { rules, secret, maskVersion, sampleRowCount: 0, trial })).problems);
+  rejectProblems(
+    (
+      await inspect(parts, state, {
+        rules,
+        secret,
+        maskVersion,
+        ...(atMs !== undefined && { atMs }),
+        sampleRowCount: 0,
+        trial,
+      })
+    ).problems,
+  );
 }
 
 function rejectProblems(all: readonly MaskProblem[]): void {

@@ -159,6 +159,34 @@ test('kept columns with masked values cause warnings, and codes, small numbers a
   ]);
 });
 
+test('the trial follows filters and conditions, and reports the values that a mask cannot read', async () => {
+  const copy = await servers.create(`
+    CREATE TABLE events (id int, kind text CHECK (kind = 'a')); ${rows('events', `n, 'a'`, 100_000)}
+    CREATE TABLE plain (id int); INSERT INTO plain VALUES (0);
+    CREATE TABLE people (id int, name text, digest text UNIQUE);
+    INSERT INTO people VALUES (1, 'System User', NULL), (2, 'Ann Zqxj', '$2a$10$' || repeat('z', 53));
+    CREATE TABLE notes (body text); INSERT INTO notes VALUES ('by System User')`);
+  const name = {
+    kind: 'cases',
+    cases: [{ when: 'id = 1', rule: { kind: 'keep' } }],
+    otherwise: { kind: 'name' },
+  } as const;
+  const filters = [
+    { schema: 'public', name: 'events', condition: 'id > 99990' },
+    { schema: 'public', name: 'plain', condition: '1 / id > 0' },
+  ];
+  const rules = rulesOf(
+    {
+      ...({ events: { id: 'keep', kind: 'text' }, plain: { id: 'keep' }, notes: { body: 'keep' } } as const),
+      people: { id: 'keep', name, digest: { kind: 'password', value: 'development' } },
+    },
+    { filters },
+  );
+  const { problems, warnings } = await copy.inspect(rules, { trial: { withSearches: true, stepMs: 60_000 } });
+  assertMessages(problems, [/events_kind_check/, /plain .*22012.*filter/, /people.digest .*could not mask a value/]);
+  assert.deepEqual(warnings, []);
+});
+
 test('a preview shows what a copy has, and originals only on request', async () => {
   const copy = await servers.create(`CREATE TABLE users (email text, note text);
     ${rows('users', `'zqxj' || n || '@shop.test', CASE WHEN n = 7 THEN 'zqxj' END`, 20)}`);

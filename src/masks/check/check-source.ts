@@ -43,7 +43,7 @@ export async function checkSource(
   rights: UserPrivileges,
   request: MaskInspection,
 ): Promise<InspectedSource> {
-  const { rules, secret, trial, preview, maskVersion = NEWEST_MASK_VERSION } = request;
+  const { rules, secret, trial, preview, maskVersion = NEWEST_MASK_VERSION, atMs } = request;
   if (preview !== undefined) {
     return {
       problems: [],
@@ -58,7 +58,7 @@ export async function checkSource(
   const plans: DatabasePlan[] = [];
   for (const database of cluster.oids.keys()) {
     await using sessions = new Sessions(rights);
-    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database), maskVersion));
+    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database), maskVersion, atMs));
   }
   const [problems, warnings] = [[...inspected.problems], [] as MaskWarning[]];
   const steps = [
@@ -189,6 +189,6 @@ function searchKept({ sessions, open, secret, warnings }: Check, plan: DatabaseP
   return searchKeptColumns(new Sampler(sessions, open, plan.rules.name, secret), plan, warnings);
 }
 
-function hasMasks({ columns }: TablePlan): boolean {
-  return columns.some(({ rule }) => isMask(rule));
+function hasMasks({ table, columns }: TablePlan): boolean {
+  return (table.filter !== undefined && columns.length > 0) || columns.some(({ rule }) => isMask(rule));
 }

@@ -61,10 +61,16 @@ export async function searchKeptColumns(sampler: Sampler, plan: DatabasePlan, wa
 
 async function collect(sampler: Sampler, plan: TablePlan, places: readonly Place[], values: MaskedValues<Place>) {
   const originals = places.map(({ each }) => originalOf(each.column, VALUE_LENGTH_MAX));
-  const rows = await sampler.read(plan, originals, await sampler.choose(plan.table, MASKED_ROW_COUNT));
+  // A condition, an expression or the reference can keep some values of a masked column.
+  const mixed = places
+    .map(({ each }) => each)
+    .filter(({ rule, seeds }) => seeds !== undefined || rule.kind === 'cases' || rule.kind === 'sql');
+  const all = await sampler.read(plan, [...originals, ...mixed], await sampler.choose(plan.table, MASKED_ROW_COUNT));
   const [first, last] = ['first_name', 'last_name'].map((kind) => places.findIndex((p) => p.each.rule.kind === kind));
   for (const [at, place] of places.entries()) {
     const { rule, column } = place.each;
+    const maskedAt = mixed.indexOf(place.each);
+    const rows = maskedAt < 0 ? all : all.filter((row) => row[at] !== row[places.length + maskedAt]);
     const cells = valuesAt(rows, at);
     const own = column.isArray ? cells.flatMap((cell) => cell.split(/[{}",]/)) : cells;
     values.add(place, rule.kind, own, rule.kind === 'constant' ? [rule.value] : []);

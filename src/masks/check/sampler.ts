@@ -4,9 +4,9 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
-import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { arrayLiteral, quoteName } from '../../postgres/sql-text.ts';
 import { type Open, type Sessions, withoutValues } from '../core/sessions.ts';
-import { type Column, nameOf, type Part, type Table } from '../plan/catalog.ts';
+import { type Column, nameOf, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan, TablePlan } from '../plan/mask-plan.ts';
 import { cellsOf, maskedRows, type RowSet } from '../rows/masked-rows.ts';
 
@@ -15,6 +15,10 @@ export const STATEMENT_TIMEOUT = `SET statement_timeout = '5s'`;
 /** A sample comes from this many ranges of blocks, which are spread evenly over the table and its partitions. */
 const RANGE_COUNT = 32;
 const RANGE_BLOCKS = 4;
+/** The end of a table has the newest rows, which a filter often selects. A bulk load leaves up to 64 empty blocks. */
+const LAST_BLOCKS = 80;
+const SIZES = `SELECT oid, (pg_relation_size(oid) / current_setting('block_size')::int)::float8 AS blocks
+  FROM unnest($1::oid[]) AS oid`;
 const SAMPLE_BYTES_MAX = 16 * 1024 * 1024;
 
 export class Sampler {
@@ -27,20 +31,26 @@ export class Sampler {
     [this.#sessions, this.#secret] = [sessions, secret];
     this.#connect = async () => {
       const client = await sessions.source(open, database);
-      await client.query(`${STATEMENT_TIMEOUT}; SET enable_seqscan = off; SAVEPOINT unlocked`);
+      await client.query(`${STATEMENT_TIMEOUT}; SAVEPOINT unlocked`);
       return client;
     };
   }
 
-  /** Chooses up to `rowCount` rows. A small table is chosen whole. */
+  /** Chooses about `rowCount` rows that pass the filter. A small table is chosen whole. */
   choose(table: Table, rowCount: number): Promise<RowSet[]> {
     return this.#use(table, async (client) => {
-      const parts = spread(table.isPartitioned ? await filledParts(client, table) : table.parts, RANGE_COUNT);
+      const { rows } = await client.query<{ oid: number; blocks: number }>(SIZES, [table.parts.map(({ oid }) => oid)]);
+      const blockCounts = new Map(rows.map(({ oid, blocks }) => [oid, blocks]));
+      const filled = table.parts.filter(({ oid }) => blockCounts.get(oid)! > 0);
+      const parts = spread(filled, RANGE_COUNT);
+      const position = { ...originalOf(table.columns[0]!, 0), select: 'ctid' };
       const sets: RowSet[] = [];
       for (const relation of parts) {
-        const text = positionsQuery(relation, Math.floor(RANGE_COUNT / parts.length));
-        const { rows } = await client.query<{ ctid: string }>(text);
-        const positions = spread(rows, Math.ceil(rowCount / parts.length)).map(({ ctid }) => ctid);
+        const conditions = rangesOf(blockCounts.get(relation.oid)!, parts.length);
+        const batches = await Array.fromAsync(
+          maskedRows(client, table, [position], { relation, conditions }, this.#secret),
+        );
+        const positions = spread(batches.flatMap(cellsOf).flat(), Math.ceil(rowCount / parts.length));
         if (positions.length > 0) sets.push({ relation, conditions: [`ctid = ANY (${arrayLiteral(positions)})`] });
       }
       return sets;
@@ -96,21 +106,12 @@ export function spread<T>(items: readonly T[], count: number): readonly T[] {
   return Array.from({ length: count }, (_, at) => items[Math.round((at * (items.length - 1)) / (count - 1 || 1))]!);
 }
 
-async function filledParts(client: Client, { parts }: Table): Promise<Part[]> {
-  const text = 'SELECT oid FROM unnest($1::oid[]) AS oid WHERE pg_relation_size(oid) > 0';
-  const { rows } = await client.query<{ oid: number }>(text, [parts.map(({ oid }) => oid)]);
-  const filled = new Set(rows.map(({ oid }) => oid));
-  return parts.filter(({ oid }) => filled.has(oid));
-}
-
-function positionsQuery(part: Part, rangeCount: number): string {
-  const blocks = `pg_relation_size(${part.oid}::oid) / current_setting('block_size')::int`;
-  const startOf = (range: string): string => `(${range}) * blocks / ${rangeCount}`;
-  const end = `least(${startOf('n + 1')}, ${startOf('n')} + ${RANGE_BLOCKS})`;
-  return `SELECT found.ctid::text FROM (SELECT ${blocks} AS blocks OFFSET 0) AS size,
-    generate_series(0, ${rangeCount - 1}) AS n,
-    LATERAL (SELECT format('(%s,0)', ${startOf('n')})::tid, format('(%s,0)', ${end})::tid OFFSET 0)
-      AS range (low, high),
-    LATERAL (SELECT own.ctid FROM ${ownRows(part)} AS own
-      WHERE own.ctid >= range.low AND own.ctid < range.high OFFSET 0) AS found`;
+/** Returns disjoint conditions for the blocks to read in one of `partCount` parts. */
+function rangesOf(blockCount: number, partCount: number): string[] {
+  const range = (start: number, end: number): string => `ctid >= '(${start},0)' AND ctid < '(${end},0)'`;
+  const count = Math.floor(RANGE_COUNT / partCount);
+  const lastStart = blockCount - Math.ceil(LAST_BLOCKS / partCount);
+  if (lastStart <= count * RANGE_BLOCKS) return [range(0, blockCount)];
+  const starts = Array.from({ length: count }, (_, at) => Math.floor((at * lastStart) / count));
+  return [...starts.map((start) => range(start, start + RANGE_BLOCKS)), range(lastStart, blockCount)];
 }
