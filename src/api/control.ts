@@ -380,6 +380,8 @@ export interface ComputeSpec {
    * nothing.
    */
   readonly leavesFollow?: FollowMethod;
+  /** Set if the table of logical following stays, because masking reads the identities of columns from it. */
+  readonly keepsFollowState?: true;
   /** The lowest epoch of transaction IDs in which the primary of a logical copy may run. */
   readonly xidEpochMin?: number;
   /**

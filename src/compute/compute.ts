@@ -400,7 +400,8 @@ export class Compute extends BaseCompute {
   }
 
   async #leaveFollow(): Promise<void> {
-    await dropFollowState(await this.sessions.shared(), (database) => this.openSession(database));
+    const keepsTable = this.spec.keepsFollowState === true;
+    await dropFollowState(await this.sessions.shared(), (database) => this.openSession(database), keepsTable);
   }
 
   /**

@@ -372,8 +372,8 @@ test('a changed masking rule needs a full copy, even for a re-created column or 
   const copy = await servers.create('CREATE TABLE t (id int, a text); CREATE TABLE log (line text)');
   const t = { id: 'keep', a: 'keep' } as const;
   await copy.fill(rulesOf({ t, log: 'empty' }));
-  assert.deepEqual(await copy.tryRefresh({ rules: rulesOf({ t, log: { line: 'text' } }) }), {
-    needsCopy: 'table public.log is no longer left empty',
+  assert.deepEqual(await copy.tryRefresh({ rules: rulesOf({ t: 'empty', log: 'empty' }) }), {
+    needsCopy: 'table public.t is now left empty',
   });
   await copy.inSource('ALTER TABLE t DROP a, ADD a text');
   assert.deepEqual(await copy.tryRefresh({ rules: rulesOf({ t: { ...t, a: 'hash' }, log: 'empty' }) }), {

@@ -18,12 +18,10 @@ import { RejectedWrite } from './core/rejected-write.ts';
 import { NeedsCopy, type Open, Sessions, type Target } from './core/sessions.ts';
 import { explainRejection } from './explain-rejection.ts';
 import { type Base, maskDatabase, type MaskResult, type MaskRun, Tally } from './mask-database.ts';
-import { readTables } from './plan/catalog.ts';
-import { changedRule, readPlan, rejectProblems, rulesFor } from './plan/check-rules.ts';
+import { changedRule, readPlan, readUncheckedPlan, rejectProblems, rulesFor } from './plan/check-rules.ts';
 import { changedFilter, withStoredFilters } from './plan/filters.ts';
 import { type DatabasePlan, planDatabase } from './plan/mask-plan.ts';
 import { replacedColumns, reviewedTables } from './plan/reviewed-columns.ts';
-import { withSeeds } from './plan/seed-plan.ts';
 
 export interface Cluster {
   readonly open: Open;
@@ -54,7 +52,7 @@ export async function fillCluster(parts: FillParts, job: MaskJob, watcher: MaskW
   const { source, target, rights } = parts;
   await using sessions = new Sessions(rights, watcher.signal);
   const [journal, tally] = [new CopyJournal(job), new Tally(watcher)];
-  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, tally, journal };
+  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, job, tally, journal };
   const inTarget = async (work: (client: Client) => Promise<void>): Promise<void> => {
     const client = await target([...source.oids.keys()][0]!);
     await work(client).finally(() => client.end());
@@ -71,7 +69,10 @@ export async function fillCluster(parts: FillParts, job: MaskJob, watcher: MaskW
     await rights.dropRoles((name = database) => target(name));
   });
   await inTarget((client) => journal.remove(client));
-  return { ...run.tally.result, reviewedTables: planned.flatMap(([plan, oid]) => reviewedTables(plan, oid)) };
+  return {
+    ...run.tally.result,
+    reviewedTables: planned.flatMap(([plan, oid]) => reviewedTables(plan, oid, job.reviewedTables)),
+  };
 }
 
 export async function refreshCluster(
@@ -81,7 +82,7 @@ export async function refreshCluster(
 ): Promise<MaskResult | CopyNeeded> {
   const { source, target, rights } = parts;
   await using sessions = new Sessions(rights, watcher.signal);
-  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, tally: new Tally(watcher) };
+  const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, job, tally: new Tally(watcher) };
   const written: Target[] = [];
   let databases: readonly (readonly [DatabasePlan, Base])[];
   try {
@@ -97,7 +98,9 @@ export async function refreshCluster(
   for (const session of written) await session.commit();
   const [first] = databases;
   if (first !== undefined) await rights.dropRoles((name = first[0].rules.name) => target(name));
-  const planned = new Map(databases.map(([plan, { databaseOid: oid }]) => [oid, reviewedTables(plan, oid)]));
+  const planned = new Map(
+    databases.map(([plan, { databaseOid: oid }]) => [oid, reviewedTables(plan, oid, job.reviewedTables)]),
+  );
   const tablesOf = (oid: number) => planned.get(oid) ?? job.reviewedTables.filter((each) => each.databaseOid === oid);
   return { ...run.tally.result, reviewedTables: [...source.oids.values()].flatMap(tablesOf) };
 }
@@ -120,16 +123,13 @@ async function changedDatabases(
     const hasSameRules = isDeepStrictEqual(rules, rulesFor(job.rules, database));
     const isMoving = hasMovingFilter(job.reviewedTables.filter((each) => each.databaseOid === databaseOid));
     if (isKnown && hasSameRules && !isMoving && writtenOids?.has(databaseOid) === false) continue;
-    const oldTables = async () => {
+    const oldPlan = async () => {
+      if (!isKnown) return planDatabase([], rules, job.maskVersion ?? 1);
       const client = await run.sessions.source(base.open, database);
-      return readTables(client).finally(() => run.sessions.close(client));
+      return readUncheckedPlan(client, rules, job.maskVersion ?? 1).finally(() => run.sessions.close(client));
     };
-    const [tables, after] = await Promise.all([isKnown ? oldTables() : [], planOf(run, job, database)]);
-    const before = withStoredFilters(
-      withSeeds(planDatabase(tables, rules, job.maskVersion ?? 1)),
-      job.reviewedTables,
-      databaseOid,
-    );
+    const [old, after] = await Promise.all([oldPlan(), planOf(run, job, database)]);
+    const before = withStoredFilters(old, job.reviewedTables, databaseOid);
     pairs.push({ before, after, databaseOid });
   }
   rejectProblems(

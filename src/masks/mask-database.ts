@@ -3,7 +3,7 @@
  * empty. Nothing is committed here, except during a full copy, which clients cannot see yet.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { MaskOutcome, MaskProgress, MaskWatcher } from '../api/masker/masker.ts';
+import type { MaskJob, MaskOutcome, MaskProgress, MaskWatcher } from '../api/masker/masker.ts';
 import { rejectUnguardedFunctions } from '../merge/core/dump-privileges.ts';
 import { mirrorPrivileges } from '../pg-tools/privileges/mirror.ts';
 import { relationKey } from '../pg-tools/schema/objects.ts';
@@ -12,8 +12,10 @@ import { quoteName } from '../postgres/sql-text.ts';
 import type { CopyJournal } from './core/copy-journal.ts';
 import { RejectedWrite } from './core/rejected-write.ts';
 import { NeedsCopy, type Open, type Sessions, type Target } from './core/sessions.ts';
+import { blankNotes } from './plan/blanks.ts';
 import { nameOf } from './plan/catalog.ts';
 import type { DatabasePlan } from './plan/mask-plan.ts';
+import { changedDefaults } from './plan/rule-changes.ts';
 import { copyRanges, type Lane } from './rows/copy-ranges.ts';
 import { copyLargeObjects, refreshLargeObjects } from './rows/large-objects.ts';
 import { type RowWork, rowWork, type SourceChange } from './rows/row-work.ts';
@@ -28,7 +30,7 @@ import {
   verifyTables,
 } from './schema/apply-schema.ts';
 import { labelOf, majorOf, readSchema } from './schema/dump-entries.ts';
-import { rejectQuotedValues } from './schema/quoted-values.ts';
+import { acceptedTextsOf, keptDefaults, rejectQuotedValues } from './schema/quoted-values.ts';
 import { redacted } from './schema/redaction.ts';
 import { NO_CHANGE, type SchemaChange, schemaChange } from './schema/schema-change.ts';
 import { readSettings } from './schema/user-settings.ts';
@@ -40,6 +42,7 @@ export interface MaskRun {
   readonly source: Open;
   readonly target: Open;
   readonly secret: string;
+  readonly job: MaskJob;
   readonly tally: Tally;
   /** Present during a full copy. Work that it does not record is repeated after an interruption. */
   readonly journal?: CopyJournal;
@@ -60,6 +63,7 @@ export class Tally {
     copiedTables: [] as string[],
     hasSchemaChanged: false as boolean,
     notes: [] as string[],
+    acceptedTexts: {} as Record<string, readonly string[]>,
   } satisfies Omit<MaskResult, 'reviewedTables'>;
   readonly #onProgress: MaskWatcher['onProgress'];
   #reportedAtMs = -Infinity;
@@ -96,6 +100,7 @@ export async function maskDatabase(
   const hasSameSchema =
     from !== undefined &&
     isDeepStrictEqual(from.before.rules.reviewedObjects, plan.rules.reviewedObjects) &&
+    changedDefaults(from.before, plan).length === 0 &&
     !(await mayHaveChangedSchema(base!, source, from.pages));
   const sources = { base, source };
   const schema = hasSameSchema ? NO_CHANGE : await checkedSchemaChange(run, sources, plan, from, strategy);
@@ -181,7 +186,7 @@ async function write(
   tally.report(database, 'views');
   const hasLostInputs = schema.removed.some(({ kind }) => kind === 'TABLE' || kind === 'FUNCTION');
   const written = hasLostInputs ? 'all' : new Set(work.flatMap(({ parts }) => parts.map(({ oid }) => oid)));
-  const notes = [...redactionNotes(schema), ...(await fillViews(source, target, written))];
+  const notes = [...blankNotes(plan), ...redactionNotes(schema), ...(await fillViews(source, target, written))];
   result.notes.push(...notes.map((note) => `database ${database}: ${note}`));
   result.copiedTables.push(...copied.map(({ relation }) => `${database}.${nameOf(relation)}`));
   result.hasSchemaChanged ||= schema.removed.length + schema.created.length + schema.altered.length > 0;
@@ -205,7 +210,7 @@ function redactionNotes({ created, altered }: SchemaChange): string[] {
 }
 
 async function checkedSchemaChange(
-  { sessions, source: open, secret }: MaskRun,
+  { sessions, source: open, secret, job, tally }: MaskRun,
   { base, source }: Sources,
   plan: DatabasePlan,
   from: Base | undefined,
@@ -217,8 +222,11 @@ async function checkedSchemaChange(
     readSchema(open, source, plan.rules, sessions.signal),
   ]);
   const known = from === undefined ? [] : redacted(before!.entries, from.before, secret);
-  const change = await schemaChange(known, { ...after, entries: redacted(after.entries, plan, secret) }, strategy);
-  await rejectQuotedValues(source, plan, [...change.created, ...change.altered], known);
+  const entries = redacted(after.entries, plan, secret);
+  const change = await schemaChange(known, { ...after, entries }, strategy);
+  const harmless = from === undefined ? [] : keptDefaults(from.before, plan);
+  await rejectQuotedValues(source, plan, [...change.created, ...change.altered], { known, job, harmless });
+  tally.result.acceptedTexts[plan.rules.name] = acceptedTextsOf(entries, plan, secret);
   return change;
 }
 

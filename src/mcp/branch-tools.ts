@@ -53,13 +53,20 @@ export const branchTools: Tools = {
       // A platform before 0.12.0 has no such route.
       const listing = caller.api.request('GET /quotas', { query: { project_id: project.id } });
       const { quotas } = await listing.catch(() => ({ quotas: [] }));
+      const { masked_branches: masked } = branches.some((each) => each.init_source === 'masked')
+        ? await caller.api.request('GET /projects/:project/masked_branches', { project: project.id })
+        : { masked_branches: [] };
+      const ages = masked.map(({ branch_id, data_as_of, stale_reasons }) => ({ branch_id, data_as_of, stale_reasons }));
       return {
-        message: 'You can change only the branches that are writable.',
+        message:
+          'You can change only the branches that are writable.' +
+          (ages.length > 0 ? ' A child of a masked branch gets newer data only by reset_from_parent.' : ''),
         data: {
           project: { id: project.id, name: project.name, pg_version: project.pg_version },
           default_branch: caller.describe(branch),
           databases: databases.map(({ name }) => name),
           ...(quotas.length > 0 && { quotas }),
+          ...(ages.length > 0 && { masked_branches: ages }),
           branches: branches.map((each) => caller.describe(each)),
         },
       };

@@ -53,6 +53,13 @@ export async function lookUpBranch(
   return branches.find(({ id }) => id === wanted) ?? branches.find(({ name }) => name === wanted);
 }
 
+/** Returns the branch if it is masked, or else its nearest masked ancestor that the caller can see. */
+export async function lookUpMaskedAncestor(api: ApiClient, branch: Branch): Promise<Branch | undefined> {
+  if (branch.init_source === 'masked') return branch;
+  const parent = await lookUpBranch(api, branch.project_id, branch.parent_id);
+  return parent && lookUpMaskedAncestor(api, parent);
+}
+
 /** Like `lookUpBranch`, but returns the default branch if `wanted` is undefined. */
 export async function lookUpBranchOrDefault(
   api: ApiClient,

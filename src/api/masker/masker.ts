@@ -47,7 +47,11 @@ export interface MaskJob {
    * the code `conflict`. Needs cluster version 15.
    */
   readonly isResumed?: boolean;
+  readonly acceptedTexts?: AcceptedTexts | undefined;
 }
+
+/** For each database, keyed hashes of the texts in its definitions that have passed the search for masked values. */
+export type AcceptedTexts = Readonly<Record<string, readonly string[]>>;
 
 /** The identity of a table and its columns, which a rename does not change. The control plane stores it as JSON. */
 export interface ReviewedTable {
@@ -57,9 +61,23 @@ export interface ReviewedTable {
   readonly schema: string;
   readonly name: string;
   readonly partitionOids: readonly number[];
-  /** `number` is the `attnum`. `isHidden` is false only if the masked branch has the column's original values. */
-  readonly columns: readonly { readonly name: string; readonly number: number; readonly isHidden: boolean }[];
+  /** The OIDs in a logically followed server, of the table and of each of `partitionOids`. */
+  readonly origin?: number | undefined;
+  readonly partitionOrigins?: readonly (number | null)[];
+  readonly columns: readonly ReviewedColumn[];
   readonly filter?: AppliedFilter;
+}
+
+export interface ReviewedColumn {
+  readonly name: string;
+  /** The `attnum`, here and in a logically followed server. */
+  readonly number: number;
+  readonly origin?: number | undefined;
+  /** False only if the masked branch has the column's original values. */
+  readonly isHidden: boolean;
+  /** Set while the column has no rule. `hiddenAs` is then the name under which a rule last hid it, if one did. */
+  readonly isBlank?: true;
+  readonly hiddenAs?: string | undefined;
 }
 
 /** The filter with which a copy or refresh has selected a table's rows. */
@@ -123,6 +141,8 @@ export interface MaskOutcome {
   readonly notes: readonly string[];
   /** The tables of all databases. The next copy or refresh compares with them to detect renamed or replaced columns. */
   readonly reviewedTables: readonly ReviewedTable[];
+  /** The accepted texts of the databases whose schemas were read. */
+  readonly acceptedTexts?: AcceptedTexts | undefined;
 }
 
 export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs'> {

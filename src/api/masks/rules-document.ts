@@ -50,7 +50,7 @@ const OPTIONS = {
   yaml: ['others'],
   sql: ['mask'],
 } as const;
-const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'reviewed_objects'];
+const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'new_columns', 'reviewed_objects'];
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
 /** Throws a `RulesError` for the first mistake. */
@@ -114,6 +114,7 @@ function parseDatabase(name: string, value: unknown, path: DocumentPath): Databa
     name,
     tables,
     ...(filters.length > 0 && { filters }),
+    ...(choice('new_columns', 'stop', 'blank') === 'blank' && { newColumns: 'blank' }),
     largeObjects: choice('large_objects', 'omit', 'keep'),
     comments: choice('comments', 'omit', 'keep'),
     defaults: choice('defaults', 'mask', 'keep'),

@@ -102,6 +102,8 @@ export interface ColumnRules {
   readonly rule: MaskRule;
   /** The line in the rules file, for messages. */
   readonly line?: number;
+  /** Set by the engine on a rule that stands in for a missing one. Stored rules never have it. */
+  readonly isBlank?: true;
 }
 
 /** The rules of a partitioned table apply to all of its partitions, which have none of their own. */
@@ -110,6 +112,7 @@ export interface TableRules {
   readonly name: string;
   /** If true, the table is created without rows, and its columns need no rules. */
   readonly isEmpty?: boolean;
+  readonly isBlank?: true;
   readonly columns: readonly ColumnRules[];
   readonly line?: number;
 }
@@ -119,6 +122,8 @@ export interface DatabaseRules {
   readonly name: string;
   readonly tables: readonly TableRules[];
   readonly filters?: readonly RowFilter[];
+  /** If set, a column or table without a rule arrives without its data, instead of stopping the refresh. */
+  readonly newColumns?: 'blank';
   /** Whether large objects are copied. The default is `omit`. */
   readonly largeObjects?: 'omit' | 'keep';
   /** What happens to `COMMENT ON`. The default is `omit`. */

@@ -86,7 +86,7 @@ export async function createMasked(
 export function refreshCommand(context: CliContext): Command {
   return projectCommand('refresh', 'bring a masked branch up to date with its source', REFRESH_HELP)
     .argument('<branch>', 'name or ID of the masked branch')
-    .option('--rules <file>', 'use these rules from now on; a changed rule causes a full copy')
+    .option('--rules <file>', 'use these rules from now on; a change other than to "keep" causes a full copy')
     .option('--full', 'copy everything again, instead of applying the changes')
     .option('--accept-replaced', 'confirm that the rules still fit after columns or tables were renamed or replaced')
     .option('--reread-reference', 'read the reference of the rules again, after it got new migrations or seeds')

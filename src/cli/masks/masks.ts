@@ -2,10 +2,12 @@
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { Command } from 'commander';
 import { parseRules } from '../../api/masks/rules-document.ts';
+import { lookUpMaskedAncestor } from '../../api/client/lookup.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { Branch } from '../../api/v2/branches.ts';
 import type { Masking } from '../../api/v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatCount, formatFields } from '../../base/format.ts';
+import { formatAgo, formatCount, formatFields, quoteForShell } from '../../base/format.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
@@ -115,13 +117,14 @@ function checkCommand(context: CliContext): Command {
 }
 
 function statusCommand(context: CliContext): Command {
-  return projectCommand('status', 'show the age of masked data, and why a refresh failed', 'masks status safe')
-    .argument('[branch]', 'name or ID of the masked branch (default: all of them)')
+  return projectCommand('status', 'show the age of masked data, and why it is old', 'masks status safe')
+    .argument('[branch]', 'name or ID of a masked branch or its child (default: all masked branches)')
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const { api, project } = await openProject(context, options);
       const branch = wanted === undefined ? undefined : await findBranch(api, project, wanted);
+      const masked = branch && (await lookUpMaskedAncestor(api, branch));
       const found = (await listMasked(api, project)).filter(
-        (each) => branch === undefined || each.branch_id === branch.id,
+        (each) => branch === undefined || each.branch_id === masked?.id,
       );
       if (branch !== undefined && found.length === 0) {
         throw new CliError(`branch ${branch.name} is not a masked branch: omit the name to list the masked branches`);
@@ -130,7 +133,9 @@ function statusCommand(context: CliContext): Command {
         context,
         options,
         found,
-        () => found.map((each) => statusOf(each, context)).join('\n\n') || 'there are no masked branches',
+        () =>
+          found.map((each) => statusOf(each, context, branch === masked ? undefined : branch)).join('\n\n') ||
+          'there are no masked branches',
       );
     });
 }
@@ -152,13 +157,21 @@ function scheduleCommand(context: CliContext): Command {
     });
 }
 
-function statusOf(masking: Masking, context: CliContext): string {
+/** `child` is a branch that descends from the masked branch. */
+function statusOf(masking: Masking, context: CliContext, child?: Branch): string {
   const { branch_name: name, source_branch_name: source, source_lsn: lsn, error } = masking;
   const fields = formatFields([
     ['branch', name],
     ...(source === undefined ? [] : [['source', lsn === undefined ? source : `${source} at ${lsn}`] as const]),
     ['state', describeMasking(masking, context.now())],
+    ...(masking.stale_reasons ?? []).map(({ message }) => ['reason', message] as const),
     ...(error === undefined ? [] : [['error', error] as const]),
+    ...(child === undefined ? [] : [['child', describeChild(child, context.now())] as const]),
   ]);
   return printable(`${fields}${error === undefined ? '' : adviceOn(masking, error)}`);
+}
+
+function describeChild({ name, last_reset_at: resetAt, created_at: createdAt }: Branch, nowMs: number): string {
+  const since = `${resetAt === undefined ? 'created' : 'reset'} ${formatAgo(resetAt ?? createdAt, nowMs)}`;
+  return `${name} was ${since}, and gets newer data only by "strata branches reset ${quoteForShell(name)}"`;
 }

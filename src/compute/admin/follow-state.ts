@@ -31,7 +31,7 @@ export async function createFollowState(client: Client): Promise<void> {
 }
 
 /** Removes the traces of following from every database that has the table. */
-export async function dropFollowState(client: Client, connect: Connect): Promise<void> {
+export async function dropFollowState(client: Client, connect: Connect, keepsTable = false): Promise<void> {
   const { rows } = await client.query<{ name: string }>(
     `SELECT datname AS name FROM pg_database WHERE oid >= ${FIRST_NORMAL_OID} AND datallowconn AND datconnlimit <> -2`,
   );
@@ -45,6 +45,7 @@ export async function dropFollowState(client: Client, connect: Connect): Promise
       }
       const indexes = await session.query<{ name: string }>(ROW_INDEXES);
       for (const index of indexes.rows) await session.query(`DROP INDEX ${index.name}`);
+      if (keepsTable) continue;
       await session.query(`ALTER EXTENSION plpgsql DROP TABLE ${FOLLOW_STATE};
         ALTER EXTENSION plpgsql DROP SCHEMA ${SCHEMA}; DROP SCHEMA ${SCHEMA} CASCADE`);
     } finally {

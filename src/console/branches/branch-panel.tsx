@@ -12,7 +12,7 @@ import { api } from '../api.ts';
 import { ConnectPanel } from '../connect/connect-panel.tsx';
 import { formatMoment } from '../format.ts';
 import { MomentField } from '../parts/field.tsx';
-import { MaskedAge, useMasking } from '../parts/masking.tsx';
+import { MaskedAge, maskedAncestor, useMasking } from '../parts/masking.tsx';
 import { Failure } from '../parts/notice.tsx';
 import { useShards } from '../parts/sharding.ts';
 import type { Importing } from '../projects/import-database.tsx';
@@ -54,7 +54,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
   const mayRestore = may('branch.manage') && allows(branch, 'restore');
   const restriction = useRestriction(project, branch);
   const followEnding = useFollowEnding(branch);
-  const masking = useMasking(branch);
+  const masking = useMasking(maskedAncestor(branch, branches));
   const tryTo = (work: Promise<unknown>) => {
     setError(undefined);
     work.catch(setError);
@@ -96,7 +96,10 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           <>
             <dt>Masking</dt>
             <dd>
-              <MaskedAge masking={masking} /> <Link href={`/${project.id}/masks/${branch.id}`}>Rules and samples</Link>
+              {masking.branch_id !== branch.id &&
+                `This branch gets newer data only by a reset. ${masking.branch_name}: `}
+              <MaskedAge masking={masking} />{' '}
+              <Link href={`/${project.id}/masks/${masking.branch_id}`}>Rules and samples</Link>
             </dd>
           </>
         )}

@@ -19,6 +19,15 @@ export function useMasking(branch: Branch | undefined): Masking | undefined {
   return data?.masked_branches.find((each) => each.branch_id === branch?.id);
 }
 
+/** Returns the branch if it is masked, or else its nearest masked ancestor. */
+export function maskedAncestor(branch: Branch | undefined, branches: readonly Branch[]): Branch | undefined {
+  if (branch === undefined || branch.init_source === 'masked') return branch;
+  return maskedAncestor(
+    branches.find(({ id }) => id === branch.parent_id),
+    branches,
+  );
+}
+
 export function MaskedAge({ masking }: { readonly masking: Masking }) {
   const { data_as_of: asOf, source_branch_name: source = 'its source', state } = masking;
   const asOfMs = Date.parse(asOf ?? '');
@@ -26,6 +35,7 @@ export function MaskedAge({ masking }: { readonly masking: Masking }) {
     <>
       {asOf !== undefined && `Masked data of ${source} from ${formatMoment(asOfMs)} (${formatAgo(asOfMs)}). `}
       {state === 'stopped' ? <b>{STATES[state]}</b> : STATES[state]}
+      {masking.stale_reasons?.map(({ message }) => ` ${message[0]!.toUpperCase()}${message.slice(1)}.`)}
     </>
   );
 }

@@ -134,6 +134,7 @@ export class ComputeSpecs {
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(recovered && { recoveredLsn: Number(recovered) }),
       ...(leavesFollow && { leavesFollow }),
+      ...(leavesFollow && branch.kind === 'temporary' && branch.holder === 'mask' && { keepsFollowState: true }),
       ...(xidEpochMin && { xidEpochMin }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),

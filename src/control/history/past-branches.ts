@@ -97,7 +97,7 @@ export class PastBranches {
     const hasNoSecrets =
       (!isWritten || point.hidesSecrets === true) && hasSeparateBranches(context.metadata, projectId);
     // A branch that was written is never reused for reads, because a rollback does not undo sequence increments.
-    const variant = [isBeforeMerge, isWritten, isIsolated, hasNoSecrets].join();
+    const variant = [isBeforeMerge, isWritten, isIsolated, hasNoSecrets, point.purpose === 'mask'].join();
     using scope = branches.temporary.scope(point.purpose ?? 'read');
     const cached = await this.#take(scope, projectId, point, variant);
     const branch = cached ?? (await this.#create(scope, projectId, point));

@@ -1,6 +1,6 @@
 /** Reads and writes the metadata rows of masked branches. */
 import type { BranchPoint } from '../../api/control.ts';
-import type { ReviewedTable } from '../../api/masker/masker.ts';
+import type { AcceptedTexts, ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -78,6 +78,7 @@ export interface Review {
   readonly maskVersion?: MaskVersion | undefined;
   /** The temporary branches of an unfinished first copy (interrupted-copy.ts). */
   readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number };
+  readonly acceptedTexts?: AcceptedTexts | undefined;
 }
 
 export function storedReview(metadata: Metadata, id: string): Review | undefined {

@@ -287,9 +287,11 @@ export class MaskedBranches {
     const job = {
       ...{ rules, secret: secretOf(context, mask), acceptsReplaced, maskVersion, atMs: state.atMs },
       ...{ previousRules: previousRules ?? rules, reviewedTables: review?.tables ?? [] },
+      acceptedTexts: review?.acceptedTexts,
     };
-    const record = ({ reviewedTables: tables }: Pick<MaskOutcome, 'reviewedTables'>) => {
-      storeRules(metadata, branch.id, rules, { lineage, tables, maskVersion });
+    const record = (outcome: Pick<MaskOutcome, 'reviewedTables' | 'acceptedTexts'>) => {
+      const acceptedTexts = { ...job.acceptedTexts, ...outcome.acceptedTexts };
+      storeRules(metadata, branch.id, rules, { lineage, tables: outcome.reviewedTables, maskVersion, acceptedTexts });
       dequeue();
       const { timelineId, lsn, atMs } = state;
       updateMask(metadata, branch.id, { source_timeline_id: timelineId, source_lsn: lsn, source_at: atMs });

@@ -9,6 +9,8 @@ export interface Relation {
   readonly schema: string;
   readonly name: string;
   readonly isPartitioned: boolean;
+  /** The OID in a logically followed server (origins.ts). */
+  readonly origin?: number | undefined;
 }
 
 /** A table that stores rows. */
@@ -36,6 +38,8 @@ export interface Column extends ValueShape {
   readonly quotedName: string;
   /** The `attnum`, which a rename keeps and a new column does not reuse. */
   readonly number: number;
+  /** The `attnum` in a logically followed server. */
+  readonly origin?: number | undefined;
   readonly type: string;
   readonly isEnum: boolean;
   readonly isNotNull: boolean;

@@ -12,16 +12,28 @@ import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
+import { blankTest, planWithBlanks } from './blanks.ts';
 import { casesProblem, readsRow } from './cases.ts';
-import { keyOf, nameOf, readTables, type Table } from './catalog.ts';
+import { type Column, keyOf, nameOf, readTables, type Table } from './catalog.ts';
 import { withFilters } from './filters.ts';
-import { type ColumnPlan, type DatabasePlan, planDatabase, problemOf } from './mask-plan.ts';
+import { type ColumnPlan, type DatabasePlan, problemOf, type TablePlan } from './mask-plan.ts';
+import { finderOf, isSameColumn, withOrigins } from './origins.ts';
+import { isRelaxed } from './rule-changes.ts';
 import { withSeeds } from './seed-plan.ts';
 
 const LISTED_PROBLEMS_MAX = 20;
 
 export function rulesFor({ databases }: MaskRules, database: string): DatabaseRules {
   return databases.find(({ name }) => name === database) ?? { name: database, tables: [] };
+}
+
+export async function readUncheckedPlan(
+  source: Client,
+  rules: DatabaseRules,
+  maskVersion: MaskVersion,
+): Promise<DatabasePlan> {
+  const tables = await withOrigins(source, await readTables(source));
+  return withSeeds(await planWithBlanks(source, tables, rules, maskVersion));
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
@@ -31,7 +43,7 @@ export async function readPlan(
   maskVersion: MaskVersion,
   atMs = Date.now(),
 ): Promise<DatabasePlan> {
-  const unfiltered = withSeeds(planDatabase(await readTables(source), rules, maskVersion));
+  const unfiltered = await readUncheckedPlan(source, rules, maskVersion);
   await source.query(USERS_PATH);
   const plan = await withFilters(source, unfiltered, atMs);
   const problems = [...plan.problems];
@@ -49,7 +61,7 @@ export async function readPlan(
     ...table,
     columns: table.columns.filter((each) => !rejected.has(each)),
   }));
-  return { rules, tables, problems };
+  return { ...plan, tables, problems };
 }
 
 /**
@@ -57,7 +69,10 @@ export async function readPlan(
  * beside other problems.
  */
 export function rejectProblems(all: readonly MaskProblem[]): void {
-  const problems = all.filter(({ kind }) => kind !== 'unknown');
+  // List missing rules last. If only they are listed, the status can tell developers that nothing else is wrong.
+  const problems = all
+    .filter(({ kind }) => kind !== 'unknown')
+    .toSorted((a, b) => Number(a.kind === 'missing') - Number(b.kind === 'missing'));
   if (problems.length === 0) return;
   const listed = [...problems, ...all.filter(({ kind }) => kind === 'unknown')].slice(0, LISTED_PROBLEMS_MAX);
   const lines = listed.map(({ message }) => message);
@@ -80,21 +95,26 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
   if (!isDeepStrictEqual(options(before), options(after)) || before.rules.reviewedObjects?.some(isDropped) === true) {
     return `the options of database ${after.rules.name} have changed`;
   }
-  const earlier = new Map(before.tables.map((plan) => [plan.table.oid, plan]));
+  const earlier = finderOf(before.tables, ({ table }) => table);
+  const wasBlank = blankTest(before);
   const byName = new Map(before.tables.map((plan) => [keyOf(plan.table), plan]));
-  for (const { table, columns, isEmpty } of after.tables) {
+  for (const plan of after.tables) {
+    const { table, columns, isEmpty } = plan;
     // Match by name as well as by OID, because the branch's history also has the values of a dropped table or column
     // whose name is in use again.
-    const [same, namesake] = [earlier.get(table.oid), byName.get(keyOf(table))];
-    if ([same, namesake].some((was) => was !== undefined && was.isEmpty !== isEmpty)) {
-      return `table ${nameOf(table)} is ${isEmpty ? 'now' : 'no longer'} left empty`;
+    const [same, namesake] = [earlier(table), byName.get(keyOf(table))];
+    if (isEmpty && [same, namesake].some((was) => was?.isEmpty === false)) {
+      return `table ${nameOf(table)} is now left empty`;
     }
     for (const { column, rule } of columns) {
-      const olds = [
-        same?.columns.find((each) => each.column.number === column.number),
-        namesake?.columns.find((each) => each.column.name === column.name),
-      ];
-      if (olds.every((old) => old === undefined || isDeepStrictEqual(old.rule, rule))) continue;
+      const hidesNothing = (was: TablePlan | undefined, isIt: (other: Column) => boolean): boolean => {
+        const old = was?.columns.find((each) => isIt(each.column));
+        if (old === undefined || isDeepStrictEqual(old.rule, rule)) return true;
+        // A blank that is derived from a key shows that key. If the key is now hidden, its own rule has changed.
+        return wasBlank(was!.table, old.column) || isRelaxed(old, rule, was!, plan);
+      };
+      const isSafe = hidesNothing(same, (other) => isSameColumn(other, column));
+      if (isSafe && hidesNothing(namesake, ({ name }) => name === column.name)) continue;
       return `the rule of column ${nameOf(table)}.${column.name} has changed`;
     }
   }

@@ -8,6 +8,7 @@ import type { MaskProblem, RowFilter } from '../../api/masks/rules.ts';
 import { keyOf, nameOf, type Relation } from './catalog.ts';
 import { analyzeCondition } from './conditions.ts';
 import { type DatabasePlan, problemOf, type TablePlan } from './mask-plan.ts';
+import { isSameTable } from './origins.ts';
 
 interface ForeignKey {
   readonly name: string;
@@ -69,7 +70,7 @@ export function changedFilter(before: DatabasePlan, after: DatabasePlan): string
     const condition = filterOf(after, table)?.condition;
     if (condition === undefined || isEmpty) return false;
     return before.tables
-      .filter((was) => !was.isEmpty && (was.table.oid === table.oid || keyOf(was.table) === keyOf(table)))
+      .filter((was) => !was.isEmpty && (isSameTable(was.table, table) || keyOf(was.table) === keyOf(table)))
       .some((was) => filterOf(before, was.table)?.condition !== condition);
   });
   return changed && `the filter of table ${nameOf(changed.table)} has changed`;

@@ -1,24 +1,49 @@
 /**
  * Binds rules to the columns for which they were reviewed. Rules name columns, but a column's identity is the OIDs of
  * its database and table, and its `attnum`. Each copy and refresh records these, and the next one compares them.
+ * The identity in a followed server takes precedence (origins.ts).
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { MaskJob, ReviewedTable } from '../../api/masker/masker.ts';
+import type { MaskJob, ReviewedColumn, ReviewedTable } from '../../api/masker/masker.ts';
 import type { DatabaseRules, MaskProblem } from '../../api/masks/rules.ts';
-import { keyOf, nameOf } from './catalog.ts';
+import { blankTest } from './blanks.ts';
+import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
 import { rulesFor } from './check-rules.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, problemOf } from './mask-plan.ts';
+import { finderOf, isSameColumn } from './origins.ts';
 
-export function reviewedTables({ rules, tables }: DatabasePlan, databaseOid: number): ReviewedTable[] {
+/** `earlier` is the result for the last copy or refresh. */
+export function reviewedTables(
+  plan: DatabasePlan,
+  databaseOid: number,
+  earlier: readonly ReviewedTable[] = [],
+): ReviewedTable[] {
+  const { rules, tables } = plan;
+  const isBlank = blankTest(plan);
+  const find = finderOf(
+    earlier.filter((each) => each.databaseOid === databaseOid),
+    (table) => table,
+  );
   return tables.map(({ table, columns }) => {
+    const partitions = table.tree.filter(({ oid }) => oid !== table.oid);
+    const hiddenAs = (column: Column): string | undefined => {
+      const was = find(table);
+      const old = was?.columns.find((each) => isSameColumn(each, column));
+      return old && formerName(was!, old);
+    };
     const kept = new Set(columns.filter(({ rule }) => !isMask(rule)).map(({ column }) => column.name));
     return {
       ...{ databaseOid, database: rules.name, oid: table.oid, schema: table.schema, name: table.name },
-      partitionOids: table.tree.map(({ oid }) => oid).filter((oid) => oid !== table.oid),
+      partitionOids: partitions.map(({ oid }) => oid),
+      ...(table.origin !== undefined && {
+        origin: table.origin,
+        partitionOrigins: partitions.map(({ origin }) => origin ?? null),
+      }),
       ...(table.filter && { filter: table.filter }),
-      columns: table.columns.map(({ name, number, isGenerated, inputs }) => ({
-        ...{ name, number },
-        isHidden: !(isGenerated ? inputs : [name]).every((each) => kept.has(each)),
+      columns: table.columns.map((column) => ({
+        ...{ name: column.name, number: column.number, origin: column.origin },
+        isHidden: !(column.isGenerated ? column.inputs : [column.name]).every((each) => kept.has(each)),
+        ...(isBlank(table, column) && { isBlank: true, hiddenAs: hiddenAs(column) }),
       })),
     };
   });
@@ -32,26 +57,32 @@ export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: n
   if (job.acceptsReplaced === true) return [];
   const database = plan.rules.name;
   const reviewed = job.reviewedTables.filter((each) => each.databaseOid === databaseOid);
-  const owners = new Map(reviewed.flatMap((each) => [each.oid, ...each.partitionOids].map((oid) => [oid, each])));
+  const members = reviewed.flatMap((owner) => [
+    { owner, oid: owner.oid, origin: owner.origin },
+    ...owner.partitionOids.map((oid, at) => ({ owner, oid, origin: owner.partitionOrigins?.[at] ?? undefined })),
+  ]);
+  const [findTable, findMember] = [finderOf(reviewed, (each) => each), finderOf(members, (each) => each)];
   const [oldRules, newRules] = [columnRules(rulesFor(job.previousRules, database)), columnRules(plan.rules)];
   return plan.tables.flatMap(({ table, columns }) => {
-    const was = owners.get(table.oid)?.oid === table.oid ? owners.get(table.oid) : undefined;
+    const was = findTable(table);
     const hasSameName = was?.database === database && keyOf(was) === keyOf(table);
     // Attaching or detaching a partition puts its rows under another table's masking rules, so find the table that they
     // belonged to before.
     const formerOwner = table.tree
-      .map(({ oid }) => owners.get(oid))
+      .map((relation) => findMember(relation)?.owner)
       .find((owner) => owner !== was && owner?.columns.some(({ isHidden }) => isHidden));
     const reasonFor = ({ column, rule }: ColumnPlan): string | undefined => {
       const key = `${keyOf(table)}\0${column.name}`;
       const hasOldRule = oldRules.has(key) && isDeepStrictEqual(oldRules.get(key)!.rule, newRules.get(key)?.rule);
-      const old = was?.columns.find(({ number }) => number === column.number);
+      const old = was?.columns.find((each) => isSameColumn(each, column));
       const isSame = hasSameName && old?.name === column.name;
       if (hasOldRule && !isSame) return 'is not the column for which its rule was written';
       if (isMask(rule)) return undefined;
       if (formerOwner !== undefined) return `has rows that the rules of ${nameOf(formerOwner)} hid, and would be kept`;
       if (old?.isHidden !== true) return undefined;
-      if (!isSame) return `was hidden as ${nameOf(was!)}.${old.name}, and would be kept`;
+      const name = formerName(was!, old);
+      const isRenamed = !isSame || name !== `${nameOf(table)}.${column.name}`;
+      if (name !== undefined && isRenamed) return `was hidden as ${name}, and would be kept`;
       return hasOldRule ? 'no longer takes a mask from another column, and would be kept' : undefined;
     };
     return columns.flatMap((each) => {
@@ -62,6 +93,29 @@ export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: n
       return problemOf('replaced', database, table, name, problem, newRules.get(`${keyOf(table)}\0${name}`)?.line);
     });
   });
+}
+
+/** Returns a function that tells whether the last copy or refresh may have had a column's original values. */
+export function keptTest(
+  job: Pick<MaskJob, 'reviewedTables' | 'acceptsReplaced'>,
+  database: string,
+): (table: Table, column: Column) => boolean {
+  const reviewed = job.reviewedTables.filter((each) => each.database === database);
+  const [find, byName] = [finderOf(reviewed, (each) => each), new Map(reviewed.map((each) => [keyOf(each), each]))];
+  return (table, column) => {
+    const olds = [
+      find(table)?.columns.find((each) => isSameColumn(each, column)),
+      byName.get(keyOf(table))?.columns.find(({ name }) => name === column.name),
+    ].filter((old) => old !== undefined);
+    // If the user had to confirm the rules, an unknown column may be a renamed one.
+    return olds.length === 0 ? job.acceptsReplaced === true : olds.some(({ isHidden }) => !isHidden);
+  };
+}
+
+/** Returns the name under which a rule hid the column. A blank does not count, so a rename cannot hide behind one. */
+function formerName(table: ReviewedTable, column: ReviewedColumn): string | undefined {
+  if (column.isBlank === true) return column.hiddenAs;
+  return column.isHidden ? `${nameOf(table)}.${column.name}` : undefined;
 }
 
 function columnRules({ tables }: DatabaseRules) {

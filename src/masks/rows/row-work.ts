@@ -8,6 +8,7 @@ import { readsRow } from '../plan/cases.ts';
 import { keyOf, type Part, type Relation } from '../plan/catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from '../plan/mask-plan.ts';
 import { keepsAlike } from '../plan/seed-plan.ts';
+import { mentions } from '../plan/rule-changes.ts';
 import type { SchemaChange } from '../schema/schema-change.ts';
 import type { ChangedPart } from './changed-rows.ts';
 import type { RowSet } from './masked-rows.ts';
@@ -108,10 +109,4 @@ function masksAlike(was: TablePlan, is: TablePlan, hasNewCode: boolean): boolean
   if (filter?.dependsOn === 'state' || (hasNewCode && sql !== '')) return false;
   const remaining = was.columns.filter(({ column }) => is.table.columns.some(({ number }) => number === column.number));
   return isDeepStrictEqual(signature({ ...was, columns: remaining }), signature(is));
-}
-
-/** Returns true if the SQL text may contain the identifier. */
-function mentions(sql: string, name: string): boolean {
-  const escaped = name.replaceAll('"', '""').replace(/[\\^$.*+?()[\]{}|]/g, '\\$&');
-  return new RegExp(`(?<!\\w)${escaped}(?!\\w)`, 'i').test(sql);
 }

@@ -2,15 +2,21 @@
  * Keeps the values of masked columns out of the schema. A default, check, view, function, index predicate, partition
  * bound or enum label can quote one. Defaults are masked. Other definitions cannot be changed, so they stop the copy.
  */
+import { createHmac } from 'node:crypto';
 import type { Client } from 'pg';
-import { alternativesOf } from '../../api/masks/rules.ts';
+import type { MaskJob } from '../../api/masker/masker.ts';
+import { alternativesOf, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { arrayLiteral, literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutValues } from '../core/sessions.ts';
+import { blankTest } from '../plan/blanks.ts';
 import { keyOf, nameOf } from '../plan/catalog.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan/mask-plan.ts';
 import { isSeedValue } from '../plan/seed-plan.ts';
+import { keptTest } from '../plan/reviewed-columns.ts';
+import { changedDefaults, mentions } from '../plan/rule-changes.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
+import { isCommon, isLabel, isProse, looksPersonal } from './harmless-texts.ts';
 
 /**
  * The minimum length of a text and of a number to search for. Shorter ones match some value by chance, and identify no
@@ -23,7 +29,8 @@ const STRING = /'([^']*(?:''[^']*)*)'(?!')/g;
 /** Matches e-mail addresses and long numbers, which may also stand in comments and patterns. */
 const UNQUOTED = /(?<![\w.+-])[\w.+-]+@[\w-]+(?:\.[\w-]+)+|\d+/g;
 const UNSEARCHED_TYPES = ['json', 'jsonb', 'bytea', 'bool'];
-const FOUND_ROWS_MAX = 100;
+const NAMING_KINDS: readonly string[] = PLAUSIBLE_KINDS.filter((kind) => kind !== 'text');
+const DECLARATION = /^(?:TABLE|TYPE|DOMAIN|DEFAULT|CHECK CONSTRAINT)$/;
 const LISTED_OBJECTS_MAX = 20;
 
 /** Replaces the constant defaults of masked columns with their masks. */
@@ -50,45 +57,109 @@ export function withMaskedDefaults(entries: readonly Entry[], plan: DatabasePlan
   });
 }
 
-/** Throws if one of `entries` quotes a value of a masked column. Texts that are in `known` entries are not searched. */
+/** What was accepted before a search. */
+export interface Accepted {
+  /** The definitions that the masked branch has. A full copy has none, but has the job's hashes of their texts. */
+  readonly known: readonly Entry[];
+  readonly job: Pick<MaskJob, 'secret' | 'acceptedTexts' | 'reviewedTables' | 'acceptsReplaced'>;
+  /** Further texts that need no search. */
+  readonly harmless: readonly string[];
+}
+
+/** Returns the hashes of the texts in a schema that has passed `rejectQuotedValues`. */
+export function acceptedTextsOf(entries: readonly Entry[], plan: DatabasePlan, secret: string): string[] {
+  const texts = new Set(entries.flatMap((entry) => (isReviewed(plan, entry) ? [] : textsOf(entry))));
+  return [...texts].map((text) => hashOf(text, secret)).sort();
+}
+
+/**
+ * Returns the unchanged defaults of columns that were hidden and are now kept. Their rows show these values too, and a
+ * search would read every masked table.
+ */
+export function keptDefaults(before: DatabasePlan, after: DatabasePlan): string[] {
+  const old = new Set(before.tables.flatMap(({ table }) => table.columns.flatMap(({ defaults }) => defaults)));
+  return changedDefaults(before, after)
+    .flatMap(({ rule, column }) => (isMask(rule) ? [] : column.defaults.filter((sql) => old.has(sql))))
+    .flatMap((definition) => textsOf({ kind: 'DEFAULT', definition }))
+    .filter((text) => !looksPersonal(text));
+}
+
+/**
+ * Throws if one of `entries` quotes a value of a masked column. A text that was accepted is searched again only in the
+ * columns that were kept at that time, so rows that arrive later cannot stop a copy.
+ */
 export async function rejectQuotedValues(
   source: Client,
   plan: DatabasePlan,
   entries: readonly Entry[],
-  known: readonly Entry[],
+  { known, job, harmless }: Accepted,
 ): Promise<void> {
-  const isReviewed = (entry: Entry): boolean => plan.rules.reviewedObjects?.includes(labelOf(entry)) === true;
-  const old = new Set(known.filter((entry) => !isReviewed(entry)).flatMap(textsOf));
+  const database = plan.rules.name;
+  const old = new Set([...known.filter((entry) => !isReviewed(plan, entry)).flatMap(textsOf), ...harmless]);
   const quoting = Map.groupBy(
-    entries.flatMap((entry) => (isReviewed(entry) ? [] : textsOf(entry).map((text) => ({ text, entry })))),
+    entries.flatMap((entry) => (isReviewed(plan, entry) ? [] : textsOf(entry).map((text) => ({ text, entry })))),
     ({ text }) => text,
   );
-  const texts = [...quoting.keys()].filter((text) => !old.has(text));
-  if (texts.length === 0) return;
+  const all = [...quoting.keys()].filter((text) => !old.has(text));
+  if (all.length === 0) return;
+  const accepted = new Set(job.acceptedTexts?.[database]);
+  const fresh = all.filter((text) => !accepted.has(hashOf(text, job.secret)));
+  const [mayHaveBeenKept, isBlank] = [keptTest(job, database), blankTest(plan)];
+  const maskedNames = plan.tables.flatMap(({ table, columns }) =>
+    columns.flatMap(({ rule, column }) => (isMask(rule) && !isBlank(table, column) ? column.name : [])),
+  );
+  /** Returns true for a label that no definition uses beside a masked column. */
+  const isUnrelatedLabel = (text: string): boolean =>
+    isLabel(text) &&
+    quoting
+      .get(text)!
+      .flatMap(({ entry }) => entry.definition.split('\n').filter((line) => line.includes(text)))
+      .every((line) => !maskedNames.some((name) => mentions(line, name)));
   const found = new Map<string, string>();
   for (const { table, columns } of plan.tables) {
     // Skip columns with the `shift` rule. A date identifies no person, and partition bounds would always match some
     // value.
-    const searched = columns.filter(
-      ({ rule, column }) => isMask(rule) && rule.kind !== 'shift' && !UNSEARCHED_TYPES.includes(column.baseType),
-    );
+    const searched = columns
+      .filter(
+        ({ rule, column }) => isMask(rule) && rule.kind !== 'shift' && !UNSEARCHED_TYPES.includes(column.baseType),
+      )
+      .map((each) => ({ ...each, texts: mayHaveBeenKept(table, each.column) ? all : fresh }))
+      .filter(({ texts }) => texts.length > 0);
     if (searched.length === 0) continue;
-    const matches = searched.map((each) => matchOf(each, `ANY (${arrayLiteral(texts)}::text[])`));
-    const text = `SELECT DISTINCT ${matches.join(', ')} FROM ${ownRows(table)}
-      WHERE coalesce(${matches.join(', ')}) IS NOT NULL LIMIT ${FOUND_ROWS_MAX}`;
-    const { rows } = await source.query<(string | null)[]>({ text, rowMode: 'array' }).catch((error: unknown) => {
-      throw withoutValues(error, `table ${nameOf(table)}`);
-    });
-    for (const [at, value] of rows.flatMap((row) => [...row.entries()])) {
-      for (const { entry } of value === null || isSeedValue(searched[at]!, value) ? [] : (quoting.get(value) ?? [])) {
-        found.set(labelOf(entry), `${nameOf(table)}.${searched[at]!.column.name}`);
+    const read = async (text: string): Promise<(string | null)[][]> => {
+      const { rows } = await source.query<(string | null)[]>({ text, rowMode: 'array' }).catch((error: unknown) => {
+        throw withoutValues(error, `table ${nameOf(table)}`);
+      });
+      return rows;
+    };
+    const matches = searched.map((each) => matchOf(each, `ANY (${arrayLiteral(each.texts)}::text[])`));
+    // Do not limit the matches, because coincidences could then hide a real one.
+    const rows = await read(`SELECT DISTINCT ${matches.join(', ')} FROM ${ownRows(table)}
+      WHERE coalesce(${matches.join(', ')}) IS NOT NULL`);
+    for (const [at, { column, rule }] of searched.entries()) {
+      const matched = new Set(rows.flatMap((row) => row[at] ?? []).filter((value) => !isSeedValue(searched[at]!, value)));
+      if (matched.size === 0) continue;
+      const name = quoteName(column.name);
+      const sample = `SELECT left(${name}::text, 200) FROM ${ownRows(table)} WHERE ${name}::text <> '' LIMIT 100`;
+      // A blanked column has the labels of its own checks, and a customer can type any label into a text.
+      const hasLabels =
+        isBlank(table, column) ||
+        (!NAMING_KINDS.includes(rule.kind) &&
+          !column.isPartitionKey &&
+          !column.isArray &&
+          isProse((await read(sample)).flat() as string[]));
+      for (const value of matched) {
+        const users = quoting.get(value) ?? [];
+        const isDeclared = users.some(({ entry }) => DECLARATION.test(entry.kind));
+        if (hasLabels && (isDeclared || !isBlank(table, column)) && isUnrelatedLabel(value)) continue;
+        for (const { entry } of users) found.set(labelOf(entry), `${nameOf(table)}.${column.name}`);
       }
     }
   }
   if (found.size === 0) return;
   const lines = [...found].slice(0, LISTED_OBJECTS_MAX).map(([label, column]) => {
     const hint = 'change it in the source, or list it among the reviewed objects of the rules';
-    return `the definition of "${label}" in database ${plan.rules.name} quotes a value of ${column}: ${hint}`;
+    return `the definition of "${label}" in database ${database} quotes a value of ${column}: ${hint}`;
   });
   throw new StrataError('conflict', lines.join('\n'));
 }
@@ -112,7 +183,7 @@ function matchOf({ column, rule }: ColumnPlan, texts: string): string {
 }
 
 /** Returns the parts of a definition that could be values. */
-function textsOf({ kind, definition }: Entry): string[] {
+function textsOf({ kind, definition }: Pick<Entry, 'kind' | 'definition'>): string[] {
   if (kind === 'SEQUENCE') return [];
   const sql = definition.replace(/'[^']*'::regclass/g, '');
   const strings = Array.from(sql.matchAll(STRING), ([, text]) => text!.replaceAll("''", "'"));
@@ -123,7 +194,15 @@ function textsOf({ kind, definition }: Entry): string[] {
     ...(/^(?:FUNCTION|PROCEDURE)$/.test(kind) ? sql.split("'").filter((text) => !text.includes('\n')) : []),
     ...(sql.match(UNQUOTED) ?? []),
   ];
-  return [...new Set(texts)].filter((text) => isTelling(text) && text.length <= TEXT_LENGTH_MAX);
+  return [...new Set(texts)].filter((text) => isTelling(text) && text.length <= TEXT_LENGTH_MAX && !isCommon(text));
+}
+
+function isReviewed({ rules }: DatabasePlan, entry: Entry): boolean {
+  return rules.reviewedObjects?.includes(labelOf(entry)) === true;
+}
+
+function hashOf(text: string, secret: string): string {
+  return createHmac('sha256', secret).update(`accepted text ${text}`).digest('base64url').slice(0, 16);
 }
 
 function isTelling(text: string): boolean {

@@ -2,7 +2,7 @@
  * Arranges the schema planner's result (pg-tools/schema/) in the order that a masked copy needs. Only tables and
  * sequences are altered in place. No statement uses CASCADE, so Postgres rejects a plan that has missed a dependency.
  */
-import type { Table } from '../../pg-tools/schema/catalog.ts';
+import type { Column, Table } from '../../pg-tools/schema/catalog.ts';
 import { isAltered, planSchema, type SchemaPlan, type Strategy } from '../../pg-tools/schema/plan.ts';
 import { NeedsCopy } from '../core/sessions.ts';
 import { creationOf, type Entry, labelOf, ownershipOf, type Schema } from './dump-entries.ts';
@@ -31,7 +31,8 @@ export const NO_CHANGE: SchemaChange = {
   ...{ removals: [], additions: [], restrictions: [], completions: [] },
 };
 
-export async function schemaChange(before: readonly Entry[], after: Schema, strategy: Strategy): Promise<SchemaChange> {
+export async function schemaChange(known: readonly Entry[], after: Schema, strategy: Strategy): Promise<SchemaChange> {
+  const before = withReplacedDefaults(known, after.entries);
   const { kept, drops } = planFor(before, after, strategy);
   const removed = before.filter(({ key }) => drops.has(key));
   const stuck = removed.find(({ undo, needs }) => undo === '' && !needs.some((key) => drops.has(key)));
@@ -99,6 +100,25 @@ function hasSameRedactions(was: Table, is: Table): boolean {
   ];
   const old = new Map(expressionsOf(was).map(({ oid, sql }) => [oid, sql]));
   return expressionsOf(is).every(({ oid, sql }) => (old.get(oid) ?? sql) === sql);
+}
+
+/**
+ * Gives a constant default another OID if a new rule masks it differently. The planner then sets it in place. Replacing
+ * the table would validate the foreign keys of other tables again.
+ */
+function withReplacedDefaults(before: readonly Entry[], after: readonly Entry[]): Entry[] {
+  const defaults = after.flatMap(({ table }) => table?.columns.flatMap((column) => column.default ?? []) ?? []);
+  const next = new Map(defaults.map(({ oid, sql }) => [oid, sql]));
+  const replaced = (column: Column): Column => {
+    if (column.default === null || column.isGenerated) return column;
+    const { oid, sql } = column.default;
+    const other = next.get(oid) ?? sql;
+    const isMasked = other !== sql && [sql, other].some((each) => /^(?:E?'(?:[^']|'')*'|NULL)$/.test(each));
+    return isMasked ? { ...column, default: { oid: -oid, sql } } : column;
+  };
+  return before.map((entry) =>
+    entry.table ? { ...entry, table: { ...entry.table, columns: entry.table.columns.map(replaced) } } : entry,
+  );
 }
 
 function byKey(entries: readonly Entry[]): Map<string, Entry> {

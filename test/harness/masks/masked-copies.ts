@@ -124,6 +124,7 @@ export class MaskedCopy {
   #base = '';
   #rules: MaskRules = { databases: [] };
   #reviewedTables: MaskJob['reviewedTables'] = [];
+  #acceptedTexts: MaskJob['acceptedTexts'];
   /** The name of the masked database. */
   database = '';
   maskVersion = NEWEST_MASK_VERSION;
@@ -233,11 +234,13 @@ export class MaskedCopy {
       atMs,
       previousRules: this.#rules,
       reviewedTables: this.#reviewedTables,
+      acceptedTexts: this.#acceptedTexts,
     };
   }
 
   async #remember(rules: MaskRules, result: MaskResult): Promise<MaskResult> {
     [this.#rules, this.#reviewedTables] = [rules, result.reviewedTables];
+    this.#acceptedTexts = { ...this.#acceptedTexts, ...result.acceptedTexts };
     this.#base = await this.#servers.source.create(this.#source);
     return result;
   }

@@ -15,6 +15,22 @@ const refreshInterval = described(
   'The interval of scheduled refreshes. Null means no schedule',
 );
 
+const staleReason = record(
+  {
+    kind: enumOf(
+      'waiting_for_rules',
+      'refresh_failed',
+      'blank_columns',
+      'source_behind',
+      'source_deleted',
+      'no_schedule',
+    ),
+    message: text,
+  },
+  { columns: described(list(text), "Up to 20 columns without a rule, if the caller may read the source's schema") },
+);
+export type StaleReason = Static<typeof staleReason>;
+
 const masking = record(
   {
     branch_id: text,
@@ -33,6 +49,7 @@ const masking = record(
     source_lsn: lsn,
     data_as_of: described(time, 'The time at which the source had the state that the branch shows'),
     error: text,
+    stale_reasons: described(list(staleReason), 'Why data is old or missing. No reason quotes an error or a rule.'),
   },
 );
 export type Masking = Static<typeof masking>;

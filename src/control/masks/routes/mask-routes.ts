@@ -72,7 +72,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   const { masks, branches, projects, context } = control;
   const { metadata } = context;
   const masking = ({ params, access }: OfBranch) =>
-    maskingOf(metadata, access, masks.get(params.project, params.branch));
+    maskingOf(control, access, masks.get(params.project, params.branch));
 
   serve('POST /projects/:project/masked_branches', async ({ params, body, access }) => {
     const project = projects.get(params.project);
@@ -109,7 +109,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   serve('GET /projects/:project/masked_branches', ({ params, access }) => ({
     masked_branches: maskedBranches(metadata, projects.get(params.project).id)
       .filter(({ branch }) => access.sees(branch.id))
-      .map((each) => maskingOf(metadata, access, each)),
+      .map((each) => maskingOf(control, access, each)),
   }));
 
   serve('POST /projects/:project/branches/:branch/refresh', async (request) => {
