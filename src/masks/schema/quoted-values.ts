@@ -137,7 +137,9 @@ export async function rejectQuotedValues(
     const rows = await read(`SELECT DISTINCT ${matches.join(', ')} FROM ${ownRows(table)}
       WHERE coalesce(${matches.join(', ')}) IS NOT NULL`);
     for (const [at, { column, rule }] of searched.entries()) {
-      const matched = new Set(rows.flatMap((row) => row[at] ?? []).filter((value) => !isSeedValue(searched[at]!, value)));
+      const matched = new Set(
+        rows.flatMap((row) => row[at] ?? []).filter((value) => !isSeedValue(searched[at]!, value)),
+      );
       if (matched.size === 0) continue;
       const name = quoteName(column.name);
       const sample = `SELECT left(${name}::text, 200) FROM ${ownRows(table)} WHERE ${name}::text <> '' LIMIT 100`;

@@ -1,6 +1,7 @@
 /** The masks of single values: what a rule does to a cell, an element of an array, or a string in a document. */
 import type { MaskVersion, PlausibleKind, ValueRule } from '../../api/masks/rules.ts';
 import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
+import { withinLimits } from './date-limits.ts';
 import { keyFor } from './keyed-hash.ts';
 import { inCaseOf, usualSpelling } from './letter-case.ts';
 import { passwordMask } from './password.ts';
@@ -31,7 +32,10 @@ export function scalarMask(rule: ScalarRule, shape: ValueShape, secret: string):
   const { baseType } = shape;
   if (rule.kind === 'password') return passwordMask(rule.value, shape, secret);
   const key = keyFor(secret, rule.kind);
-  if (rule.kind === 'shift') return dateShift(key, rule.days, rule.keepsOrder === true);
+  if (rule.kind === 'shift') {
+    const keepsOrder = rule.keepsOrder === true;
+    return withinLimits(dateShift(key, rule.days, keepsOrder), baseType, keepsOrder);
+  }
   if (baseType === 'float4') return (value) => maskFloat(key, value, Math.fround);
   if (baseType === 'float8') return (value) => maskFloat(key, value, Number);
   if (NUMBER_TYPES.includes(baseType)) return (value) => maskNumber(key, value);

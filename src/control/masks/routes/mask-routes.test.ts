@@ -302,6 +302,15 @@ test('only maintainers of the source set rules or see why a refresh failed', asy
   assert(!JSON.stringify(answers).includes(api.world.masker.jobs[0]!.secret));
   assert.match((await status(maintainer.headers)).error!, /hunter2/);
   assert(!JSON.stringify(await status(sandbox.headers)).includes(main.branch));
+  const kinds = async () => (await status(developer.headers)).stale_reasons!.map(({ kind }) => kind);
+  assert.equal((await kinds())[0], 'refresh_failed');
+
+  const missing = 'column public.users.note of database app has no rule: add one, or "keep" to copy its values';
+  failAt(api, 'before commits', `${missing}\nand 2 more`);
+  await api.call('POST', `${safe}/refresh`);
+  const message = 'refreshes wait until a maintainer adds rules for 3 columns';
+  assert.deepEqual((await status(sandbox.headers)).stale_reasons![0], { kind: 'waiting_for_rules', message });
+  assert.deepEqual((await status(developer.headers)).stale_reasons![0]!.columns, ['app.public.users.note']);
 });
 
 test("masking rules of Neon's API are translated, or rejected with an error that names them", async () => {

@@ -15,12 +15,15 @@ type Rule = DocumentRule | { readonly kind: 'scramble' };
 const KEEP: Action = { kind: 'keep', apply: (scalar) => scalar };
 const JSON_CONTAINER = /^\s*[[{]/;
 
-/** The mask returns undefined for a value of type `json` or `jsonb` that it cannot read. */
+/** A value of type `json` or `jsonb` that cannot be read, because it is nested too deeply, is emptied. */
 export function documentMask(rule: Rule, shape: ValueShape, secret: string): (text: string) => string | undefined {
   const top = topOf(rule, shape, secret, false);
   if (shape.baseType === 'hstore') return (text) => maskHstore(text, top);
   if (TEXT_TYPES.includes(shape.baseType)) return unpadded(shape, textColumnMask(rule, shape, secret, top));
-  return (text) => maskJson(text, top, hasScramble(rule) ? scalarPosition(text, top) : top);
+  return (text) =>
+    guarded(() => maskJson(text, top, hasScramble(rule) ? scalarPosition(text, top) : top)) ??
+    { '[': '[]', '{': '{}' }[text.trimStart()[0]!] ??
+    'null';
 }
 
 /** A text column can hold anything, so this mask never fails. It masks a text that is no document as plain text. */
