@@ -40,6 +40,7 @@ export async function masks({ quick }: { readonly quick: boolean }): Promise<Row
         const project = new MeasuredProject(platform, rowCount, report);
         await project.copy(await project.importFrom(vanilla));
         await project.refreshFew();
+        await project.relax();
         if (rowCount === fullCount) await project.refreshMany();
       }
     });
@@ -97,6 +98,20 @@ class MeasuredProject {
     const times = [];
     for (let round = 0; round < ROUNDS; round++) times.push(Math.round(await this.#refresh(CHANGED_ROW_COUNT)));
     this.#report(`refresh of ${CHANGED_ROW_COUNT} rows`, median(times), 'ms', `with the CLI: ${times.join(', ')}`);
+  }
+
+  /** Changes the rule of a small table to `keep`. The column has a default, so the schema changes too. */
+  async relax(): Promise<void> {
+    await this.#write(`CREATE TABLE kinds (label text DEFAULT 'no label yet'); INSERT INTO kinds VALUES ('a'), ('b')`);
+    const rules = join(this.#platform.dataDir, 'masks.json');
+    const refreshWith = async (label: string): Promise<void> => {
+      const tables = { people: COLUMNS, kinds: { label } };
+      writeFileSync(rules, JSON.stringify({ databases: { [this.#name]: { tables } } }));
+      const { run } = await this.#cli<{ run: MaskRun }>(['branches', 'refresh', 'safe', '--rules', rules]);
+      assert(run.method === 'changes' && run.written_rows === 2, JSON.stringify(run));
+    };
+    await refreshWith('text');
+    this.#report('relaxing a rule of a small table', (await elapsedMs(() => refreshWith('keep'))) / 1000, 's');
   }
 
   async refreshMany(): Promise<void> {
