@@ -3,12 +3,11 @@
  * is a member of the extension plpgsql, so that dumps omit it. A copy of the branch drops it at its first start.
  */
 import type { Client } from 'pg';
+import { FOLLOW_SCHEMA as SCHEMA, FOLLOW_STATE, hasFollowState } from '../../api/follow/state-table.ts';
 import { SERIALIZABLE_LATER } from '../../api/settings/settable-names.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { Connect } from './owner-privileges.ts';
 
-const SCHEMA = 'strata_follow';
-export const FOLLOW_STATE = `${SCHEMA}.state`;
 /** The indexes by which the engine finds the rows of tables without a key (follow/logical/target/row-index.ts). */
 export const ROW_INDEX_PREFIX = 'strata_follow_rows_';
 export const ROW_INDEXES = `SELECT indexrelid::regclass::text AS name
@@ -18,19 +17,12 @@ const MARKED_SERIALIZABLE = `SELECT concat_ws(' IN ', 'ROLE ' || nullif(setrole,
   FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase
   WHERE '${SERIALIZABLE_LATER}=on' = ANY (setconfig)`;
 
-export async function hasFollowState(client: Client): Promise<boolean> {
-  const { rowCount } = await client.query(
-    `SELECT FROM pg_catalog.pg_namespace WHERE nspname = '${SCHEMA}' AND nspowner = 10`,
-  );
-  return rowCount === 1;
-}
-
 export async function createFollowState(client: Client): Promise<void> {
   await client.query(`CREATE SCHEMA ${SCHEMA}; CREATE TABLE ${FOLLOW_STATE} (key text PRIMARY KEY, value text NOT NULL);
     ALTER EXTENSION plpgsql ADD SCHEMA ${SCHEMA}; ALTER EXTENSION plpgsql ADD TABLE ${FOLLOW_STATE}`);
 }
 
-/** Removes the traces of following from every database that has the table. */
+/** Removes the traces of following from every database that has the table. Masking keeps the table itself. */
 export async function dropFollowState(client: Client, connect: Connect, keepsTable = false): Promise<void> {
   const { rows } = await client.query<{ name: string }>(
     `SELECT datname AS name FROM pg_database WHERE oid >= ${FIRST_NORMAL_OID} AND datallowconn AND datconnlimit <> -2`,

@@ -7,12 +7,10 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import { type Access, HIDDEN_ERROR } from '../access/access.ts';
 import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
-import type { StatusParts } from '../follow/follow-status.ts';
+import type { Metadata } from '../metadata/metadata.ts';
 import { type Masked, maskedBranches } from './mask-records.ts';
-import { staleReasons } from './stale-reasons.ts';
 
-export function maskingOf(parts: StatusParts, access: Access, masked: Masked): Masking {
-  const { metadata } = parts.context;
+export function maskingOf(metadata: Metadata, access: Access, masked: Masked): Masking {
   const { branch, mask } = masked;
   const source = metadata.byId('branches', mask.source_branch_id);
   return {
@@ -30,7 +28,6 @@ export function maskingOf(parts: StatusParts, access: Access, masked: Masked): M
     ...(mask.error !== null && {
       error: access.seesErrorsOf(branch.project_id, branch.id) ? mask.error : HIDDEN_ERROR,
     }),
-    stale_reasons: staleReasons(parts, access, masked),
   };
 }
 

@@ -16,7 +16,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import type { Sequence } from '../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../pg-tools/schema/objects.ts';
-import { FOLLOW_STATE } from '../../compute/admin/follow-state.ts';
+import { FOLLOW_STATE } from '../../api/follow/state-table.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { StoredPrivileges } from './privileges/stored-privileges.ts';
 import { type History, HistoryDiverged, type Mark } from './source/history.ts';

@@ -6,11 +6,11 @@ import type { Client } from 'pg';
 import type { DatabaseRules, MaskProblem, MaskRule, MaskVersion, TableRules } from '../../api/masks/rules.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf } from '../core/sessions.ts';
-import { isLabel } from '../schema/harmless-texts.ts';
+import { isLabel } from '../core/harmless-texts.ts';
 import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
 import { type DatabasePlan, planDatabase, type TablePlan } from './mask-plan.ts';
 
-/** Each type accepts some of these. Numbers come before the texts that are meant for other types. */
+/** The common types each accept one of these. */
 const NEUTRAL_VALUES = ['', '0', '1', '{}', '1970-01-01', '00:00', '0.0.0.0', 'empty', '(0,0)', '0'.repeat(32)];
 const NUMBER_TYPES = ['int2', 'int4', 'int8', 'numeric'];
 const TEXT_TYPES = ['text', 'varchar', 'citext'];
@@ -19,8 +19,8 @@ const CAST = /::[\w ."]+(?:\([\d,]+\))?/g;
 const SHORT_LENGTH_MAX = 5;
 
 /** Selects the checks that use only one column, and the definitions that suggest values for it. */
-const CHECKS = `SELECT pg_get_expr(conbin, conrelid) AS sql, conrelid <> 0 AS "isOfTable" FROM pg_constraint, pg_attribute
-    WHERE attrelid = $1 AND attnum = $2 AND contype = 'c'
+const CHECKS = `SELECT pg_get_expr(conbin, conrelid) AS sql, conrelid <> 0 AS "isOfTable"
+    FROM pg_constraint, pg_attribute WHERE attrelid = $1 AND attnum = $2 AND contype = 'c'
       AND (conrelid = attrelid AND conkey = ARRAY[attnum] OR contypid = atttypid)
   UNION ALL (SELECT quote_literal(enumlabel), false FROM pg_enum, pg_attribute
     WHERE attrelid = $1 AND attnum = $2 AND enumtypid = atttypid ORDER BY enumsortorder)`;

@@ -4,7 +4,7 @@
  * (follow/logical/branch-state.ts) commits together with the tables, and has their identities in the source.
  */
 import type { Client } from 'pg';
-import { FOLLOW_STATE, hasFollowState } from '../../compute/admin/follow-state.ts';
+import { FOLLOW_STATE, hasFollowState } from '../../api/follow/state-table.ts';
 import { relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { keyOf, type Relation, type Table } from './catalog.ts';
 

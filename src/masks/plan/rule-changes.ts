@@ -8,7 +8,7 @@ import type { MaskRule } from '../../api/masks/rules.ts';
 import { nameOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from './mask-plan.ts';
 
-/** Returns true if the change to `rule` hides nothing that the old rule has shown. `was` and `is` are its table's plans. */
+/** Returns true if `rule` hides nothing that the old rule has shown. `was` and `is` are the table's plans. */
 export function isRelaxed(old: ColumnPlan, rule: MaskRule, { table }: TablePlan, is: TablePlan): boolean {
   if (rule.kind !== 'keep') return false;
   // An expression can have shown the values of other columns, also through the whole row.

@@ -16,7 +16,7 @@ import { isSeedValue } from '../plan/seed-plan.ts';
 import { keptTest } from '../plan/reviewed-columns.ts';
 import { changedDefaults, mentions } from '../plan/rule-changes.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
-import { isCommon, isLabel, isProse, looksPersonal } from './harmless-texts.ts';
+import { isCommon, isLabel, isProse, looksPersonal } from '../core/harmless-texts.ts';
 
 /**
  * The minimum length of a text and of a number to search for. Shorter ones match some value by chance, and identify no

@@ -13,11 +13,11 @@ import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, inspect, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules, updateMask } from '../mask-records.ts';
-import { maskingOf } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesWithReference, withReference } from '../reference.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
+import { explainedMasking } from './stale-reasons.ts';
 
 const PROGRESS_INTERVAL_MS = 10_000;
 
@@ -72,7 +72,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   const { masks, branches, projects, context } = control;
   const { metadata } = context;
   const masking = ({ params, access }: OfBranch) =>
-    maskingOf(control, access, masks.get(params.project, params.branch));
+    explainedMasking(control, access, masks.get(params.project, params.branch));
 
   serve('POST /projects/:project/masked_branches', async ({ params, body, access }) => {
     const project = projects.get(params.project);
@@ -109,7 +109,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   serve('GET /projects/:project/masked_branches', ({ params, access }) => ({
     masked_branches: maskedBranches(metadata, projects.get(params.project).id)
       .filter(({ branch }) => access.sees(branch.id))
-      .map((each) => maskingOf(control, access, each)),
+      .map((each) => explainedMasking(control, access, each)),
   }));
 
   serve('POST /projects/:project/branches/:branch/refresh', async (request) => {

@@ -11,7 +11,7 @@ import { inspect, NO_RULES } from '../inspection.ts';
 import { type Masked, sourceOf, type SourceState, updateRules } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { completeRules, translateRule } from '../neon-rules.ts';
-import type { StatusParts } from '../../follow/follow-status.ts';
+import type { Metadata } from '../../metadata/metadata.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
@@ -112,17 +112,17 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
       throw new StrataError('locked', `branch ${masked.branch.name} is being anonymized: try again afterwards`);
     }
     await start(masked, rules);
-    return statusOf(control, access, masks.get(params.project, params.branch));
+    return statusOf(metadata, access, masks.get(params.project, params.branch));
   });
 
   serve('GET /projects/:project/branches/:branch/anonymized_status', ({ params, access }) =>
-    statusOf(control, access, masks.get(params.project, params.branch)),
+    statusOf(metadata, access, masks.get(params.project, params.branch)),
   );
 }
 
-function statusOf(control: StatusParts, access: Access, masked: Masked): NeonStatus {
+function statusOf(metadata: Metadata, access: Access, masked: Masked): NeonStatus {
   const { branch, mask } = masked;
-  const { state, error } = maskingOf(control, access, masked);
+  const { state, error } = maskingOf(metadata, access, masked);
   const endedAt = mask.operation_id === null && mask.ended_at !== null ? formatTimestampMs(mask.ended_at) : undefined;
   return {
     project_id: branch.project_id,

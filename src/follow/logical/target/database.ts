@@ -1,6 +1,7 @@
 /** Gives the branch's empty database the encoding, locale and comment of the source's, before the first copy. */
 import type { Client } from 'pg';
-import { createFollowState, FOLLOW_STATE, hasFollowState } from '../../../compute/admin/follow-state.ts';
+import { FOLLOW_STATE, hasFollowState } from '../../../api/follow/state-table.ts';
+import { createFollowState } from '../../../compute/admin/follow-state.ts';
 import { recreateLike, textDifferences } from '../../../pg-tools/database-locale.ts';
 import { type DatabaseProperties, differentStatements, propertiesOf } from '../../../pg-tools/database-properties.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';

@@ -14,7 +14,7 @@ import { constants, zstdCompress, zstdDecompress } from 'node:zlib';
 import type { Client } from 'pg';
 import { Semaphore } from '../../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../../base/errors.ts';
-import { FOLLOW_STATE } from '../../../compute/admin/follow-state.ts';
+import { FOLLOW_STATE } from '../../../api/follow/state-table.ts';
 import type { Chunks } from '../../../pg-tools/raw-query.ts';
 
 export const SCRATCH = 'scratch ';

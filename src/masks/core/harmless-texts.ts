@@ -34,7 +34,7 @@ export function isCommon(text: string): boolean {
     .every((word) => COMMON_WORDS.has(word));
 }
 
-/** Returns true for a text that has the form of a label: up to three words, without digits or a full name's capitals. */
+/** Returns true for a text in the form of a label: up to three words, without digits or a full name's capitals. */
 export function isLabel(text: string): boolean {
   return isCommon(text) || /^(?:\p{L}\p{Ll}*(?:[ _-]\p{Ll}+){0,2}|\p{Lu}+(?:_\p{Lu}+){0,2})$/u.test(text);
 }

@@ -2,13 +2,14 @@
  * Explains why a masked branch lacks recent data, to callers who may not see the error of a refresh. A reason has only
  * fixed texts and counts. Names of columns are added for a caller who may read the source's schema.
  */
-import type { StaleReason } from '../../api/v2/masks/masks.ts';
-import { formatCount, formatDuration } from '../../base/format.ts';
-import type { Access } from '../access/access.ts';
-import { describeFollow, type StatusParts } from '../follow/follow-status.ts';
-import { followOf } from '../metadata/follows.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
-import { type Masked, storedReview } from './mask-records.ts';
+import type { Masking, StaleReason } from '../../../api/v2/masks/masks.ts';
+import { formatCount, formatDuration } from '../../../base/format.ts';
+import type { Access } from '../../access/access.ts';
+import { describeFollow, type StatusParts } from '../../follow/follow-status.ts';
+import { followOf } from '../../metadata/follows.ts';
+import type { BranchRow } from '../../metadata/metadata.ts';
+import { type Masked, storedReview } from '../mask-records.ts';
+import { maskingOf } from '../mask-status.ts';
 
 const LAG_SECONDS_MAX = 60;
 const NAMES_SHOWN = 20;
@@ -17,7 +18,11 @@ const MISSING = /^column (.+) of database (.+) has no rule: add one, or "keep" t
 const MORE = /^and (\d+) more$/;
 const UNKNOWN = / does not exist: remove its rules?$/;
 
-export function staleReasons(parts: StatusParts, access: Access, { branch, mask }: Masked): StaleReason[] {
+export function explainedMasking(parts: StatusParts, access: Access, masked: Masked): Masking {
+  return { ...maskingOf(parts.context.metadata, access, masked), stale_reasons: staleReasons(parts, access, masked) };
+}
+
+function staleReasons(parts: StatusParts, access: Access, { branch, mask }: Masked): StaleReason[] {
   const { metadata } = parts.context;
   const source = metadata.byId('branches', mask.source_branch_id);
   if (source?.deleted_at !== null) {
