@@ -149,6 +149,11 @@ export function alternativesOf(rule: MaskRule): MaskRule[] {
   return [...rule.cases.map((each) => each.rule), rule.otherwise].flatMap(alternativesOf);
 }
 
+/** Returns the rules that produce a column's values: those of all cases, and the mask of an expression that has one. */
+export function finalRulesOf(rule: MaskRule): MaskRule[] {
+  return alternativesOf(rule).map((each) => (each.kind === 'sql' ? (each.mask ?? each) : each));
+}
+
 /** Returns true if the rule can let original values through. */
 export function canReveal(rule: MaskRule): boolean {
   return alternativesOf(rule).some((each) => each.kind === 'keep' || each.kind === 'sql' || 'paths' in each);

@@ -21,7 +21,8 @@ test('each row gets the first rule whose condition is true, also after a refresh
     INSERT INTO users VALUES (1, 'Marker', 'marker', '10.0.0.1', '{"a b",NULL}'), (2, 'Bob', 'bob', '10.0.0.2', '{Marker}');
     INSERT INTO logins VALUES ('Marker');
     INSERT INTO settings VALUES (1, 'theme', E'1:é\t\\N'), (1, 'theme', '\N'), (1, 'theme', ''), (1, 'theme', NULL),
-      (2, NULL, '0:Marker'), (2, 'token', 'Marker'), (2, 'data', '{"a": 1, "b": "Marker"}'), (2, 'size', 'Marker')`);
+      (2, NULL, '0:Marker'), (2, 'token', 'Marker'), (2, 'data', '{"a": 1, "b": "Marker"}'), (2, 'size', 'Marker'),
+      (1, 'password', 'Marker'), (1, 'document', '{"a": "Marker", "b": "\t"}')`);
   const given = rules(`
     tables:
       users:
@@ -37,6 +38,8 @@ test('each row gets the first rule whose condition is true, also after a refresh
         value:
           - {when: kind = 'theme' -- a comment, then: keep}
           - {when: "kind IN ('theme', 'token')", then: {constant: hidden}}
+          - {when: kind = 'password', then: {password: development}}
+          - {when: kind = 'document', then: {json: {a: scramble, b: keep}}}
           - when: who = 2 AND kind IS NOT NULL
             then: [{when: kind = 'size', then: {sql: length(value)}}, {sql: "value::jsonb ->> 'b'", mask: hash}]
           - text`);
@@ -45,6 +48,7 @@ test('each row gets the first rule whose condition is true, also after a refresh
   assert.deepEqual(await copy.inCopy(kept), await copy.inSource(kept));
   const others = `SELECT who IS NULL, value FROM settings WHERE kind IN ('size', 'token') ORDER BY kind`;
   assert.deepEqual((await copy.inCopy(others)).flat(), [false, '6', true, 'hidden']);
+  assert.deepEqual(await copy.inCopy(`SELECT value::json ->> 'b' FROM settings WHERE kind = 'document'`), [['\t']]);
   const joined = `SELECT login = plain, ip, tags FROM users JOIN logins USING (login)`;
   assert.deepEqual(await copy.inCopy(joined), [[true, '10.0.0.1', ['a b', null]]]);
   assert.match((await servers.target.dump(copy.database)).join('\n'), /value text DEFAULT '\w/);

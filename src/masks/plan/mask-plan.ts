@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util';
 import {
   alternativesOf,
   type DatabaseRules,
+  finalRulesOf,
   isDocumentRule,
   type MaskProblem,
   type MaskRule,
@@ -112,7 +113,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       isCaseInsensitive: origin.column.isCaseInsensitive,
       maskVersion,
     };
-    for (const part of alternativesOf(rule).map((one) => (one.kind === 'sql' ? (one.mask ?? one) : one))) {
+    for (const part of finalRulesOf(rule)) {
       const misfit = ruleMisfit(part, column, shape);
       if (misfit !== undefined) return report('invalid', `cannot have the rule ${part.kind}, because ${misfit}`);
     }

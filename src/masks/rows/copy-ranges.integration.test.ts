@@ -43,6 +43,16 @@ test('a full copy that is interrupted again and again keeps its finished ranges,
   await copy.assertFresh();
 });
 
+test('all ranges of a table agree on its filter', async () => {
+  const copy = await servers.create(`
+    CREATE TABLE people (id int, email text, note text) ${SPARSE}; INSERT INTO people ${PEOPLE}`);
+  for (const varying of ['extract(microseconds FROM now())::int', 'pg_backend_pid()']) {
+    const filters = [{ schema: 'public', name: 'people', condition: `id % 100 = ${varying} % 100` }];
+    await copy.fill(rulesOf({ people: COLUMNS }, { filters }));
+    assert.deepEqual(await copy.inCopy('SELECT count(*)::int FROM people GROUP BY id % 100'), [[25]]);
+  }
+});
+
 test('a full copy does not resume with other rules', async () => {
   const copy = await servers.create(`CREATE TABLE people AS SELECT 'zqxj' AS name`);
   assert.equal(await copy.fillUntil(rulesOf({ people: { name: 'keep' } }), 3, false), undefined);

@@ -59,7 +59,9 @@ export async function copyRanges(copy: RangeCopy, all: readonly RowWork[]): Prom
     for (const { rowCount = 0 } of copy.journal.finished([copy.database, part.oid])) copy.onRows(work, rowCount);
   }
   if (!isSmall({ sizeBytes: extents.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) })) {
-    const left = rangesLeft(copy, parts);
+    // A filter that depends on the state of a session must select all of its rows in one.
+    const shared = parts.filter(({ work }) => work.plan.table.filter?.dependsOn !== 'state');
+    const left = rangesLeft(copy, shared);
     const inLane = async (): Promise<void> => {
       await using lane = await copy.openLane();
       // A failure ends the generator, and with it the other lanes.

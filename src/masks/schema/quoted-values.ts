@@ -5,7 +5,7 @@
 import { createHmac } from 'node:crypto';
 import type { Client } from 'pg';
 import type { MaskJob } from '../../api/masker/masker.ts';
-import { alternativesOf, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
+import { alternativesOf, finalRulesOf, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { arrayLiteral, literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutValues } from '../core/sessions.ts';
@@ -146,7 +146,7 @@ export async function rejectQuotedValues(
       // A blanked column has the labels of its own checks, and a customer can type any label into a text.
       const hasLabels =
         isBlank(table, column) ||
-        (!NAMING_KINDS.includes(rule.kind) &&
+        (!finalRulesOf(rule).some(({ kind }) => NAMING_KINDS.includes(kind)) &&
           !column.isPartitionKey &&
           !column.isArray &&
           isProse((await read(sample)).flat() as string[]));
