@@ -838,6 +838,7 @@ test('start uses the documented defaults and validates its options', async () =>
   await terminal.ok('start', '--confinement', 'full', '--confinement-paths', '/usr,/etc/passwd');
   const confined: StartOptions | undefined = terminal.started;
   assert.deepEqual(confined?.confinement, { level: 'full', paths: ['/usr', '/etc/passwd'] });
+  await terminal.ok('start', '--confinement-paths', '/');
   await terminal.fails(2, ['"strict"', 'auto, none, landlock'], 'start', '--confinement', 'strict');
   await terminal.fails(2, ['"lib"', 'absolute'], 'start', '--confinement-paths', '/usr,lib');
   await terminal.fails(2, ['"/no/such" does not exist'], 'start', '--confinement-paths', '/usr,/no/such');
