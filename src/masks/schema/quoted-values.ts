@@ -15,6 +15,7 @@ import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan
 import { isSeedValue } from '../plan/seed-plan.ts';
 import { keptTest } from '../plan/reviewed-columns.ts';
 import { changedDefaults, mentions } from '../plan/rule-changes.ts';
+import { isShift } from '../values/value-mask.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
 import { isCommon, isLabel, isProse, looksPersonal } from '../core/harmless-texts.ts';
 
@@ -117,11 +118,10 @@ export async function rejectQuotedValues(
       .every((line) => !maskedNames.some((name) => mentions(line, name)));
   const found = new Map<string, string>();
   for (const { table, columns } of plan.tables) {
-    // Skip columns with the `shift` rule. A date identifies no person, and partition bounds would always match some
-    // value.
+    // Skip shifted columns. A date identifies no person, and partition bounds would always match some value.
     const searched = columns
       .filter(
-        ({ rule, column }) => isMask(rule) && rule.kind !== 'shift' && !UNSEARCHED_TYPES.includes(column.baseType),
+        ({ rule, column }) => isMask(rule) && !isShift(rule, column) && !UNSEARCHED_TYPES.includes(column.baseType),
       )
       .map((each) => ({ ...each, texts: mayHaveBeenKept(table, each.column) ? all : fresh }))
       .filter(({ texts }) => texts.length > 0);
@@ -171,7 +171,7 @@ export function maskedDefault(plan: ColumnPlan, expression: string, secret: stri
   const rule = alternativesOf(plan.rule).findLast(isMask);
   const [, quoted, number] = CONSTANT.exec(expression) ?? [];
   const value = quoted?.replaceAll("''", "'") ?? number;
-  if (value === undefined || !isMask(rule) || rule.kind === 'shift' || !isTelling(value)) return undefined;
+  if (value === undefined || !isMask(rule) || isShift(rule, plan.column) || !isTelling(value)) return undefined;
   if (isSeedValue(plan, value)) return undefined;
   return literal(maskedValue({ ...plan, rule }, value, secret) ?? null);
 }

@@ -35,6 +35,10 @@ export function isNested(rule: ComputedRule, shape: ValueShape): boolean {
   return shape.isArray || isDocumentRule(rule) || rule.kind === 'scramble';
 }
 
+export function isShift({ kind }: MaskRule, { baseType }: ValueShape): boolean {
+  return kind === 'shift' || (kind === 'scramble' && DATE_TYPES.includes(baseType));
+}
+
 /** Returns why a mask does not fit a column, or undefined if it fits. */
 export function misfitOf(kind: ComputedRule['kind'], shape: ValueShape): string | undefined {
   const { baseType, lengthMax, isUnique } = shape;

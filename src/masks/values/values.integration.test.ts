@@ -19,6 +19,7 @@ const [JSON_RULE, YAML_RULE] = [
 test('documents in text and hstore columns stay valid, and agree with the columns that they repeat', async () => {
   const copy = await servers.create(String.raw`CREATE EXTENSION hstore;
     CREATE TABLE t (id int, email text, born date, pay money, j text, short varchar(20), y text, h hstore, hs hstore[]);
+    CREATE INDEX ON t (id) WHERE born >= '1990-02-28';
     INSERT INTO t VALUES (1, 'Zqxj@corp.test', '1990-02-28', 1234.5,
       '{"theme": "dunkel\tö", "to": "Zqxj@corp.test", "born": "1990-02-28", "pay": 1234.500}', '{"to":"zqxj@a.de"}',
       E'---\n:theme: dark # zqxj\n:to: Zqxj@corp.test\n', 'theme => "a\"\\b", to => Zqxj@corp.test, none => NULL',
