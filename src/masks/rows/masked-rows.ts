@@ -26,6 +26,7 @@ export interface RowSet {
   readonly filter?: string;
 }
 
+const SLICE_BYTES = 16 * 1024;
 const NULL = '\\N';
 const IS_ENCODED = /[\\\x80-\xff]/;
 const NEEDS_ENCODING = /[^ -[\]-~]/;
@@ -66,7 +67,7 @@ async function* rowsByRules(
     // table.
     await source.query(`${USERS_PATH}; SET enable_seqscan = ${conditions === undefined}`);
     for await (const batch of copyLines(source, limit === undefined ? query : `${query} LIMIT ${limit}`)) {
-      yield masks.length === 0 ? batch : maskBatch(batch, masks, masks.length === columns.length);
+      yield masks.length === 0 ? batch : maskInSlices(batch, masks, masks.length === columns.length);
     }
     await source.query(`${OWN_PATH}; RESET enable_seqscan`);
   } catch (error) {
@@ -99,6 +100,17 @@ function ruleMask(rule: MaskRule, shape: ValueShape, column: string, secret: str
     const end = field.indexOf(':');
     return masks[Number(field.slice(0, end))]!(field.slice(end + 1));
   };
+}
+
+/** The many small strings of a slice die young, which makes them cheap for the garbage collector. */
+function maskInSlices(batch: Buffer, masks: readonly (ValueMask | undefined)[], isLastMasked: boolean): Buffer {
+  const slices: Buffer[] = [];
+  for (let start = 0; start < batch.length;) {
+    const end = batch.indexOf(0x0a, start + SLICE_BYTES) + 1 || batch.length;
+    slices.push(maskBatch(batch.subarray(start, end), masks, isLastMasked));
+    start = end;
+  }
+  return Buffer.concat(slices);
 }
 
 /** `masks` ends with the last masked column, which is the last of the row if `isLastMasked` is true. */

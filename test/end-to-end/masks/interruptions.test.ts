@@ -105,7 +105,7 @@ void describe('an interrupted first copy resumes', () => {
       SELECT id, '${MARKER}' || id || '@shop.test' AS email, repeat('x', 400) AS note FROM generate_series(1, 2500) id;
     ALTER TABLE events ADD PRIMARY KEY (id);
     CREATE FUNCTION gate(id int) RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN
-      WHILE id = 2500 AND current_query() ~ 'ctid >= ''.20'
+      WHILE id = 2500 AND regexp_count(current_query(), 'ctid >=') = 1
         AND NOT EXISTS (SELECT FROM pg_locks WHERE objid = 4242) LOOP PERFORM pg_sleep(0.05); END LOOP;
       RETURN id; END $$`;
   const RULES = `${SHOP_RULES}      events: {id: {sql: "gate(id)"}, email: email, note: keep}\n`;
