@@ -31,8 +31,9 @@ export class CopyJournal {
   readonly #pieces = new Map<string, Piece[]>();
 
   /** Only the same job and release see the records, because any other could mask differently. */
-  constructor({ secret: _, isResumed: __, ...job }: MaskJob) {
-    const fingerprint = createHash('sha256').update(JSON.stringify([packageVersion(), job]));
+  constructor(job: MaskJob) {
+    const relevant = { ...job, secret: undefined, isResumed: undefined };
+    const fingerprint = createHash('sha256').update(JSON.stringify([packageVersion(), relevant]));
     this.#prefix = `strata_copy ${fingerprint.digest('hex')} `;
   }
 

@@ -111,7 +111,7 @@ void describe('an interrupted first copy resumes', () => {
   const RULES = `${SHOP_RULES}      events: {id: {sql: "gate(id)"}, email: email, note: keep}\n`;
   const VERSIONS = 'SELECT concat(id, ctid, xmin) FROM public.events';
   const DIGEST = `SELECT md5(string_agg(events::text, '' ORDER BY id)) FROM events WHERE id < 2400; ${ALL_USERS}`;
-  const [STAGED, ORIGINAL] = ['timeline_id = ancestor_timeline_id', 'timeline_id <> ancestor_timeline_id'];
+  const [STAGED, ORIGINAL] = ['stagedId', 'originalId'];
   let shop: MaskedShop;
   const storedIds = (text: string): string[] => {
     using state = new DatabaseSync(join(shop.platform.dataDir, 'state.db'), { timeout: 10_000 });
@@ -120,10 +120,17 @@ void describe('an interrupted first copy resumes', () => {
       .all()
       .map(({ id }) => String(id));
   };
-  const temporaryEndpoints = (condition = 'true'): string[] =>
-    storedIds(`SELECT 'ep-' || id AS id FROM branches WHERE holder = 'mask' AND ${condition}`);
+  const endpointOf = (branch: string): string =>
+    storedIds(`SELECT 'ep-' || (review ->> '$.copy.${branch}') AS id FROM masking_rules
+      JOIN branches USING (id) WHERE deleted_at IS NULL`)[0]!;
+  const temporaryEndpoints = () => storedIds(`SELECT 'ep-' || id AS id FROM branches WHERE kind = 'temporary'`);
+  const assertRemoved = (endpoints: readonly string[]): void =>
+    assert.deepEqual(
+      temporaryEndpoints().filter((each) => endpoints.includes(each)),
+      [],
+    );
   const query = async (branch: string, text: string): Promise<string[]> => {
-    const client = await shop.platform.connectAdmin(temporaryEndpoints(branch)[0]!);
+    const client = await shop.platform.connectAdmin(endpointOf(branch));
     return (await client.query<string[]>({ text, rowMode: 'array' }).finally(() => client.end())).rows.flat();
   };
   /** Waits until a session other than `earlier` is at the gate, and the other ranges are committed. */
@@ -145,19 +152,21 @@ void describe('an interrupted first copy resumes', () => {
   test('a copy that is cancelled after a kill leaves no branch', async () => {
     const created = assert.rejects(shop.mask(RULES));
     await untilAtGate();
+    const used = [STAGED, ORIGINAL].map(endpointOf);
     await shop.platform.killEverything();
     await created;
     await shop.platform.start();
     await untilAtGate();
     await shop.cli(`operations cancel ${storedIds('SELECT operation_id AS id FROM masked_branches')[0]}`);
     await waitUntil(async () => (await shop.status()) === undefined, 'the branch is removed');
-    assert.deepEqual(temporaryEndpoints(), []);
+    assertRemoved(used);
   });
 
   test('it keeps its ranges and its state of the source when the worker, a compute or the platform ends', async () => {
     const { platform } = shop;
     const created = assert.rejects(shop.mask(RULES));
     let reader = await untilAtGate();
+    const used = [STAGED, ORIGINAL].map(endpointOf);
     const finished = await query(STAGED, VERSIONS);
     // Ranges commit asynchronously. This commit makes them durable.
     await query(STAGED, `SELECT pg_logical_emit_message(true, 'test', '')`);
@@ -165,7 +174,7 @@ void describe('an interrupted first copy resumes', () => {
     const kill = async (found: { pid: number } | undefined) => process.kill(found!.pid, 'SIGKILL');
     for (const interrupt of [
       () => kill(platform.descendants().find(({ command }) => command.includes('mask-worker'))),
-      () => kill(platform.postmasters().find(({ dataDir }) => dataDir.includes(temporaryEndpoints(ORIGINAL)[0]!))),
+      () => kill(platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointOf(ORIGINAL)))),
       () => platform.killEverything().then(() => platform.start()),
       () => platform.stop().then(() => platform.start()),
     ]) {
@@ -173,7 +182,7 @@ void describe('an interrupted first copy resumes', () => {
       reader = await untilAtGate(reader);
     }
     await created;
-    const opener = await platform.connectAdmin(temporaryEndpoints(ORIGINAL)[0]!);
+    const opener = await platform.connectAdmin(endpointOf(ORIGINAL));
     await opener.query('SELECT pg_advisory_lock(4242)');
     await waitUntil(async () => (await shop.status())?.state === 'ready', 'it is copied', 90_000);
     await opener.end();
@@ -184,7 +193,7 @@ void describe('an interrupted first copy resumes', () => {
       'no finished range was written again',
     );
     assert.equal(await shop.sql('safe', `SELECT count(*) FROM pg_shseclabel; ${JOINED}`), '0\n20');
-    assert.deepEqual(temporaryEndpoints(), []);
+    assertRemoved(used);
 
     const resumed = await shop.sql('safe', DIGEST);
     assert.match(await shop.cli('branches refresh safe -o json'), /"changes"/);
