@@ -87,7 +87,7 @@ async function readSeeds(client: Client, tables: readonly Table[], salt: string,
     // Without any key, a row is identified by all that two installations have in common.
     const stable = columns.filter(({ kind }, at) => kind !== 'time' && rows.every((row) => row[at] !== WITHHELD_CELL));
     const allKeys = keys.length > 0 || stable.length === 0 ? keys : [stable.map(({ name }) => name)];
-    seeded.push({ ...described, keys: allKeys, rows: rows.sort() });
+    seeded.push({ ...described, keys: allKeys, rows: rows.sort((a, b) => (a.join() < b.join() ? -1 : 1)) });
   }
   return { salt, tables: seeded };
 }

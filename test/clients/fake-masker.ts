@@ -40,7 +40,7 @@ export class FakeMasker implements ComputeMasker {
   }
 
   async takeSeeds(): Promise<SeedsByDatabase> {
-    return [['stratadb', { salt: '', tables: [] }]];
+    return [['stratadb', { salt: 'the salt of the seeds', tables: [] }]];
   }
 
   async inspect(): Promise<InspectedSource> {

@@ -32,7 +32,8 @@ export async function withReference(
       ? stored.databases.map(({ name, seeds }) => [name, seeds] as const)
       : await take(parts, access, state, reference),
   );
-  const databases = rules.databases.map(({ seeds: _, ...database }) => {
+  const databases = rules.databases.map((each) => {
+    const { seeds: _, ...database } = each;
     const own = seeds.get(database.name);
     return own === undefined ? database : { ...database, seeds: own };
   });

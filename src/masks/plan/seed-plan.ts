@@ -67,7 +67,7 @@ export function isSeedValue({ column, seeds }: ColumnPlan, value: string): boole
 /** Returns true if a seed value takes precedence over the rule. A rule that states its result always applies. */
 export function yields(rule: MaskRule): boolean {
   if (rule.kind === 'sql') return rule.mask !== undefined && yields(rule.mask);
-  return isComputed(rule) && (rule.kind as string) !== 'password';
+  return isComputed(rule) && rule.kind !== 'password';
 }
 
 /** Returns true if the column names or locates a person, so that an equal value alone proves nothing. */
