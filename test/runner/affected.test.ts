@@ -40,7 +40,7 @@ test('a change to the cluster or to consensus selects the failover test', () => 
 
 test('every test file belongs to a tier of the release check', () => {
   const covered = new Set(RELEASE_TIERS.flatMap((tier) => tier.jobs()).map(({ file }) => file));
-  assert.deepEqual(covered, new Set([...files, ...globSync('test/{kubernetes,vm}/*.test.ts')]));
+  assert.deepEqual(covered, new Set([...files, ...globSync('test/{applications,kubernetes,vm}/*.test.ts')]));
 });
 
 test('a changed test file is selected to run, and a deleted one selects no tests', () => {

@@ -60,7 +60,7 @@ export const ROWS: readonly Row[] = [
     paths: ['bench/', 'test/kubernetes/', 'test/vm/', 'test/hosts', 'test/majors', 'test/runner/durations.json'],
     tests: [],
   },
-  { paths: ['test/isolation/'], tests: [] },
+  { paths: ['test/applications/', 'test/isolation/'], tests: [] },
   { paths: ['.ci/tested-commit', '.clang-format', '.oxfmtrc.json', '.oxlintrc.json'], tests: [] },
   {
     paths: [

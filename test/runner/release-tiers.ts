@@ -19,6 +19,7 @@ export interface ReleaseTier {
   readonly cleanUp?: () => void;
 }
 
+const APPLICATIONS = 'test/applications/run';
 const CLUSTER = 'test/kubernetes/cluster';
 const OF_COMPUTES = [
   ...['replicas', 'read-replicas', 'past-endpoints', 'endpoint-settings', 'publications', 'compute-cache'],
@@ -42,6 +43,11 @@ export const RELEASE_TIERS: readonly ReleaseTier[] = [
       noRoot() ||
       (!succeeds('test/in-namespaces', 'nft', 'list', 'ruleset') &&
         'it needs network namespaces, iproute2 and nftables'),
+  },
+  {
+    name: 'applications',
+    jobs: () => globSync('test/applications/*.test.ts').map((file) => ({ file, command: [APPLICATIONS, file] })),
+    obstacle: noRoot,
   },
   {
     name: 'kubernetes',

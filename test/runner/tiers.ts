@@ -11,10 +11,10 @@ export function tierOf(file: string): Tier {
   return file.endsWith('.integration.test.ts') ? 'integration' : 'unit';
 }
 
-/** The files of `npm run test:all`. The Kubernetes and virtual machine tests have their own commands. */
+/** The files of `npm run test:all`. The application, Kubernetes and virtual machine tests have their own commands. */
 export function allFiles(): string[] {
   return globSync('{src,test,tools,bench}/**/*.test.ts', {
-    exclude: ['test/node_modules', 'test/kubernetes', 'test/vm'],
+    exclude: ['test/node_modules', 'test/applications', 'test/kubernetes', 'test/vm'],
   }).sort();
 }
 
