@@ -5,7 +5,7 @@
  * the source cannot make masking slow, and its cost, which can reveal when its owner last logged in, is not copied.
  */
 import { argon2Sync, createHash, pbkdf2Sync, scryptSync } from 'node:crypto';
-import { createRequire } from 'node:module';
+import { encodeBase64, hashSync } from 'bcryptjs';
 
 export interface PasswordFormat {
   /** Matches a whole hash. Its groups are passed to `encode`, so each may match only a few fixed texts. */
@@ -29,10 +29,6 @@ export const PASSWORD_FORMATS: readonly PasswordFormat[] = [
     pattern: /^(|\{bcrypt\}|bcrypt\$|bcrypt_sha256\$)(\$2[aby]\$)\d\d\$[./A-Za-z0-9]{53}$/,
     encode(password, salt, [prefix, version]) {
       const input = prefix === 'bcrypt_sha256$' ? createHash('sha256').update(password).digest('hex') : password;
-      const { encodeBase64, hashSync } = createRequire(import.meta.url)('bcryptjs') as {
-        encodeBase64: (bytes: Buffer, length: number) => string;
-        hashSync: (text: string, salt: string) => string;
-      };
       return prefix + hashSync(input, `${version}04$${encodeBase64(salt, SALT_BYTES)}`);
     },
   },
