@@ -14,10 +14,12 @@ const PROJECTS = [1, 2, 3];
 export const REDMINE: Application = {
   name: 'Redmine',
   command: [DEBIAN_RUBY, '-W0', join(import.meta.dirname, 'redmine.rb')],
-  // Redmine's hash is SHA1(salt + SHA1(password)), with the salt in a column of its own.
   edits: [
+    // Redmine's hash is SHA1(salt + SHA1(password)), with the salt in a column of its own.
     { table: 'users', column: 'salt', rule: { constant: 'dev' } },
     { table: 'users', column: 'hashed_password', rule: { constant: '6fb8b1f29db7b04f90bf9b9f2bceb46a8aeda65e' } },
+    // Without the names of its blocks, "My page" loads, but is empty.
+    { table: 'user_preferences', column: 'others', rule: { yaml: { '*': 'scramble', ':my_page_layout': 'keep' } } },
   ],
   accountQuery: 'SELECT login FROM users WHERE admin AND status = 1 ORDER BY id LIMIT 1',
   logIn,
