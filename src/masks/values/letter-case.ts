@@ -2,31 +2,28 @@
  * Makes a mask independent of letter case. Texts that differ only in case get masks that differ at most in case, so
  * they stay equal under `lower()` and as `citext`, and can stay distinct in a case-sensitive unique column.
  */
-import type { PlausibleKind } from '../../api/masks/rules.ts';
 import { Draws, type Key } from './keyed-hash.ts';
 
 const WORD_START = /(?<![\p{L}\p{M}\d])\p{Ll}/gu;
-const TEXT_START = /^\p{Ll}/u;
 const LETTER = /[a-z]/gi;
 
-/** Returns the spelling that stands for all case variants. It is the usual one, whose mask is that of version 1. */
-export function usualSpelling(kind: PlausibleKind, text: string): string {
-  const lower = text.toLowerCase();
-  if (kind === 'email' || kind === 'username' || kind === 'ip') return lower;
-  return lower.replace(kind === 'text' ? TEXT_START : WORD_START, (letter) => {
+/** Returns the usual spelling of a name, which stands for all of its case variants. */
+export function capitalized(text: string): string {
+  return text.toLowerCase().replace(WORD_START, (letter) => {
     const upper = letter.toUpperCase();
     return upper.toLowerCase() === letter ? upper : letter;
   });
 }
 
 /**
- * Turns the mask of `usual` into that of its case variant `text`. Where the nth letters of these two differ, the nth
+ * Turns the mask of `text` in lower case into that of `text`. Where the nth letter of `text` is a capital, the nth
  * letter of the mask changes its case. If the mask has too few letters, a hash chooses them.
  */
-export function inCaseOf(key: Key, text: string, usual: string, masked: string): string {
-  if (text === usual) return masked;
+export function inCaseOf(key: Key, text: string, masked: string): string {
+  const lower = text.toLowerCase();
+  if (text === lower) return masked;
   if (text === text.toUpperCase() && masked !== masked.toUpperCase()) return masked.toUpperCase();
-  const [given, expected] = [lettersOf(text), lettersOf(usual)];
+  const [given, expected] = [lettersOf(text), lettersOf(lower)];
   let flips = given.map((letter, at) => letter !== expected[at]);
   const count = masked.match(LETTER)?.length ?? 0;
   if (flips.lastIndexOf(true) >= count) {

@@ -3,7 +3,7 @@ import type { MaskVersion, PlausibleKind, ValueRule } from '../../api/masks/rule
 import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
 import { withinLimits } from './date-limits.ts';
 import { keyFor } from './keyed-hash.ts';
-import { inCaseOf, usualSpelling } from './letter-case.ts';
+import { capitalized, inCaseOf } from './letter-case.ts';
 import { passwordMask } from './password.ts';
 import { plausibleMask } from './plausible.ts';
 
@@ -55,28 +55,29 @@ export function unpadded({ baseType }: ValueShape, mask: ValueMask): ValueMask {
 }
 
 export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret: string): ValueMask {
-  const { isCaseInsensitive, maskVersion = 1 } = shape;
-  // A user name is often joined, so it must not depend on whether its column is unique.
-  const isUnique = shape.isUnique || (maskVersion > 1 && kind === 'username');
+  const { isUnique, isCaseInsensitive, maskVersion = 1 } = shape;
   const key = keyFor(secret, kind);
   const room = shape.lengthMax ?? Infinity;
   const mask: ValueMask =
     kind === 'hash' ? (text) => maskText(key, text, room) : plausibleMask(kind, key, room, isUnique);
-  // The path of a URL is case-sensitive, and its mask has too few letters to keep case variants distinct.
-  if (maskVersion === 1 || kind === 'url') return isCaseInsensitive ? (text) => mask(text.toLowerCase()) : mask;
+  // The path of a URL is case-sensitive, and prose has no usual spelling. Both keep the results of version 1.
+  if (maskVersion === 1 || kind === 'url' || kind === 'text') {
+    return isCaseInsensitive ? (text) => mask(text.toLowerCase()) : mask;
+  }
   if (kind === 'phone') return mask;
   if (kind === 'hash') {
     return (text) => {
       if (text.length !== 36 || !UUID.test(text)) return mask(text);
-      return inCaseOf(key, text, text.toLowerCase(), mask(text.toLowerCase()));
+      return inCaseOf(key, text, mask(text.toLowerCase()));
     };
   }
-  const isOneToOne = isUnique || kind === 'email' || kind === 'ip';
-  return (text) => {
-    const usual = usualSpelling(kind, text);
-    const masked = mask(usual);
-    if (usual === text || !isOneToOne) return masked;
-    const end = kind === 'email' ? masked.indexOf('@') : masked.length;
-    return inCaseOf(key, text, usual, masked.slice(0, end)) + masked.slice(end);
-  };
+  if (kind === 'email' || kind === 'username' || kind === 'ip') {
+    return (text) => {
+      const masked = mask(text.toLowerCase());
+      const end = kind === 'email' ? masked.indexOf('@') : masked.length;
+      return inCaseOf(key, text, masked.slice(0, end)) + masked.slice(end);
+    };
+  }
+  // A name in a case-insensitive column gets the mask that its usual spelling has in other columns.
+  return isCaseInsensitive ? (text) => mask(capitalized(text)) : mask;
 }

@@ -10,7 +10,8 @@ import { textMask, UUID, type ValueMask, type ValueShape } from './scalar-mask.t
 
 type Look = 'boolean' | 'number' | 'date' | 'time' | 'uuid' | 'ip' | 'email' | 'url' | 'uri' | 'plain';
 
-const BOOLEAN = /^(?:true|false|True|False|TRUE|FALSE|yes|no|on|off|t|f|null)$/;
+/** Leaves out `f`, `no` and `on`, which can also be a gender, a country or a province. */
+const BOOLEAN = /^(?:true|false|True|False|TRUE|FALSE|null)$/;
 /** The groups are the sign with any leading zeros, and the rest. */
 const NUMBER = /^([+-]?0*)((?:0|[1-9]\d*)(?:\.\d+(?:[eE][+-]?\d{1,2})?)?)$/;
 const NUMBER_LENGTH_MAX = 1000;

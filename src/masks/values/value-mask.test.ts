@@ -174,21 +174,20 @@ test('each mask version keeps its results for the case variants of a value', () 
     );
     return createHash('sha256').update(all.join()).digest('hex').slice(0, 32);
   };
-  assert.deepEqual([digest(1), digest(2)], ['521630453b3bdd96e0223c5488b39730', '77f4fae06feb51c4b5352f13b642f52d']);
+  assert.deepEqual([digest(1), digest(2)], ['521630453b3bdd96e0223c5488b39730', '1a455a23f59860ccbcb5d974d9c02b17']);
 });
 
-test('version 2 keeps the results of version 1 for the usual spelling of a value', () => {
-  const usual = { email: 'ann@corp.test', username: 'ann', name: "Émile O'Neil", text: 'Call me', hash: 'aB-1' };
-  for (const [kind, value] of Object.entries(usual)) {
-    const rule = { kind } as ComputedRule;
-    for (const isUnique of [false, true]) {
-      assert.equal(maskOf(rule, { isUnique, maskVersion: 2 })(value), maskOf(rule, { isUnique })(value));
+test('version 2 keeps the results of version 1, except for identifiers with capitals and for citext', () => {
+  for (const kind of [...PLAUSIBLE_KINDS, 'hash' as const]) {
+    const values = ['email', 'username', 'ip'].includes(kind) ? ['ann@corp.test'] : [...SPELLINGS, 'McDonald GmbH'];
+    for (const shape of [{}, { isUnique: true }, { lengthMax: kind === 'username' ? 8 : 32 }]) {
+      assert.deepEqual(values.map(maskOf({ kind }, { ...shape, maskVersion: 2 })), values.map(maskOf({ kind }, shape)));
     }
   }
 });
 
-test('in version 2, case variants stay equal in lower case, and distinct in a unique column', () => {
-  for (const kind of [...PLAUSIBLE_KINDS.filter((each) => each !== 'url'), 'hash' as const]) {
+test('in version 2, case variants of an identifier stay equal in lower case, and distinct in a unique column', () => {
+  for (const kind of ['email', 'username', 'ip', 'phone', 'hash'] as const) {
     for (const values of [SPELLINGS, [UPPER_UUID, UPPER_UUID.toLowerCase()]]) {
       if (kind === 'phone' && values !== SPELLINGS) continue;
       const masked = values.map(maskOf({ kind }, { isUnique: true, maskVersion: 2 }));
@@ -200,6 +199,10 @@ test('in version 2, case variants stay equal in lower case, and distinct in a un
       assert.deepEqual(asText, asCitext, kind);
     }
   }
-  const short = (isUnique: boolean) => maskOf({ kind: 'username' }, { lengthMax: 8, isUnique, maskVersion: 2 })('ann');
-  assert.equal(short(false), short(true));
+});
+
+test('in version 2, a name in citext gets the mask of its usual spelling in text', () => {
+  const asCitext = maskOf({ kind: 'name' }, { isCaseInsensitive: true, maskVersion: 2 });
+  const asText = maskOf({ kind: 'name' }, { maskVersion: 2 })("Émile O'Neil");
+  assert.deepEqual(["Émile O'Neil", "ÉMILE o'neil"].map(asCitext), [asText, asText]);
 });

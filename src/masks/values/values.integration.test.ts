@@ -23,7 +23,7 @@ test('documents in text and hstore columns stay valid, and agree with the column
     INSERT INTO t VALUES (1, 'Zqxj@corp.test', '1990-02-28', 1234.5,
       '{"theme": "dunkel\tö", "to": "Zqxj@corp.test", "born": "1990-02-28", "pay": 1234.500}', '{"to":"zqxj@a.de"}',
       E'---\n:theme: dark # zqxj\n:to: Zqxj@corp.test\n', 'theme => "a\"\\b", to => Zqxj@corp.test, none => NULL',
-      ARRAY['born => 1990-02-28, zqxj@corp.test => t'::hstore])`);
+      ARRAY['born => 1990-02-28, zqxj@corp.test => true'::hstore])`);
   const documents = { j: JSON_RULE, short: JSON_RULE, y: YAML_RULE, h: JSON_RULE, hs: JSON_RULE };
   await copy.fill(rulesOf({ t: { id: 'keep', email: 'email', born: 'scramble', pay: 'scramble', ...documents } }));
   const checks = [
@@ -31,7 +31,7 @@ test('documents in text and hstore columns stay valid, and agree with the column
     `born <> '1990-02-28' AND pay <> 1234.5::money AND short::json ->> 'to' LIKE '%@%'`,
     `y = E'---\\n:theme: dark\\n:to: ' || email || E'\\n'`,
     `h = hstore(ARRAY['theme', 'a"\\b', 'to', email, 'none', NULL])`,
-    `hs[1] = hstore(ARRAY['born', born::text, lower(email), 't'])`,
+    `hs[1] = hstore(ARRAY['born', born::text, lower(email), 'true'])`,
   ];
   assert.deepEqual(await copy.inCopy(`SELECT ${checks.join(', ')} FROM t`), [checks.map(() => true)]);
   await copy.inSource(`UPDATE t SET id = 2;

@@ -43,7 +43,8 @@ test('scramble keeps the shape of each kind of text', () => {
     '---\n- Ann\n': '---\n- Xaj\n',
   };
   assert.deepEqual(Object.keys(pinned).map(scramble), Object.values(pinned));
-  for (const text of ['', 'true', 'no', 'f', '0']) assert.equal(scramble(text), text);
+  for (const text of ['', 'true', 'False', '0']) assert.equal(scramble(text), text);
+  for (const text of ['f', 't', 'no', 'yes', 'on']) assert.notEqual(scramble(text), text);
   assert.deepEqual(['-$1,234.50', '$0.00'].map(maskOf('scramble', { baseType: 'money' })), ['-$1,198.40', '$0.00']);
 });
 
@@ -68,21 +69,54 @@ test('scramble masks the keys that are personal, unless a path names them', () =
   assert.deepEqual(Object.keys(JSON.parse(masked) as object), [...personal.map(scramble), 'role', 'Last login']);
 });
 
-test('version 2 keeps dates and documents inside JSON strings valid, and version 1 keeps its results', () => {
-  const rule = { json: { at: 'hash', inner: 'hash', note: 'shift', 'deep.email': 'null' }, others: 'keep' };
-  const inner = '{"id":7,"a@b.c":"true"}';
-  const document = JSON.stringify({ at: '1990-02-28', inner, note: '1990-02-28 met Ann', deep: '{"email":"a"}' });
-  const [first, second] = ([1, 2] as const).map((maskVersion) => maskOf(rule, { ...JSONB, maskVersion })(document));
-  assert.deepEqual(JSON.parse(first!), {
-    at: '6145-69-73',
-    inner: '{"vl":4,"a@z.q":"effb"}',
-    note: '1990-04-26 met Ann',
-    deep: null,
-  });
-  assert.deepEqual(JSON.parse(second!), {
-    ...{ at: '1990-04-26', inner: `{"id":9,"${scramble('a@b.c')}":"true"}` },
-    ...{ note: null, deep: '{"email":null}' },
-  });
+test('version 2 of an older rule reveals no more of a JSON string than version 1', () => {
+  const json = { inner: 'hash', flag: 'name', note: 'shift', 'deep.email': 'null', 'all.*.email': 'null' };
+  const [inner, deep] = ['{"id":7,"a@b.c":"true"}', '{"email":"a","fax":"b"}'];
+  const document = JSON.stringify({ inner, flag: 'true', note: '1990-02-28 met Ann', deep, all: [deep] });
+  const [first, second] = ([1, 2] as const).map(
+    (maskVersion) => JSON.parse(maskOf({ json, others: 'keep' }, { ...JSONB, maskVersion })(document)) as object,
+  );
+  const both = { inner: '{"vl":4,"a@z.q":"effb"}', flag: maskOf('name')('true'), deep: null };
+  assert.deepEqual(first, { ...both, note: '1990-04-26 met Ann', all: [deep] });
+  assert.deepEqual(second, { ...both, note: null, all: ['{"email":null,"fax":"b"}'] });
+});
+
+test('paths continue into a string that is scrambled', () => {
+  const masked = maskOf({ json: { ...ALL, 'a.theme': 'keep' } }, JSONB)(JSON.stringify({ a: '{"theme":"x","b":"x"}' }));
+  assert.deepEqual(JSON.parse(masked), { a: '{"theme":"x","b":"r"}' });
+});
+
+test('in version 2, a date in a document keeps only its format under hash', () => {
+  const hashed = (text: string, maskVersion: 1 | 2 = 2): string =>
+    (JSON.parse(maskOf({ json: { '*': 'hash' } }, { ...JSONB, maskVersion })(`["${text}"]`)) as string[])[0]!;
+  assert.equal(hashed('1990-02-28', 1), '6145-69-73');
+  const dates = ['1990-02-28', '0001-01-01', '1990-02-28 10:00:00 +0100 CET', '2024-02-29T23:00:07.250-05:00'];
+  assert.deepEqual(
+    [...dates, '2024-03-01T04:00:07.25Z', '2024-01-01T00:30+01:00[Europe/Paris]'].map((text) => hashed(text)),
+    [
+      '1944-09-06',
+      '1923-09-01',
+      '1944-09-06 14:32:05 +0000 UTC',
+      '2034-06-03T05:17:19.490+00:00',
+      '2034-06-03T05:17:19.49Z',
+      '2019-04-10T19:32+00:00[UTC]',
+    ],
+  );
+});
+
+test('unusual documents are masked quickly, and give text that Postgres can store', () => {
+  const deep = [`--- ${'['.repeat(5000)}Zqxj${']'.repeat(5000)}`, `---\n${'- '.repeat(5000)}Zqxj`];
+  for (const text of [`${'--- '.repeat(60)}Zqxj`, ...deep, `---\n${'- Zqxj\n'.repeat(150_000)}`]) {
+    const masked = scramble(text);
+    assert(masked.length < text.length + 100 && !masked.includes('Zqxj'));
+  }
+  assert.equal(scramble('{"__proto__":{"toJSON":"Ann"}}'), '{"__proto__":{"toJSON":"Xaj"}}');
+  for (const mask of [scramble, maskOf({ yaml: { a: 'keep', ...ALL } })]) {
+    for (const start of ['', '--- ']) {
+      const masked = mask(start + String.raw`{"a": "\u0000\ud800", "b": "\u0000\ud800", "\u0000\udc00": 1}`);
+      assert.doesNotMatch(masked, /[^\n -~]/);
+    }
+  }
 });
 
 test("YAML keeps Rails' tags, symbols, types and aliases, and loses its comments", () => {

@@ -1,7 +1,7 @@
 /** The masks of documents: the rules `json` and `yaml`, and `scramble` on a value that can be a document. */
-import { DEFAULT_SHIFT_DAYS, type DocumentRule, type JsonPathRule } from '../../../api/masks/rules.ts';
+import type { DocumentRule, JsonPathRule } from '../../../api/masks/rules.ts';
 import { maskNumber, maskText } from '../formats.ts';
-import { isIsoDate, isoDateShift } from '../iso-dates.ts';
+import { isIsoDate, isoDateHash, isoDateShift } from '../iso-dates.ts';
 import { keyFor } from '../keyed-hash.ts';
 import { scalarMask, TEXT_TYPES, unpadded, type ValueMask, type ValueShape } from '../scalar-mask.ts';
 import { scrambleText } from '../scramble.ts';
@@ -14,6 +14,8 @@ type Rule = DocumentRule | { readonly kind: 'scramble' };
 
 const KEEP: Action = { kind: 'keep', apply: (scalar) => scalar };
 const JSON_CONTAINER = /^\s*[[{]/;
+/** Each level of documents in strings can double the length of the result, because it escapes the level below. */
+const EMBEDDED_DEPTH_MAX = 3;
 
 /** A value of type `json` or `jsonb` that cannot be read, because it is nested too deeply, is emptied. */
 export function documentMask(rule: Rule, shape: ValueShape, secret: string): (text: string) => string | undefined {
@@ -105,16 +107,27 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
     const mask = scalarMask(each, shape, secret);
     if (!readsStrings) return maskAction('mask', mask, ofNumber);
     const isShift = each.kind === 'shift';
-    const ofDate = isoDateShift(secret, isShift ? each.days : DEFAULT_SHIFT_DAYS, isShift && each.keepsOrder === true);
+    const ofDate = isShift ? isoDateShift(secret, each.days, each.keepsOrder === true) : isoDateHash(secret);
     const ofString = (text: string): string | undefined => {
       if (isIsoDate(text)) return ofDate(text);
       // `shift` keeps all that follows a date, so it must not get a sentence that begins with one.
       if (isShift) return /^-?infinity$/.test(text) ? text : undefined;
-      return text === 'true' || text === 'false' ? text : mask(text);
+      // `hash` keeps the length, so it could not hide these two.
+      return each.kind === 'hash' && (text === 'true' || text === 'false') ? text : mask(text);
     };
     return maskAction('mask', fitted(ofString), ofNumber);
   };
-  const context: Context = { scramble, embedded: readsStrings ? maskEmbedded : () => undefined };
+  let depth = 0;
+  const embedded: Context['embedded'] = (text, position) => {
+    if (!readsStrings || depth === EMBEDDED_DEPTH_MAX) return undefined;
+    depth++;
+    try {
+      return maskEmbedded(text, position);
+    } finally {
+      depth--;
+    }
+  };
+  const context: Context = { scramble, embedded };
   if (rule.kind === 'scramble') return new Position(context, [], scramble);
   const wildcards = ({ path }: JsonPathRule): number => path.filter((step) => step === '*').length;
   const paths = rule.paths

@@ -102,19 +102,15 @@ export class Position {
 
   /** Returns the masked scalar, or undefined to remove it. */
   scalar(scalar: Scalar): Scalar | undefined {
-    if (scalar.type === 'string' && this.isEntered && !this.isKept) {
-      const text = this.#context.embedded(scalar.text, this.#withMaskedKeys());
-      if (text !== undefined) return { type: 'string', text };
-    }
     // A path expects an object here. The value may be that object in an unknown encoding, so it must not be copied.
     const isUnexpected = this.#own === undefined && this.#deeper.some(({ isNamed }) => isNamed);
+    // Reading a string as a document shows its keys. Do that only for `scramble`, or if the string would be kept whole.
+    const isRead =
+      [this, ...this.#deeper].some(({ action }) => action?.kind === 'scramble') ||
+      (this.action?.kind === 'keep' && !this.isKept && !isUnexpected);
+    const text = scalar.type === 'string' && isRead ? this.#context.embedded(scalar.text, this) : undefined;
+    if (text !== undefined) return { type: 'string', text };
     return isUnexpected && this.action?.kind !== 'scramble' ? NULL : this.action?.apply(scalar);
-  }
-
-  /** A mask on a string covers the personal keys of a document in that string too. */
-  #withMaskedKeys(): Position {
-    if (this.action?.kind !== 'mask') return this;
-    return new Position(this.#context, this.#deeper, { ...this.action, kind: 'scramble' });
   }
 }
 

@@ -5,8 +5,11 @@
 import * as yaml from 'yaml';
 import { NULL, type Position, type Scalar } from './position.ts';
 
-const OPTIONS = { schema: 'failsafe', uniqueKeys: false, prettyErrors: false, logLevel: 'error' } as const;
+const OPTIONS = { schema: 'failsafe', uniqueKeys: false, logLevel: 'error' } as const;
 const FORMAT = { lineWidth: 0, indentSeq: false } as const;
+/** The parser is slow, and its tree takes many times the memory of the text. */
+const LENGTH_MAX = 2 ** 20;
+const DEPTH_MAX = 100;
 /** The plain scalars that are not strings in YAML 1.1. */
 const PLAIN_TYPES = [
   ['null', /^(?:|~|null)$/i],
@@ -27,7 +30,9 @@ export function hasYamlHeader(text: string): boolean {
  * if a path names one of its keys, or if it has a line break and all keys at its top look like names of fields.
  */
 export function maskYaml(text: string, top: Position): string | undefined {
-  const source = yaml.parseDocument(text, OPTIONS);
+  if (text.length > LENGTH_MAX) return undefined;
+  const [source, second] = new yaml.Composer(OPTIONS).compose(tokensOf(text));
+  if (source === undefined || second !== undefined) return undefined;
   const { contents } = source;
   if (source.errors.length > 0 || contents === null) return undefined;
   const hasHeader = source.directives.docStart === true;
@@ -46,6 +51,16 @@ export function maskYaml(text: string, top: Position): string | undefined {
   if (!hasHeader) return text.endsWith('\n') ? body : body.slice(0, -1);
   const isBlock = yaml.isCollection(masked.contents) && !/^[!&[{]/.test(body);
   return `---${isBlock ? '\n' : ' '}${body}`;
+}
+
+/** Throws if the text is nested too deeply, before the recursive steps can exhaust the stack. */
+function* tokensOf(text: string): Generator<yaml.CST.Token> {
+  const parser = new yaml.Parser();
+  for (const lexeme of new yaml.Lexer().lex(text)) {
+    yield* parser.next(lexeme);
+    if (parser.stack.length > DEPTH_MAX) throw new RangeError('the document is nested too deeply');
+  }
+  yield* parser.end();
 }
 
 function hasFields(node: unknown): boolean {
