@@ -51,7 +51,7 @@ export class FakeMasker implements ComputeMasker {
     };
     const table = { database: 'stratadb', schema: 'public', name: 'users', isEmpty: false, columns: [column] };
     const preview = { database: 'stratadb', schema: 'public', table: 'users', columns: [], problems: [] };
-    return { problems: [], tables: [table], reviewedTables: [], warnings: [], preview };
+    return { problems: [], tables: [table], reviewedTables: [], warnings: [], preview, suggestions: [] };
   }
 
   async fill(from: ComputeSpec, to: ComputeSpec, job: MaskJob): Promise<MaskOutcome> {

@@ -1,5 +1,12 @@
 /** The methods that a mask worker process serves. It copies roles and databases, and src/masks/ does the rest. */
-import type { CopyNeeded, MaskInspection, MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
+import type {
+  CopyNeeded,
+  InspectedSource,
+  MaskInspection,
+  MaskJob,
+  MaskOutcome,
+  MaskWatcher,
+} from '../../api/masker/masker.ts';
 import type { SeedRequest } from '../../api/masks/seeds.ts';
 import { ADMIN_DATABASE, NO_PASSWORD, OWNER_GROUP, readCatalog } from '../../compute/admin/admin.ts';
 import { openAdminSession, withAdminSession } from '../../compute/admin/admin-sessions.ts';
@@ -31,7 +38,17 @@ const SHARED_STATE = `SELECT
   (SELECT string_agg(ROW(parname, paracl)::text, '' ORDER BY parname) FROM pg_parameter_acl) AS "a privilege"`;
 
 export const maskService = {
-  inspect: async (source: Server, request: MaskInspection) => checkSource(await clusterOf(source), rights, request),
+  async inspect(source: Server, request: MaskInspection): Promise<InspectedSource> {
+    const cluster = await clusterOf(source);
+    if (request.isDraft !== true) return checkSource(cluster, rights, request);
+    const { suggestRules } = await import('../../masks/suggest/suggest.ts');
+    return {
+      problems: [],
+      tables: [],
+      reviewedTables: [],
+      suggestions: await suggestRules(cluster, rights, request.rules),
+    };
+  },
 
   takeSeeds: async (server: Server, request: SeedRequest) => takeSeeds(await clusterOf(server), rights, request),
 

@@ -6,6 +6,7 @@ import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
 import type { MaskProblem, MaskRule, MaskRules, MaskVersion, MaskWarning } from '../masks/rules.ts';
 import type { SeedRequest, SeedsByDatabase } from '../masks/seeds.ts';
+import type { SuggestedTable } from '../masks/suggestions.ts';
 
 export interface ComputeMasker {
   /** Checks rules against a running compute of the source, and describes its tables. Writes nothing. */
@@ -150,7 +151,7 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs
   readonly maskVersion?: MaskVersion;
   /** The number of rows to sample from each table. Zero reads no rows. */
   readonly sampleRowCount: number;
-  /** If true, the samples are the source's own values, for drafting rules. Otherwise they are masked. */
+  /** If true, the samples are the source's own values. Otherwise they are masked. */
   readonly withOriginals?: boolean;
   /**
    * Tries the rules against the constraints, in temporary tables, so the compute must be discarded afterwards.
@@ -159,6 +160,8 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs
   readonly trial?: { readonly withSearches: boolean; readonly stepMs: number };
   /** Asks for a preview, instead of the description of the tables. */
   readonly preview?: PreviewRequest;
+  /** Asks for only `suggestions`, given the seeds of `rules`. An agent of an earlier release ignores this field. */
+  readonly isDraft?: boolean;
 }
 
 export interface PreviewRequest {
@@ -189,6 +192,7 @@ export interface InspectedSource {
   /** The results of `trial` and `preview`. An agent of an earlier release ignores both requests. */
   readonly warnings?: readonly MaskWarning[];
   readonly preview?: MaskPreview;
+  readonly suggestions?: readonly SuggestedTable[];
   readonly problems: readonly MaskProblem[];
   /** The tables that need rules. Partitions and the tables of extensions are not listed. */
   readonly tables: readonly InspectedTable[];

@@ -1,12 +1,13 @@
 /** Writes suggested rules into a new or an existing rules file. Existing rules and comments do not change. */
 import { type Document, isAlias, isMap, isScalar, type Node, Pair, parseDocument, Scalar, visit, YAMLMap } from 'yaml';
 import { joinName, parseRules, type WrittenRule } from '../../api/masks/rules-document.ts';
-import type { SuggestedColumn, SuggestedTable } from '../../api/v2/masks/masks.ts';
+import { byImportance, type Risk, type SuggestedColumn, type SuggestedTable } from '../../api/masks/suggestions.ts';
 import { type RulesFile, tableKey, withLineFeeds, YAML_OPTIONS } from '../../api/client/rules-file.ts';
+import { formatCount } from '../../base/format.ts';
 
 export interface Draft {
   readonly text: string;
-  /** The columns that got a rule. Each `name` is `database: schema.table.column`. */
+  /** The columns that got a rule. Each `name` is `database: schema.table.column`, or that of an empty table. */
   readonly added: readonly SuggestedColumn[];
 }
 
@@ -14,6 +15,13 @@ const HEADER = `# Masking rules for Strata, drafted by "strata masks suggest". C
 # A comment that begins with REVIEW marks a guess. Remove the comment once you have checked the rule.
 databases:
 `;
+
+const LISTED_MAX = 40;
+const HEADINGS: Readonly<Record<Risk, string>> = {
+  exposure: 'personal data may be copied:',
+  copy: 'the copy may fail:',
+  application: 'the application may not work:',
+};
 
 export function draftRules(
   tables: readonly SuggestedTable[],
@@ -33,15 +41,21 @@ export function draftRules(
   if (hasNewReference && yaml.has('reference')) yaml.set('reference', reference);
   else if (hasNewReference) prependReference(yaml.contents as YAMLMap<Scalar>, reference);
   let isChanged = file === undefined || hasNewReference;
-  for (const { database, schema, name, columns } of tables) {
+  for (const { database, schema, name, columns, is_empty: isEmpty, note } of tables) {
     const rules = known.get(joinName([database, schema, name]));
     const missing = columns.filter((column) => !rules?.columns.some((each) => each.name === column.name));
     if (rules !== undefined && (rules.isEmpty === true || missing.length === 0)) continue;
     const key = (rules && tableKey(yaml, database, schema, name)) ?? joinName([schema, name]);
-    const table = ['databases', database, 'tables', key].reduce(mappingAt, yaml.contents as YAMLMap);
-    table.items.push(...missing.map((column) => pairOf(yaml, column)));
-    added.push(...missing.map((column) => ({ ...column, name: `${database}: ${key}.${column.name}` })));
+    const parent = ['databases', database, 'tables'].reduce(mappingAt, yaml.contents as YAMLMap);
     isChanged = true;
+    if (isEmpty === true && rules === undefined) {
+      const empty = { name: key, type: 'table', rule: 'empty', ...(note !== undefined && { note }) };
+      parent.items.push(pairOf(yaml, empty));
+      added.push({ ...empty, name: `${database}: ${key}` });
+      continue;
+    }
+    mappingAt(parent, key).items.push(...missing.map((column) => pairOf(yaml, column)));
+    added.push(...missing.map((column) => ({ ...column, name: `${database}: ${key}.${column.name}` })));
   }
   if (!isChanged) return { text: file!.text, added };
   const indent = /^ +(?=[^\s#])/m.exec(before)?.[0].length ?? 2;
@@ -54,6 +68,26 @@ function prependReference({ items }: YAMLMap<Scalar>, reference: string): void {
   const [key, first] = [new Scalar('reference'), items[0]!.key];
   [key.commentBefore, first.commentBefore] = [first.commentBefore ?? null, null];
   items.unshift(new Pair(key, new Scalar(reference)));
+}
+
+/** Lists the decisions that a draft leaves, by importance. For an existing file, it lists the other new rules too. */
+export function describeDraft(path: string, added: readonly SuggestedColumn[], isNew: boolean): string {
+  if (added.length === 0) return `${path} has a rule for every column`;
+  const doubtful = byImportance(added);
+  const listed = [...doubtful, ...(isNew ? [] : added.filter(({ doubt }) => doubt === undefined))];
+  const groups = Map.groupBy(listed.slice(0, LISTED_MAX), ({ doubt, risk = 'application' }) =>
+    doubt === undefined ? 'no decision is needed:' : HEADINGS[risk],
+  );
+  const lineOf = ({ name, rule, doubt }: SuggestedColumn): string => {
+    const shown = typeof rule === 'string' ? rule : Array.isArray(rule) ? 'conditional' : JSON.stringify(rule);
+    return `  ${name}: ${shown}${doubt === undefined ? '' : ` (${doubt})`}`;
+  };
+  const review = doubtful.length === 0 ? '' : `, of which you must review ${doubtful.length}`;
+  return [
+    `added ${formatCount(added.length, 'rule')} to ${path}${review}`,
+    ...[...groups].flatMap(([heading, columns]) => [heading, ...columns.map(lineOf)]),
+    ...(listed.length > LISTED_MAX ? [`and ${listed.length - LISTED_MAX} more`] : []),
+  ].join('\n');
 }
 
 /**

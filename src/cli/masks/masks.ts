@@ -3,11 +3,12 @@ import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { Command } from 'commander';
 import { parseRules } from '../../api/masks/rules-document.ts';
 import { lookUpMaskedAncestor } from '../../api/client/lookup.ts';
+import { byImportance } from '../../api/masks/suggestions.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Masking } from '../../api/v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatAgo, formatCount, formatFields, quoteForShell } from '../../base/format.ts';
+import { formatAgo, formatFields, quoteForShell } from '../../base/format.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
@@ -19,9 +20,10 @@ import { purgeCommand } from './purge.ts';
 
 const SUGGEST_HELP: CommandHelp = {
   notes: `
-Guesses a rule for each column from its name, its type, its keys and a sample of
-its values. No sampled value is written to the file. Review every rule before
-you use the file, and keep it in git.`,
+Guesses a rule for each column from its name, its type, its constraints and a
+sample of its values, and lists the decisions that remain, by importance. No
+sampled value is written to the file. Review every rule before you use the file,
+and keep it in git.`,
   examples: ['strata masks suggest main --file masks.yaml'],
 };
 const CHECK_HELP: CommandHelp = {
@@ -31,7 +33,6 @@ constraints and indexes. Also warns of kept columns that contain values which
 are masked elsewhere. Warnings do not change the exit status.`,
   examples: ['strata masks check masks.yaml'],
 };
-const ADDED_SHOWN = 20;
 
 interface SuggestOptions extends ProjectOptions {
   readonly file?: string;
@@ -67,31 +68,13 @@ function suggestCommand(context: CliContext): Command {
       const { api, params } = await openBranch(context, { ...options, branch });
       const reference = options.reference ?? (existing && parseRules(existing.document).reference);
       const route = 'GET /projects/:project/branches/:branch/masks/suggestions';
-      const { tables } = await api.request(route, { ...params, query: { reference } });
-      const { text, added } = (await import('./draft.ts')).draftRules(
-        tables,
-        /\.json$/i.test(path ?? ''),
-        existing,
-        reference,
-      );
-      if (target === undefined) return show(context, options, { tables }, () => text.trimEnd());
+      const draft = await api.request(route, { ...params, query: { reference } });
+      const { describeDraft, draftRules } = await import('./draft.ts');
+      const { text, added } = draftRules(draft.tables, /\.json$/i.test(path ?? ''), existing, reference);
+      if (target === undefined) return show(context, options, draft, () => text.trimEnd());
       if (text !== existing?.text) writeFileSync(target, text);
-      const doubtful = added.filter(({ doubt }) => doubt !== undefined);
-      const listed = existing === undefined && !/\.json$/i.test(path!) ? [] : existing === undefined ? doubtful : added;
-      const review = doubtful.length === 0 ? '' : `, of which ${doubtful.length} are guesses that you must review`;
-      const lines = [
-        added.length === 0
-          ? `${path} has a rule for every column`
-          : `added ${formatCount(added.length, 'rule')} to ${path}${review}`,
-        ...listed
-          .slice(0, ADDED_SHOWN)
-          .map(
-            ({ name, rule, doubt }) =>
-              `  ${name}: ${typeof rule === 'string' ? rule : JSON.stringify(rule)}${doubt ? ` (${doubt})` : ''}`,
-          ),
-        ...(listed.length > ADDED_SHOWN ? [`  and ${listed.length - ADDED_SHOWN} more`] : []),
-      ];
-      show(context, options, { file: path, added }, () => printable(lines.join('\n')));
+      const result = { file: path, added, decisions: byImportance(added) };
+      show(context, options, result, () => printable(describeDraft(path!, added, existing === undefined)));
     });
 }
 

@@ -2,6 +2,7 @@
  * Tells the texts in a definition that name a state or a kind from those that may name a person. A customer can type
  * any word, so a match between such a text and a masked value is a coincidence.
  */
+import { SENSITIVE, SENSITIVE_VALUE, wordsOf } from './column-names.ts';
 
 /** Words of which applications build their labels. None of them is a usual name of a person. */
 const COMMON_WORDS = new Set(
@@ -37,6 +38,12 @@ export function isCommon(text: string): boolean {
 /** Returns true for a text in the form of a label: up to three words, without digits or a full name's capitals. */
 export function isLabel(text: string): boolean {
   return isCommon(text) || /^(?:\p{L}\p{Ll}*(?:[ _-]\p{Ll}+){0,2}|\p{Lu}+(?:_\p{Lu}+){0,2})$/u.test(text);
+}
+
+/** Returns true if a column's name, or most of its values, are those of an attribute such as a diagnosis or a sex. */
+export function areCategories(column: string, values: readonly string[]): boolean {
+  const known = values.filter((value) => SENSITIVE_VALUE.test(wordsOf(value)));
+  return SENSITIVE.test(wordsOf(column)) || known.length * 2 > values.length;
 }
 
 /** Returns true if a column's values are sentences. A label among them is something that a customer has typed. */

@@ -4,12 +4,29 @@
  */
 import type { Client } from 'pg';
 import type { MaskRule } from '../../api/masks/rules.ts';
-import type { Relation } from './catalog.ts';
+import type { Column, Relation } from './catalog.ts';
 import { analyzeCondition } from './conditions.ts';
 
 /** Returns true if the rule has SQL that reads the row, so that equal values can get different results. */
 export function readsRow({ kind }: MaskRule): boolean {
   return kind === 'sql' || kind === 'cases';
+}
+
+/**
+ * Returns true if the rule begins with `{when: COLUMN ~ 'PATTERN', then: keep}`, and so keeps a short value in any row.
+ * Only simple patterns are evaluated, which mean the same in JavaScript and repeat no group.
+ */
+export function keepsByPattern(rule: MaskRule, column: Column, value: string): boolean {
+  const first = rule.kind === 'cases' ? rule.cases[0] : undefined;
+  const start = `${column.quotedName} ~ '`;
+  if (first?.rule.kind !== 'keep' || !first.when.startsWith(start) || !/^[ -~]{1,64}$/.test(value)) return false;
+  const pattern = /^(\^(?:[^'\\]|\\\\)*\$)'$/.exec(first.when.slice(start.length))?.[1];
+  if (pattern === undefined || /\)[*+{]|\(\?|\[[:=^\]]|\[\.[^\]]/.test(pattern)) return false;
+  try {
+    return new RegExp(pattern).test(value);
+  } catch {
+    return false;
+  }
 }
 
 /** Returns the SQL that reads a column with a conditional rule. `selectOf` returns the SQL for any other rule. */

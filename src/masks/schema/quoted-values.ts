@@ -10,6 +10,7 @@ import { StrataError } from '../../base/errors.ts';
 import { arrayLiteral, literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutValues } from '../core/sessions.ts';
 import { blankTest } from '../plan/blanks.ts';
+import { keepsByPattern } from '../plan/cases.ts';
 import { keyOf, nameOf } from '../plan/catalog.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan/mask-plan.ts';
 import { isSeedValue } from '../plan/seed-plan.ts';
@@ -17,7 +18,7 @@ import { keptTest } from '../plan/reviewed-columns.ts';
 import { changedDefaults, mentions } from '../plan/rule-changes.ts';
 import { isShift } from '../values/value-mask.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
-import { isCommon, isLabel, isProse, looksPersonal } from '../core/harmless-texts.ts';
+import { areCategories, isCommon, isLabel, isProse, looksPersonal } from '../core/harmless-texts.ts';
 
 /**
  * The minimum length of a text and of a number to search for. Shorter ones match some value by chance, and identify no
@@ -150,9 +151,13 @@ export async function rejectQuotedValues(
           !column.isPartitionKey &&
           !column.isArray &&
           isProse((await read(sample)).flat() as string[]));
+      // An enum or a check that lists diagnoses names no person. Only the rows would say who has which.
+      const isCategory = ['null', 'constant', 'sql'].includes(rule.kind) && areCategories(column.name, [...matched]);
       for (const value of matched) {
+        if (keepsByPattern(rule, column, value)) continue;
         const users = quoting.get(value) ?? [];
         const isDeclared = users.some(({ entry }) => DECLARATION.test(entry.kind));
+        if (isCategory && isDeclared && isLabel(value)) continue;
         if (hasLabels && (isDeclared || !isBlank(table, column)) && isUnrelatedLabel(value)) continue;
         for (const { entry } of users) found.set(labelOf(entry), `${nameOf(table)}.${column.name}`);
       }
@@ -172,7 +177,7 @@ export function maskedDefault(plan: ColumnPlan, expression: string, secret: stri
   const [, quoted, number] = CONSTANT.exec(expression) ?? [];
   const value = quoted?.replaceAll("''", "'") ?? number;
   if (value === undefined || !isMask(rule) || isShift(rule, plan.column) || !isTelling(value)) return undefined;
-  if (isSeedValue(plan, value)) return undefined;
+  if (isSeedValue(plan, value) || keepsByPattern(plan.rule, plan.column, value)) return undefined;
   return literal(maskedValue({ ...plan, rule }, value, secret) ?? null);
 }
 

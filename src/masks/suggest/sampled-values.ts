@@ -1,31 +1,27 @@
-/** What the sampled values of a text column suggest. Every pattern runs in linear or bounded time. */
+/** What the sampled values of a column suggest. Every pattern runs in linear or bounded time. */
 import { isIP } from 'node:net';
-import type { InspectedColumn } from '../../api/masker/masker.ts';
 import type { PlausibleKind } from '../../api/masks/rules.ts';
+import { SENSITIVE_VALUE, wordsOf } from '../core/column-names.ts';
 
 /** The share of a sample that must have a format for the column to count as having it. */
 const SHARE_MIN = 0.8;
-/** A sample proves that a column has few different values only if each occurs this often on average. */
-const REPEATS_MIN = 5;
-const CODE = /^[A-Za-z][\w:/+.-]{0,63}$|^#?[\da-fA-F.]{1,8}$/;
 const PERSONAL_PART = /[\w.+-]@[\w-]{1,63}\.[a-z]{2}|\+\d[\d ()-]{7,18}\d|\b\d{3}[ .-]\d{2,3}[ .-]\d{4}\b/i;
+/** A date before this year is more likely a person's than the application's. */
+const RECENT_YEAR = 2005;
 
 const FORMATS: readonly (readonly [PlausibleKind, (value: string) => boolean])[] = [
-  ['email', (value) => /^[^\s@]{1,64}@[^\s@]{1,255}$/.test(value)],
+  ['email', (value) => /^[^\s@{["]{1,64}@[^\s@]{1,255}$/.test(value)],
   ['ip', (value) => isIP(value) !== 0],
   ['url', (value) => /^https?:\/\/\S+$/.test(value)],
   ['phone', (value) => /^\+\d[\d ().-]{6,20}$/.test(value)],
 ];
 
-/** Returns the sampled values that are not blank. Arrays are split roughly, which is enough to recognize a format. */
-export function valuesOf({ sample, isArray }: InspectedColumn): string[] {
-  const cells = sample.filter((value) => value !== null);
-  return (isArray ? cells.flatMap((cell) => cell.split(/[{}",]/)) : cells).map((each) => each.trim()).filter(Boolean);
+export function shareOf(values: readonly string[], matches: (value: string) => boolean): number {
+  return values.length === 0 ? 0 : values.filter(matches).length / values.length;
 }
 
 export function kindOfValues(values: readonly string[]): PlausibleKind | undefined {
-  if (values.length === 0) return undefined;
-  return FORMATS.find(([, matches]) => values.filter(matches).length >= values.length * SHARE_MIN)?.[0];
+  return FORMATS.find(([, matches]) => shareOf(values, matches) >= SHARE_MIN)?.[0];
 }
 
 /** Returns true if the text contains an e-mail address, a telephone number or a social security number. */
@@ -33,8 +29,22 @@ export function hasPersonalPart(value: string): boolean {
   return PERSONAL_PART.test(value);
 }
 
-/** Returns true if there are values, and all are single words. `mustRepeat` also requires that few are different. */
-export function areCodes(values: readonly string[], mustRepeat: boolean): boolean {
-  if (values.length === 0 || !values.every((value) => CODE.test(value))) return false;
-  return !mustRepeat || (values.length >= 4 * REPEATS_MIN && new Set(values).size * REPEATS_MIN <= values.length);
+/** Returns true if a short value names a sex, a religion, an illness or the like. */
+export function hasSensitiveValue(values: readonly string[]): boolean {
+  const isSex = values.includes('M') && values.includes('F') && values.length <= 4;
+  return isSex || values.some((value) => value.length <= 40 && SENSITIVE_VALUE.test(wordsOf(value)));
+}
+
+/** Returns true if a number has the digits of a telephone, card or identity number, and is not a recent Unix time. */
+export function isLongNumber(value: string): boolean {
+  return /^\d{8,19}(\.0*)?$/.test(value) && !/^(1[2-9]|2[01])\d{8}(\d{3}){0,3}(\.0*)?$/.test(value);
+}
+
+export function isCoordinate(value: string): boolean {
+  return /^-?\d{1,3}\.\d{4,}$/.test(value) && Math.abs(Number(value)) > 1 && Math.abs(Number(value)) <= 180;
+}
+
+/** Ignores the dates that programs use for "never". */
+export function isEarlyDate(value: string): boolean {
+  return value >= '1900-01-02' && value < String(RECENT_YEAR) && !/^(1970|2000)-01-01/.test(value);
 }

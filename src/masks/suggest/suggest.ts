@@ -1,137 +1,131 @@
 /**
- * Drafts masking rules from the names, types and keys of columns, and from a sample of their values. A column that may
- * hold personal data is masked, and carries a doubt if the evidence is weak. A sample alone never makes a column kept,
- * because it says nothing about the other rows. No result contains a sampled value.
+ * Drafts the masking rules of a source. It runs in the mask worker, next to the source, and no result contains a
+ * sampled value.
  */
-import type { InspectedColumn, InspectedTable } from '../../api/masker/masker.ts';
-import { joinName, writeRule, type WrittenRule } from '../../api/masks/rules-document.ts';
-import type { MaskRule } from '../../api/masks/rules.ts';
-import type { SuggestedColumn, SuggestedTable } from '../../api/v2/masks/masks.ts';
-import * as names from './column-names.ts';
-import { areCodes, hasPersonalPart, kindOfValues, valuesOf } from './sampled-values.ts';
+import type { Client } from 'pg';
+import type { MaskRules } from '../../api/masks/rules.ts';
+import { writeRule } from '../../api/masks/rules-document.ts';
+import type { SuggestedTable } from '../../api/masks/suggestions.ts';
+import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
+import { Sessions, USERS_PATH } from '../core/sessions.ts';
+import type { Cluster } from '../mask-cluster.ts';
+import { readTables } from '../plan/catalog.ts';
+import { rulesFor } from '../plan/check-rules.ts';
+import { wordsOf } from '../core/column-names.ts';
+import { readEvidence, readFacts, type TableEvidence } from './evidence.ts';
+import { firstFitting } from './fit-rules.ts';
+import { guess } from './guess.ts';
+import { alignJoined, type Drafted, SKETCH_SIZE, sketchOf } from './joins.ts';
+import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
+import { roleOf, transientTables } from './table-roles.ts';
+import { Vocabulary } from './vocabulary.ts';
 
-export const SAMPLE_ROW_COUNT = 50;
+const [TABLE_ROWS_MIN, TABLE_ROWS_MAX] = [64, 2000];
+const DATABASE_ROWS_MAX = 500_000;
+/** After this time, the remaining tables get the smallest sample. */
+const WIDE_SAMPLING_MS = 60_000;
 
-interface Guess {
-  /** The first rule that fits the column is suggested. */
-  readonly rules: readonly MaskRule[];
-  readonly doubt?: string | undefined;
-  readonly note?: string;
+export async function suggestRules(
+  { open, oids }: Cluster,
+  rights: UserPrivileges,
+  rules: MaskRules,
+): Promise<SuggestedTable[]> {
+  await using sessions = new Sessions(rights);
+  const deadline = performance.now() + WIDE_SAMPLING_MS;
+  const suggested: SuggestedTable[][] = [];
+  for (const database of oids.keys()) {
+    const source = await sessions.source(open, database);
+    const hasReference = rulesFor(rules, database).seeds !== undefined;
+    suggested.push(await suggestDatabase(source, database, hasReference, deadline));
+    await sessions.close(source);
+  }
+  return suggested.flat();
 }
 
-const KEEP = { kind: 'keep' } as const;
-const NULL = { kind: 'null' } as const;
-const HASH = { kind: 'hash' } as const;
-const EMPTY = { kind: 'constant', value: '' } as const;
-const HASHED_JSON: MaskRule = { kind: 'json', paths: [{ path: ['*'], rule: HASH }], others: 'remove' };
-const PERSONAL_ATTRIBUTE: Guess = { rules: [NULL, HASH], doubt: 'the name suggests a personal attribute' };
-
-const TEXT_TYPES = new Set(['text', 'varchar', 'bpchar', 'citext', 'name']);
-const NUMBER_TYPES = new Set(['int2', 'int4', 'int8', 'numeric', 'float4', 'float8']);
-const TIME_TYPES = new Set(['date', 'timestamp', 'timestamptz']);
-const PLAIN_TYPES = /^(bool|time|timetz|interval|money|bit|varbit|oid|pg_lsn|reg\w+|\w+range)$/;
-/** The types whose empty value is the empty string. */
-const EMPTIABLE_TYPES = new Set(['tsvector', 'hstore', 'xml', 'ltree', 'bytea']);
-
-export function suggestTable(table: InspectedTable): SuggestedTable {
-  const { database, schema, name } = table;
-  const columns = table.columns.filter(({ isGenerated }) => !isGenerated);
-  return { database, schema, name, columns: columns.map((column) => suggestColumn(table, column)) };
+async function suggestDatabase(source: Client, database: string, hasReference: boolean, deadline: number) {
+  const tables = await readTables(source);
+  const facts = await readFacts(source);
+  const byOid = new Map(tables.map((table) => [table.oid, table]));
+  const vocabulary = new Vocabulary(tables);
+  const wide = Math.max(TABLE_ROWS_MIN, Math.min(TABLE_ROWS_MAX, Math.floor(DATABASE_ROWS_MAX / tables.length)));
+  const drafts: Drafted[][] = [];
+  await source.query(`${USERS_PATH}; SAVEPOINT unlocked`);
+  for (const table of tables) {
+    const rowCountMax = performance.now() < deadline ? wide : TABLE_ROWS_MIN;
+    const evidence = await readEvidence(source, table, facts.get(table.oid) ?? [], rowCountMax);
+    const shared = { role: roleOf(table, byOid), rowCount: evidence.rowCount, vocabulary, hasReference };
+    const drafted: Drafted[] = [];
+    for (const each of evidence.columns) {
+      drafted.push(await draftColumn(source, evidence, { ...each, ...shared, words: wordsOf(each.column.name) }));
+    }
+    alignCompared(evidence, drafted);
+    drafts.push(drafted);
+    // One transaction cannot hold the locks of a large schema.
+    await source.query('ROLLBACK TO unlocked');
+  }
+  alignJoined(drafts.flat());
+  const transient = transientTables(tables);
+  return tables.map(({ oid, schema, name }, at): SuggestedTable => {
+    const note = transient.get(oid);
+    const columns = drafts[at]!.map(({ column, rule, reason, risk }) => ({
+      ...{ name: column.name, type: column.type, rule: writeRule(rule) },
+      ...(reason !== undefined && (risk === undefined ? { note: reason } : { doubt: reason, risk })),
+    }));
+    return { database, schema, name, columns, ...(note !== undefined && { is_empty: true, note }) };
+  });
 }
 
-/** Gives each foreign key the mask of the column that it references. `suggested` has the order of `tables`. */
-export function withKeyMasks(
-  tables: readonly InspectedTable[],
-  suggested: readonly SuggestedTable[],
-): SuggestedTable[] {
-  const byName = new Map(tables.map(({ database, schema, name }, at) => [joinName([database, schema, name]), at]));
-  const seen = new Set<InspectedColumn>();
-  const ruleOf = (at: number, name: string): WrittenRule => {
-    const { database, columns } = tables[at]!;
-    const column = columns.find((each) => each.name === name)!;
-    const own = suggested[at]!.columns.find((each) => each.name === name)?.rule ?? 'keep';
-    if (seen.has(column)) return own;
-    seen.add(column);
-    const targets = column.references.map((to) =>
-      ruleOf(byName.get(joinName([database, to.schema, to.table]))!, to.column),
-    );
-    seen.delete(column);
-    return targets.find((rule) => rule !== 'keep') ?? own;
-  };
-  return suggested.map((table, at) => ({
-    ...table,
-    columns: table.columns.map((column) => ({ ...column, rule: ruleOf(at, column.name) })),
-  }));
-}
-
-function suggestColumn(table: InspectedTable, column: InspectedColumn): SuggestedColumn {
-  const { rules, doubt, note } = guess(table, column);
-  const rule = rules.find(({ kind }) => kind === 'keep' || column.usableKinds.includes(kind));
-  // If no mask fits, suggest the rule `null`. If that does not fit either, copying fails until the user chooses a rule.
-  const shown = rule === undefined ? 'no mask fits its type and constraints; choose a constant, SQL or keep' : doubt;
+async function draftColumn(source: Client, { table, isComplete }: TableEvidence, subject: Subject): Promise<Drafted> {
+  const { column, isIndexed, checks, values } = subject;
+  const guessed = guess(subject);
+  const fitting = await firstFitting(source, subject, guessed.rules);
+  // If no mask fits, suggest the rule `null`. That does not fit either, so copying fails until the user chooses a rule.
+  const rule = fitting ?? NULL;
+  let { reason, risk } = guessed;
+  if (fitting === undefined) {
+    [reason, risk] = ['no mask fits its type and constraints; choose a constant, SQL or keep', 'copy'];
+  } else if (rule.kind === 'keep' && guessed.rules[0]!.kind === 'cases' && !column.isUnique) {
+    [reason, risk] = [`${reason}; later values of any form are kept too`, 'exposure'];
+  } else if (!guessed.rules.includes(rule) && checks.length > 0 && values.length > 0) {
+    [reason, risk] = [
+      'the usual mask would violate a check; use SQL if the application needs other values',
+      'application',
+    ];
+  }
+  const sketch = sketchOf(subject, rule.kind === 'keep' || rule.kind === 'cases');
   return {
-    ...{ name: column.name, type: column.type, rule: writeRule(rule ?? NULL) },
-    ...(shown !== undefined && { doubt: shown }),
-    ...(note !== undefined && { note }),
+    ...{ table, column, rule, reason, risk, isIndexed, sketch },
+    isChecked: checks.length > 0,
+    isComplete: isComplete && sketch.length < SKETCH_SIZE,
   };
 }
 
-function guess(table: InspectedTable, column: InspectedColumn): Guess {
-  const { baseType: type, references } = column;
-  const [target] = references;
-  if (names.isMigrationTable(table.name, table.columns)) {
-    return column.name === 'logs' ? { rules: [NULL, EMPTY], note: 'errors can quote rows' } : { rules: [KEEP] };
+/** Handles the checks that compare columns. If one of their dates is shifted, all move by the same number of days. */
+function alignCompared({ columns }: TableEvidence, drafted: readonly Drafted[]): void {
+  const comparisons = columns
+    .flatMap(({ checks }) => checks)
+    .filter((check) => check.columns.length > 1 && / (<|<=|=|>=|>) /.test(check.expression))
+    .map((check) => drafted.filter(({ column }) => check.columns.includes(column.name)));
+  const dates = comparisons.map((group) => group.filter(({ column }) => TIME_TYPE.test(column.baseType)));
+  // Each pass extends a chain of comparisons by at least one check.
+  for (const group of dates.flatMap(() => dates)) {
+    if (group.length < 2 || !group.some(({ rule }) => rule.kind === 'shift')) continue;
+    for (const each of group) {
+      each.rule = { ...SHIFT, keepsOrder: true };
+      each.reason = 'a check compares it with another date, so both move by the same number of days';
+    }
   }
-  if (target !== undefined) {
-    return { rules: [KEEP], note: `references ${target.schema}.${target.table}.${target.column}` };
+  for (const group of comparisons.map((all) => all.filter(({ column }) => NUMBER_TYPE.test(column.baseType)))) {
+    for (const each of group.length < 2 ? [] : group.filter(({ rule }) => !['keep', 'null'].includes(rule.kind))) {
+      const isBlanked = group.every(
+        ({ rule, column }) => rule.kind !== 'keep' && !column.isNotNull && !column.isUnique,
+      );
+      if (isBlanked) each.rule = NULL;
+      else
+        Object.assign(each, {
+          risk: 'copy',
+          reason: 'a check compares it with another number; use SQL that keeps their order',
+        });
+    }
   }
-  const words = names.wordsOf(column.name);
-  if (TEXT_TYPES.has(type)) return guessText(names.wordsOf(table.name), words, column);
-  if (type === 'json' || type === 'jsonb') {
-    const doubt = 'JSON: strings and numbers are hashed, but keys are kept; list the paths to keep';
-    return { rules: [HASHED_JSON, NULL], doubt };
-  }
-  if (type === 'inet' || type === 'cidr')
-    return { rules: [{ kind: 'ip' }, NULL, { kind: 'constant', value: '192.0.2.1' }] };
-  if (type === 'uuid') return { rules: [names.SECRET.test(words) ? HASH : KEEP] };
-  if (TIME_TYPES.has(type)) return { rules: [names.PERSONAL_DATE.test(words) ? { kind: 'shift', days: 180 } : KEEP] };
-  if (NUMBER_TYPES.has(type) && names.PERSONAL_NUMBER.test(words)) {
-    return { rules: [HASH, NULL], doubt: 'the name suggests a personal number; a hash may leave its valid range' };
-  }
-  if (NUMBER_TYPES.has(type) || PLAIN_TYPES.test(type) || column.isEnum) {
-    const isSensitive = names.SENSITIVE.test(words) && type !== 'bool';
-    return isSensitive ? PERSONAL_ATTRIBUTE : { rules: [KEEP] };
-  }
-  const blank = EMPTIABLE_TYPES.has(type) && !column.isArray ? [EMPTY] : [];
-  if (type === 'bytea') {
-    const isSecret = names.SECRET.test(words) || column.isUnique;
-    return isSecret ? { rules: [HASH] } : { rules: [NULL, ...blank], doubt: 'binary data' };
-  }
-  if (type === 'tsvector') return { rules: [NULL, ...blank], note: 'has the words of the original text' };
-  return { rules: [NULL, ...blank], doubt: 'the contents of this type are not analyzed' };
-}
-
-function guessText(tableWords: string, words: string, column: InspectedColumn): Guess {
-  const values = valuesOf(column);
-  const isCode = names.CODE.test(words) && !names.SECRET.test(words);
-  const kind = kindOfValues(values) ?? (isCode ? undefined : names.kindOfName(tableWords, words));
-  if (kind !== undefined) return { rules: [{ kind }, HASH] };
-  if (names.SECRET.test(words) || names.PERSONAL_NUMBER.test(words)) return { rules: [HASH] };
-  const freeText = [...(column.isUnique ? [] : [{ kind: 'text' } as const]), HASH];
-  if (values.length > 0 && values.every((value) => /^[{[]\s*["{[]/.test(value))) {
-    return { rules: freeText, doubt: 'JSON in a text column; if the application parses it, use a constant or SQL' };
-  }
-  if (values.some(hasPersonalPart))
-    return { rules: freeText, doubt: 'free text, in which the sample has personal data' };
-  if (names.SENSITIVE.test(words)) return PERSONAL_ATTRIBUTE;
-  if (column.lengthMax === 1) return { rules: [KEEP], doubt: 'KEPT, because a single character is usually a code' };
-  if (isCode && areCodes(values, false)) return { rules: [KEEP] };
-  if (names.FREE_TEXT.test(words)) return { rules: freeText, doubt: 'free text' };
-  if (!column.isUnique && (isCode || areCodes(values, true))) {
-    return { rules: freeText, doubt: 'perhaps a code; keep it if the application defines all of its values' };
-  }
-  if (names.IDENTIFIER.test(words) || column.isUnique) {
-    return { rules: [HASH], doubt: 'an identifier; keep it if it is not personal, or if other columns repeat it' };
-  }
-  return { rules: freeText, doubt: 'unknown text' };
 }

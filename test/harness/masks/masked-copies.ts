@@ -19,6 +19,7 @@ import { createOwnerGroup, NO_PASSWORD, OWNER_GROUP, OWNER_ROLE_OPTIONS } from '
 import { checkSource } from '../../../src/masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster, type RefreshJob } from '../../../src/masks/mask-cluster.ts';
 import type { MaskResult } from '../../../src/masks/mask-database.ts';
+import { suggestRules } from '../../../src/masks/suggest/suggest.ts';
 import { takeSeeds } from '../../../src/masks/take-seeds.ts';
 import { userPrivileges } from '../../../src/merge/core/user-privileges.ts';
 import { runPgDump } from '../../../src/pg-tools/pg-dump/pg-dump.ts';
@@ -153,6 +154,10 @@ export class MaskedCopy {
     const taken = await takeSeeds(reference.#cluster(reference.#source), RIGHTS, { salt: 'a salt' });
     const [[, seeds]] = (await takeSeeds(this.#cluster(this.#source), RIGHTS, { taken })) as [[string, Seeds]];
     return { ...rules, databases: rules.databases.map((database) => ({ ...database, seeds })) };
+  }
+
+  suggest(rules: MaskRules = { databases: [] }) {
+    return suggestRules(this.#cluster(this.#source), RIGHTS, rules);
   }
 
   /** Makes a full masked copy. By default, the rules are accepted even for columns that were renamed or re-created. */

@@ -1,6 +1,7 @@
 /** API routes and schemas for masked branches, and Neon's routes for anonymized branches. */
 import type { Static } from 'typebox';
 import type { RulesDocument, WrittenRule } from '../../masks/rules-document.ts';
+import { RISKS } from '../../masks/suggestions.ts';
 import { branch, branchCreateBody, branchCreated } from '../branches.ts';
 import { endpoint, endpointRequestFields } from '../endpoints.ts';
 import { anyOf, described, enumOf, exactObject, list, nullable, object, record, typed } from '../json-schema.ts';
@@ -115,13 +116,16 @@ const preview = record({
 });
 export type RulesPreview = Static<typeof preview>;
 
+const risk = described(enumOf(...RISKS), 'What a wrong decision costs');
 const suggestedColumn = record(
-  { name: text, type: text, rule: typed<WrittenRule>(anyOf(text, anyObject)) },
-  { doubt: described(text, 'Why a person must check this rule'), note: text },
+  { name: text, type: text, rule: typed<WrittenRule>(anyOf(text, anyObject, list(anyOf(text, anyObject)))) },
+  { doubt: described(text, 'Why a person must check this rule'), risk, note: text },
 );
-export type SuggestedColumn = Static<typeof suggestedColumn>;
-const suggestedTable = record({ database: text, schema: text, name: text, columns: list(suggestedColumn) });
-export type SuggestedTable = Static<typeof suggestedTable>;
+const suggestedTable = record(
+  { database: text, schema: text, name: text, columns: list(suggestedColumn) },
+  { is_empty: described(flag, 'True if the table needs no rows'), note: text },
+);
+const decision = record({ database: text, schema: text, table: text, column: text, risk, reason: text });
 
 const maskedColumn = record({
   name: text,
@@ -254,7 +258,10 @@ export const maskRoutes = {
     operation: 'mask',
     summary: 'Suggest a masking rule for each column of a source branch. The response contains no values.',
     query: object({ reference: described(text, 'The reference whose seed values the rules will keep') }),
-    response: record({ tables: list(suggestedTable) }),
+    response: record({
+      tables: list(suggestedTable),
+      decisions: described(list(decision), 'The rules that a person must check, by importance'),
+    }),
   },
 
   'POST /projects/:project/branch_anonymized': {

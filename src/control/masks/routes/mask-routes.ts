@@ -3,18 +3,17 @@
  * the source. Other callers can only refresh with the stored rules.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { ownTurn } from '../../../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
 import { reportProgress } from '../../../base/request-progress.ts';
-import { SAMPLE_ROW_COUNT, suggestTable, withKeyMasks } from '../../../masks/suggest/suggest.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkedRules, inspect, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { checkedRules, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules, updateMask } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesWithReference, withReference } from '../reference.ts';
+import { suggestions } from '../suggestions.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { explainedMasking } from './stale-reasons.ts';
@@ -58,13 +57,7 @@ export function registerMasks(api: ApiScope): void {
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
     const state = await headOf(request);
     const rules = await rulesForDraft(control, request.access, state, request.query.reference);
-    const source = await inspect(control, state, { rules, sampleRowCount: SAMPLE_ROW_COUNT });
-    const tables = [];
-    for (const table of source.tables) {
-      await ownTurn();
-      tables.push(suggestTable(table));
-    }
-    return { tables: withKeyMasks(source.tables, tables) };
+    return suggestions(control, state, rules);
   });
 }
 

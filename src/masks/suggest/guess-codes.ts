@@ -1,0 +1,160 @@
+/**
+ * Recognizes text that the application defines: statuses, class names, standard codes and internal keys. A sample says
+ * nothing about other rows, so the rule keeps only values of the code's pattern, and masks the rest. The patterns are
+ * fixed, and contain no sampled value. Each has the same meaning in JavaScript and in Postgres.
+ */
+import type { MaskRule } from '../../api/masks/rules.ts';
+import * as names from '../core/column-names.ts';
+import { shareOf } from './sampled-values.ts';
+import { type Guess, HASH, KEEP, SCRAMBLE, type Subject } from './subject.ts';
+import { stemOf } from './vocabulary.ts';
+
+const DISTINCT_CODES_MAX = 2000;
+const LOWER_CASE = '^[a-z][a-z_]*$';
+const LOWER_CASE_OR_NUMBER = '^([a-z][a-z_]*|[0-9]{1,4})$';
+const CAMEL_CASE = '^[A-Z][A-Za-z:]*$';
+const LOWER_CASE_PATH = '^[a-z][a-z_.:/-]*[0-9]{0,3}[a-z_]*$';
+const UPPER_CASE = '^[A-Z][A-Z_]*[0-9]{0,3}$';
+const ANY_CASE = '^[A-Za-z][A-Za-z_.:/-]*[0-9]{0,3}[A-Za-z_]*$';
+const CLASS = '^[A-Za-z][A-Za-z0-9_.:\\\\]*$';
+const PHRASE = '^[A-Za-z][a-z_ -]{0,30}$';
+const SETTING_CHOICES = 'format|formatting|language|locale|mode|scheme|status|style|theme|type';
+const UUID = '[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}';
+
+/** Columns whose name and values follow a standard: what they hold, their names, and the pattern of their values. */
+const STANDARDS: readonly (readonly [string, RegExp, string])[] = [
+  ['language codes', names.having('locale language lang'), '^[a-z]{2,3}([_-][A-Za-z0-9]{2,4}){0,2}$'],
+  ['country or currency codes', names.having('country currency iso'), '^([A-Z]{2,3}|[a-z]{2,3})$'],
+  [
+    'media types',
+    names.having('mime mimetype type'),
+    '^(application|audio|font|image|message|multipart|text|video)/[a-z0-9.+-]+$',
+  ],
+  [
+    'time zones',
+    names.having('time_?zone tz'),
+    '^(UTC|GMT|(Africa|America|Asia|Atlantic|Australia|Etc|Europe|Indian|Pacific|US)/[A-Za-z0-9_/+-]+)$',
+  ],
+  ['colours', names.having('colou?r'), '^#?([0-9A-Fa-f]{3}){1,2}$'],
+  ['version numbers', names.ending('version'), '^v?[0-9]{1,4}([.][0-9]{1,4}){0,2}$'],
+  ['file extensions', names.ending('extension ext'), '^[.]?[a-z][a-z0-9]{1,3}$'],
+];
+
+/** Returns the rules that keep the values of a pattern, by preference. */
+export function keeping({ column }: Subject, pattern: string, otherwise: MaskRule = HASH): MaskRule[] {
+  const when = `${column.quotedName}${column.isArray || column.baseType === 'citext' ? '::text' : ''} ~ '${pattern}'`;
+  return [{ kind: 'cases', cases: [{ when, rule: KEEP }], otherwise }, KEEP];
+}
+
+/** Recognizes values that are harmless because of their format. */
+export function guessStandard(subject: Subject): Guess | undefined {
+  const { words, values, role, column, vocabulary } = subject;
+  if (column.isArray) return undefined;
+  const fits = (pattern: string, shareMin: number): boolean => shareOf(values, matcher(pattern)) >= shareMin;
+  const name = /^(code|name|id|key)$/.test(words) ? stemOf(role.words) : words;
+  for (const [what, named, pattern] of STANDARDS) {
+    const isLikely = values.length === 0 ? what !== 'media types' || /mime|content/.test(name) : fits(pattern, 0.5);
+    if (named.test(name) && isLikely) return { rules: keeping(subject, pattern), reason: what };
+  }
+  if (/time_?zone/.test(words)) return { rules: [{ kind: 'constant', value: 'UTC' }], reason: 'time zones' };
+  const stem = /^(.*)_(id|pk)$/.exec(words)?.[1];
+  const hasType = role.columnWords.some((each) => each === `${stem}_type` || /content_type(_id)?$/.test(each));
+  const key = `^([0-9]{1,9}|${UUID})$`;
+  const isKey = hasType
+    ? values.length === 0 || fits(key, 0.5)
+    : !column.isUnique && vocabulary.namesTable(words) && fits(key, 1);
+  if (stem !== undefined && isKey) {
+    return { rules: keeping(subject, key), reason: 'the key of a row in another table' };
+  }
+  if (/(^|_)(id|uuid|guid|key)$/.test(words) && fits(`^${UUID}$`, 1)) {
+    return { rules: keeping(subject, `^${UUID}$`), reason: 'UUIDs, which are kept in every column' };
+  }
+  const path = role.columnWords.includes('depth') ? '^(0[0-9A-Z]{3})+$' : '^[/.,-]?([0-9]{1,7}([/.,-]|$))+$';
+  if (/(^|_)(path|ancestry|ids)$/.test(words) && fits(path, 1)) {
+    return { rules: keeping(subject, path), reason: 'positions in a tree' };
+  }
+  return undefined;
+}
+
+/** Recognizes values that are harmless because they consist of a program's words. */
+export function guessCode(subject: Subject): Guess | undefined {
+  const { words, values, role, column, vocabulary, cells, distinctCount } = subject;
+  if (names.ACTOR.test(words) || distinctCount > DISTINCT_CODES_MAX) return undefined;
+  const isClass = names.CLASS.test(words);
+  const isPolymorphic = isClass && words.includes('_') && role.columnWords.includes(words.replace(/[^_]+$/, 'id'));
+  const isOwnName = /^(name|code|key|id|slug|identifier|label|value)$/.test(words);
+  const isSettingKey = names.SETTING_KEY.test(words) && role.columnWords.some((each) => names.SETTING_VALUE.test(each));
+  const isNamed = isSettingKey || names.CODE.test(isOwnName ? role.words : words);
+  const keep = (pattern: string, reason: string, risk?: Guess['risk']): Guess => ({
+    rules: keeping(subject, column.isArray ? `^[{](${pattern.slice(1, -1)},?)*[}]$` : pattern, HASH),
+    ...{ reason, risk },
+  });
+  if (values.length === 0) {
+    if (isPolymorphic || (words === 'type' && !role.isSensitive)) return keep(CLASS, 'class names');
+    return names.STATE.test(words) && !role.isSensitive ? keep(LOWER_CASE, 'codes, judging by the name') : undefined;
+  }
+  // The name of a subclass often has a word of its own, as in `HotelBooking`.
+  const isSubclass = (value: string): boolean =>
+    isClass &&
+    /[a-z][A-Z]/.test(value) &&
+    names
+      .wordsOf(value)
+      .split('_')
+      .some((word) => vocabulary.knows(word));
+  const known = values.filter((value) => vocabulary.knows(value) || isSubclass(value));
+  const share = known.length / Math.max(1, values.filter((value) => !/^\d{1,4}$/.test(value)).length);
+  // A capitalized word may be a name, so only a column that is named like a code may have one.
+  const hasNumbers = values.some((value) => /^\d{1,4}$/.test(value));
+  const patterns = [hasNumbers ? LOWER_CASE_OR_NUMBER : LOWER_CASE, LOWER_CASE_PATH, UPPER_CASE];
+  if (isNamed && !isOwnName) patterns.push(...(isClass ? [CAMEL_CASE, CLASS] : [ANY_CASE]), PHRASE);
+  else if (known.some((value) => /[a-z][A-Z]|::/.test(value))) patterns.push(ANY_CASE);
+  const covering = (some: readonly string[], shareMin: number) =>
+    patterns.find((pattern) => shareOf(some, matcher(pattern)) >= shareMin);
+  const pattern = covering(known, 1) ?? covering(known, 0.7);
+  if (isPolymorphic && share > 0) return keep(covering(values, 1) ?? CLASS, 'class names of a polymorphic reference');
+  if (role.isSensitive && !(names.STATE.test(words) && share === 1)) return undefined;
+  const isRepeated = cells.length >= 2 * values.length;
+  if (pattern === undefined) {
+    const unknown = covering(values, 1);
+    const isState = names.STATE.test(words) && !role.isOfPeople && cells.length >= 5 * values.length;
+    return isState && unknown !== undefined
+      ? keep(unknown, 'kept, because it is named like a code, but its words are unknown', 'exposure')
+      : undefined;
+  }
+  // Unknown values that the pattern matches would be kept too.
+  const strangers = values
+    .filter((value) => /\D/.test(value) && !known.includes(value))
+    .filter(matcher(pattern)).length;
+  const isPure = strangers <= known.length / 4;
+  if (isNamed && share >= (role.isOfPeople ? 0.7 : 0.5)) {
+    return isPure ? keep(pattern, 'codes') : keep(pattern, 'kept as codes, but some words are unknown', 'exposure');
+  }
+  if (share < 0.7 || names.FREE_TEXT.test(words) || /(^|_)(slug|tag|label)s?$/.test(isOwnName ? role.words : words)) {
+    return undefined;
+  }
+  const hasDefault = column.defaults.some((each) => /^'[A-Za-z][\w.:-]*'::/.test(each));
+  const isCompound = shareOf(known, (value) => /[a-z][_.:A-Z]/.test(value)) >= 0.2;
+  if (strangers === 0 && (hasDefault || (isCompound && isRepeated))) return keep(pattern, 'codes');
+  if (words !== 'slug' && (hasDefault || isCompound || (isRepeated && strangers === 0))) {
+    return keep(pattern, 'kept, because the values look like codes; mask it if users can choose them', 'exposure');
+  }
+  return undefined;
+}
+
+/** Drafts the value of a setting. Switches and the choices of settings that are named like codes are kept. */
+export function settingRules(subject: Subject): MaskRule[] {
+  const { role, column } = subject;
+  const key = role.columns.find((each) => each !== column && names.SETTING_KEY.test(names.wordsOf(each.name)));
+  if (key === undefined) return [SCRAMBLE];
+  const [name, value] = [`${key.quotedName}::text`, column.quotedName];
+  const whens = [
+    `${value} ~ '^([0-9]{1,3}|true|false|yes|no|on|off)$'`,
+    `${name} ~* '(${SETTING_CHOICES})$' AND ${value} ~ '${LOWER_CASE}'`,
+  ];
+  return [{ kind: 'cases', cases: whens.map((when) => ({ when, rule: KEEP })), otherwise: SCRAMBLE }, SCRAMBLE];
+}
+
+function matcher(pattern: string): (value: string) => boolean {
+  const expression = new RegExp(pattern);
+  return (value) => value.length <= 200 && expression.test(value);
+}

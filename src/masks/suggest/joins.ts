@@ -1,0 +1,161 @@
+/**
+ * Gives columns that are joined the same rule, so that equal values stay equal. A join is a foreign key, or is inferred
+ * from names and from common values. An inferred join only ever masks more.
+ */
+import { crc32 } from 'node:zlib';
+import { isDeepStrictEqual } from 'node:util';
+import { alternativesOf, type MaskRule, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
+import { type Column, nameOf, type Table } from '../plan/catalog.ts';
+import { ruleMisfit } from '../plan/mask-plan.ts';
+import { wordsOf } from '../core/column-names.ts';
+import { type Guess, HASH, NUMBER_TYPE, type Subject, TEXT_TYPE } from './subject.ts';
+import { stemOf } from './vocabulary.ts';
+
+/** A column's draft. It has no sampled value, so the drafts of all tables fit in memory. */
+export interface Drafted {
+  readonly table: Table;
+  readonly column: Column;
+  rule: MaskRule;
+  reason?: Guess['reason'];
+  risk?: Guess['risk'];
+  readonly isIndexed: boolean;
+  /** True if the column has checks, so that only its own rule is known to fit. */
+  readonly isChecked: boolean;
+  readonly sketch: Uint32Array;
+  /** True if the sketch has every value of the column. */
+  readonly isComplete: boolean;
+}
+
+export const SKETCH_SIZE = 256;
+/** A value that more keys than this have says nothing about a join. */
+const KEYS_PER_VALUE_MAX = 20;
+/** The length from which no address, user name or URL is cut. */
+const ROOMY_LENGTH = 60;
+
+/** Returns the smallest hashes of the values that could identify something. Columns with equal values choose alike. */
+export function sketchOf({ column, values, vocabulary }: Subject, isKept: boolean): Uint32Array {
+  if (!TEXT_TYPE.test(column.baseType) && !NUMBER_TYPE.test(column.baseType)) return new Uint32Array();
+  const isTelling = (value: string): boolean =>
+    /^[\d.-]+$/.test(value)
+      ? value.length >= 7
+      : value.length >= 3 && value.length <= 200 && !(isKept && vocabulary.knows(value));
+  const hashes = Uint32Array.from(values.filter(isTelling), (value) => crc32(value));
+  return hashes.sort().slice(0, SKETCH_SIZE);
+}
+
+export function alignJoined(all: readonly Drafted[]): void {
+  const byPlace = new Map(all.map((each) => [`${each.table.oid} ${each.column.name}`, each]));
+  const targetsOf = ({ column }: Drafted): Drafted[] =>
+    column.references.flatMap((to) => byPlace.get(`${to.table} ${to.column}`) ?? []);
+  const free = all.filter(({ column }) => column.references.length === 0);
+  for (const group of groupsOf(free)) align(group);
+  const originOf = (drafted: Drafted, path: readonly Drafted[]): Drafted =>
+    targetsOf(drafted)
+      .filter((target) => !path.includes(target))
+      .map((target) => originOf(target, [...path, target]))
+      .find(({ rule }) => rule.kind !== 'keep') ?? drafted;
+  for (const drafted of all) {
+    const [target] = targetsOf(drafted);
+    if (target === undefined || drafted.rule.kind === 'null') continue;
+    drafted.rule = originOf(drafted, [drafted]).rule;
+    drafted.reason ??= `references ${placeOf(target)}`;
+  }
+}
+
+/** Returns the groups of columns that seem to be joined. Each begins with its key. */
+function groupsOf(all: readonly Drafted[]): Drafted[][] {
+  const keys = all.filter((each) => isOneToOne(each) && (each.column.isUnique || each.isIndexed || isIdentity(each)));
+  const byHash = Map.groupBy(
+    keys.flatMap((key) => Array.from(key.sketch, (hash) => ({ hash, key }))),
+    ({ hash }) => hash,
+  );
+  const byName = Map.groupBy(
+    keys.filter(({ column }) => column.isUnique).flatMap((key) => namesFor(key).map((name) => ({ name, key }))),
+    ({ name }) => name,
+  );
+  const groups = new Map<Drafted, Drafted[]>();
+  for (const drafted of all.filter(mayFollow)) {
+    const hits = new Map<Drafted, number>();
+    for (const hash of drafted.sketch) {
+      const having = byHash.get(hash) ?? [];
+      for (const { key } of having.length > KEYS_PER_VALUE_MAX ? [] : having) hits.set(key, (hits.get(key) ?? 0) + 1);
+    }
+    const words = wordsOf(drafted.column.name).split('_');
+    const named = words.flatMap((_, at) => byName.get(words.slice(at).join('_')) ?? []).map(({ key }) => key);
+    const isJoined = (key: Drafted): boolean => {
+      if (key === drafted || TEXT_TYPE.test(key.column.baseType) !== TEXT_TYPE.test(drafted.column.baseType))
+        return false;
+      const count = hits.get(key) ?? 0;
+      const isKept = alternativesOf(drafted.rule).some(({ kind }) => kind === 'keep');
+      if (named.includes(key))
+        return count > 0 || !key.isComplete || key.sketch.length === 0 || (!isKept && drafted.sketch.length === 0);
+      if (!key.isComplete) return count >= 3;
+      return count * 2 >= drafted.sketch.length && (count >= 2 || drafted.isComplete);
+    };
+    for (const key of new Set([...named, ...hits.keys()].filter(isJoined))) {
+      const [theirs, own] = [groups.get(key) ?? [key], groups.get(drafted) ?? [drafted]];
+      if (theirs === own) continue;
+      theirs.push(...own);
+      for (const member of [key, ...own]) groups.set(member, theirs);
+    }
+  }
+  const rank = (each: Drafted): number => (isIdentity(each) ? 2 : 0) + (each.column.isUnique ? 1 : 0);
+  return [...new Set(groups.values())].map((group) =>
+    group.toSorted((a, b) => Number(isOneToOne(b)) - Number(isOneToOne(a)) || rank(b) - rank(a)),
+  );
+}
+
+function align(group: readonly Drafted[]): void {
+  const key = group[0]!;
+  const isEqual = ({ column }: Drafted): boolean => {
+    if (ruleMisfit(key.rule, column, column) !== undefined) return false;
+    const hasToken = ['email', 'username', 'url'].includes(key.rule.kind);
+    if (!hasToken && column.isUnique !== key.column.isUnique && !['phone', 'ip'].includes(key.rule.kind)) return false;
+    const lengths = [column, key.column].map(({ lengthMax }) => lengthMax ?? Infinity);
+    return lengths[0] === lengths[1] || Math.min(...lengths) >= ROOMY_LENGTH;
+  };
+  // Other masks depend on the length and the uniqueness of their column. `hash` does not.
+  const rule = group.every(isEqual) ? key.rule : HASH;
+  for (const member of group) {
+    if (isDeepStrictEqual(member.rule, rule)) continue;
+    const other = placeOf(member === key ? group[1]! : key);
+    if (
+      (member.isChecked && member.rule.kind !== 'keep') ||
+      ruleMisfit(rule, member.column, member.column) !== undefined
+    ) {
+      member.reason = `seems to be joined with ${other}, whose rule may not fit; give both the same rule`;
+      member.risk = member.rule.kind === 'keep' ? 'exposure' : 'application';
+    } else Object.assign(member, { rule, reason: `joined with ${other}`, risk: undefined });
+  }
+}
+
+/** Returns the names under which other tables would repeat a key: `customer_code` for `customers.code`. */
+function namesFor({ table, column }: Drafted): string[] {
+  const words = wordsOf(column.name);
+  const plural = wordsOf(table.name).split('_').at(-1)!;
+  const singulars = new Set([plural, plural.replace(/s$/, ''), stemOf(plural)]);
+  return [
+    ...Array.from(singulars, (each) => `${each}_${words}`),
+    ...(/_(id|code|key|number|no|ref)$/.test(words) ? [words] : []),
+  ];
+}
+
+function isOneToOne({ rule }: Drafted): boolean {
+  return rule.kind === 'hash' || (PLAUSIBLE_KINDS as readonly string[]).includes(rule.kind);
+}
+
+function isIdentity({ rule }: Drafted): boolean {
+  return ['email', 'username', 'phone'].includes(rule.kind);
+}
+
+/** Documents and blanked columns keep their rules. So do the values of settings, which are of many kinds. */
+function mayFollow(drafted: Drafted): boolean {
+  const { rule, column } = drafted;
+  if (!TEXT_TYPE.test(column.baseType) && !NUMBER_TYPE.test(column.baseType)) return false;
+  if (rule.kind === 'cases') return rule.otherwise.kind === 'hash';
+  return isOneToOne(drafted) || rule.kind === 'keep' || (rule.kind === 'scramble' && !/value$/.test(column.name));
+}
+
+function placeOf({ table, column }: Drafted): string {
+  return `${nameOf(table)}.${column.name}`;
+}

@@ -1,0 +1,46 @@
+/** The terms in which the draft reasons about a column, and the rules that it chooses from. */
+import type { MaskRule } from '../../api/masks/rules.ts';
+import type { Risk } from '../../api/masks/suggestions.ts';
+import type { ColumnEvidence } from './evidence.ts';
+import type { TableRole } from './table-roles.ts';
+import type { Vocabulary } from './vocabulary.ts';
+
+export interface Subject extends ColumnEvidence {
+  /** The column's name, as `wordsOf` returns it. */
+  readonly words: string;
+  readonly role: TableRole;
+  readonly rowCount: number;
+  readonly vocabulary: Vocabulary;
+  /** True if the masked branch will keep the values that a reference has. */
+  readonly hasReference: boolean;
+}
+
+/** No text of a guess may contain a sampled value. */
+export interface Guess {
+  /** The first rule that fits the column is suggested. */
+  readonly rules: readonly MaskRule[];
+  readonly reason?: string | undefined;
+  /** What a wrong guess would cost. Present only if a person must decide. */
+  readonly risk?: Risk | undefined;
+}
+
+export const KEEP = { kind: 'keep' } as const;
+export const NULL = { kind: 'null' } as const;
+export const HASH = { kind: 'hash' } as const;
+export const TEXT = { kind: 'text' } as const;
+export const SCRAMBLE = { kind: 'scramble' } as const;
+export const SHIFT = { kind: 'shift', days: 180 } as const;
+export const KEPT: Guess = { rules: [KEEP] };
+
+export const TEXT_TYPE = /^(text|varchar|bpchar|citext|name)$/;
+export const NUMBER_TYPE = /^(int[248]|numeric|float[48]|money)$/;
+export const TIME_TYPE = /^(date|timestamp|timestamptz)$/;
+
+export function constant(value: string): MaskRule {
+  return { kind: 'constant', value };
+}
+
+/** The risk of masking values that the application's seeds may have written. A reference keeps those. */
+export function seedRisk({ hasReference, values }: Subject): Risk | undefined {
+  return hasReference || values.length === 0 ? undefined : 'application';
+}

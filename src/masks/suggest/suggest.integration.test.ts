@@ -1,0 +1,119 @@
+/** Drafts rules for real databases, and copies them with the unedited draft. */
+import assert from 'node:assert/strict';
+import { after, before, test } from 'node:test';
+import { rulesOf, Servers } from '../../../test/harness/masks/masked-copies.ts';
+import { joinName, parseRules } from '../../api/masks/rules-document.ts';
+import { byImportance } from '../../api/masks/suggestions.ts';
+
+const servers = new Servers();
+before(() => servers.start());
+after(() => servers.stop());
+
+async function drafted(script: string, hasReference = false) {
+  const copy = await servers.create(script);
+  const suggested = await copy.suggest(hasReference ? await copy.withReference(rulesOf({}), copy) : undefined);
+  assert.doesNotMatch(JSON.stringify(suggested), /zqxj/i);
+  const tables = suggested.map(({ schema, name, columns, is_empty: isEmpty }) => [
+    joinName([schema, name]),
+    isEmpty === true ? 'empty' : Object.fromEntries(columns.map((column) => [column.name, column.rule])),
+  ]);
+  const rules = parseRules({ databases: { app: { tables: Object.fromEntries(tables) } } });
+  const columns = suggested.flatMap((table) =>
+    table.columns.map((each) => ({ ...each, name: `${table.name}.${each.name}` })),
+  );
+  return {
+    copy,
+    fill: () => copy.fill(rules),
+    decisions: byImportance(columns).map(({ name, risk }) => `${name} ${risk}`),
+    /** Returns the columns of a table in which the copy has the values of the source. */
+    unchanged: async (table: string): Promise<string[]> => {
+      const names = suggested.find(({ name }) => name === table)!.columns.map(({ name }) => name);
+      const text = `SELECT ${names.map((name) => `array_agg("${name}"::text ORDER BY id)`).join()} FROM ${table}`;
+      const [[source], [masked]] = await Promise.all([copy.inSource(text), copy.inCopy(text)]);
+      return names.filter((_, at) => JSON.stringify(source![at]) === JSON.stringify(masked![at]));
+    },
+  };
+}
+
+test('the draft masks personal values of every type, also behind booleans, enums and checks', async () => {
+  const { fill, unchanged } = await drafted(`
+    CREATE TYPE finding AS ENUM ('none', 'asthma', 'diabetes');
+    CREATE TYPE plan AS ENUM ('free', 'pro');
+    CREATE TABLE staff (id int PRIMARY KEY, date_of_birth bigint, birthday int NOT NULL, telephone bigint,
+      ip_address bigint, salary money NOT NULL, salary_cents int, phones bigint[], salary_range int4range NOT NULL,
+      home point NOT NULL, area polygon NOT NULL, mac macaddr NOT NULL, latitude float8, c1 bigint, c2 date, c3 finding
+      NOT NULL, c4 text CHECK (c4 IN ('male', 'female')), is_pregnant bool NOT NULL, c5 text, category text,
+      age int NOT NULL CHECK (age BETWEEN 18 AND 120), photo bytea, contacts jsonb, scores jsonb,
+      is_active bool, plan plan, login_count int, created_at timestamptz);
+    INSERT INTO staff SELECT n, 315532800, 19800101, 447700900123, 3221225985, 50000, 5000000, '{447700900123}',
+      '[50000,60000)', '(48.7,9.1)', '((1,1),(2,2),(3,1))', '08:00:2b:01:02:03', 48.7316295, 7391552846, '1957-03-23',
+      'asthma', 'female', true, 'zqxj' || n % 2, 'zqxj', 44, 'zqxj', '{"zqxj@shop.test": 1}',
+      jsonb_build_object('zqxj' || chr(96 + n), true), true, 'pro', n, now() FROM generate_series(1, 20) AS n;
+    CREATE TABLE visits (id int PRIMARY KEY, patient_id int, day date, positive bool, reading numeric, type text);
+    INSERT INTO visits VALUES (1, 1, '2024-02-03', true, 181.5, 'biopsy')`);
+  await fill();
+  assert.deepEqual(await unchanged('staff'), ['id', 'is_active', 'plan', 'login_count', 'created_at']);
+  assert.deepEqual(await unchanged('visits'), ['id', 'patient_id']);
+});
+
+test('the draft satisfies checks and domains', async () => {
+  const { fill, unchanged, decisions } = await drafted(`
+    CREATE DOMAIN channel AS varchar(9) CHECK (VALUE IN ('web', 'shop'));
+    CREATE DOMAIN badge AS text NOT NULL CHECK (VALUE ~ '^[0-9a-f]{8}$');
+    CREATE TABLE sale (id int PRIMARY KEY, via text CHECK (via IN ('web', 'shop')), origin channel, badge badge,
+      zip text NOT NULL CHECK (zip ~ '^[0-9]{5}$'), born date, joined timestamp, died date, wage int CHECK (wage > 0),
+      CHECK (born <= joined), CHECK (joined <= died));
+    INSERT INTO sale SELECT n, 'web', 'shop', left(md5(n::text), 8), 70000 + n, date '2010-01-01' + n,
+      date '2010-01-02' + n, date '2010-01-03' + n, 1000 + n FROM generate_series(1, 200) AS n`);
+  await fill();
+  assert.deepEqual(await unchanged('sale'), ['id', 'via', 'origin']);
+  assert.deepEqual(decisions, ['sale.badge application']);
+});
+
+test('the draft keeps codes and class names, and masks a later value of another form', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`
+    CREATE TABLE blog_posts (id int PRIMARY KEY);
+    CREATE TABLE notes (id int PRIMARY KEY, status text, notable_type text, notable_id text, locale text, zone_tz text,
+      content_type text, currency char(3), audience text DEFAULT 'project_members', grants text, meta text, created_by text);
+    CREATE INDEX ON notes (id) WHERE status = 'pending_blog_review';
+    INSERT INTO notes SELECT n, 'pending_blog_review', 'BlogPost', n, 'pt-BR', 'Europe/Berlin', 'image/png', 'EUR', 'members',
+      E'---\\n- :edit_notes\\n', '{"by": "zqxj", "size": 12}', 'admin' FROM generate_series(1, 20) AS n;
+    CREATE TABLE sessions (id int, session_id text, data text); INSERT INTO sessions VALUES (1, 'zqxj', 'zqxj');
+    CREATE TABLE schema_migrations (version text PRIMARY KEY); INSERT INTO schema_migrations VALUES ('20240101120000');
+    CREATE TABLE unused (id int, name text, data jsonb, kind text, blob bytea)`);
+  await fill();
+  const codes = 'id status notable_type notable_id locale zone_tz content_type currency audience grants';
+  assert.deepEqual(await unchanged('notes'), codes.split(' '));
+  assert.deepEqual(decisions, []);
+  assert.match((await servers.target.dump(copy.database)).join('\n'), /DEFAULT 'project_members'/);
+  await copy.inSource(
+    `INSERT INTO notes (id, status, locale, notable_id) VALUES (0, 'ask Zqxj', 'zqxj', 'zqxj@a.test')`,
+  );
+  await copy.refresh();
+  const text = `SELECT (SELECT count(*)::int FROM sessions), (SELECT version FROM schema_migrations),
+    count(meta::json -> 'size')::int, bool_or(notes::text ~* 'zqxj') FROM notes`;
+  assert.deepEqual(await copy.inCopy(text), [[0, '20240101120000', 20, false]]);
+});
+
+test('columns that are joined without a foreign key stay joined', async () => {
+  const { copy, fill } = await drafted(`
+    CREATE TABLE users (id int PRIMARY KEY, login varchar(30) UNIQUE, email text UNIQUE, phone bigint UNIQUE);
+    CREATE TABLE events (id int, who text, user_email varchar(200), caller_id bigint, owner text REFERENCES users (login));
+    INSERT INTO users SELECT n, 'zqxj' || n, 'zqxj' || n || '@shop.test', 4477009000 + n FROM generate_series(1, 30) n;
+    INSERT INTO events SELECT id, login, email, phone, login FROM users`);
+  await fill();
+  const text = `SELECT count(*)::int, bool_or(events::text ~ 'zqxj|44770090') FROM events JOIN users
+    ON (who, user_email, caller_id, owner) = (login, email, phone, login)`;
+  assert.deepEqual(await copy.inCopy(text), [[30, false]]);
+});
+
+test('the sample reaches the middle of a large table, and decisions are ordered by importance', async () => {
+  const script = `CREATE TABLE roles (id int, name text); INSERT INTO roles VALUES (1, 'Project manager');
+    CREATE TABLE log (id int, c1 bigint, status text)`;
+  const rows = `; INSERT INTO log SELECT n, CASE WHEN n BETWEEN 9000 AND 11000 THEN 7391552846 END, 'bezahlt'
+    FROM generate_series(1, 20000) AS n`;
+  assert.deepEqual((await drafted(script + rows)).decisions, [
+    ...['log.status exposure', 'log.c1 application', 'roles.name application'],
+  ]);
+  assert.deepEqual((await drafted(script, true)).decisions, []);
+});

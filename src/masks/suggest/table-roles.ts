@@ -1,0 +1,72 @@
+/** What a table is for, judging by its name, its columns and its foreign keys. */
+import type { Table } from '../plan/catalog.ts';
+import * as names from '../core/column-names.ts';
+
+export interface TableRole {
+  /** The names of the table and of its columns, as `wordsOf` returns them. */
+  readonly words: string;
+  readonly columnWords: readonly string[];
+  readonly columns: Table['columns'];
+  readonly isMigrations: boolean;
+  /** True if each row describes a person. */
+  readonly isOfPeople: boolean;
+  /** True if the rows are about health or a similar matter, so that any attribute may reveal it. */
+  readonly isSensitive: boolean;
+  /** True if the table references no other, as a list of statuses or the settings of a site do. */
+  readonly isStandalone: boolean;
+}
+
+const PERSONAL_COLUMN = names.ending('first_?name last_?name full_?name surname date_of_birth birth_?date dob');
+
+/** For each kind of table whose rows are short-lived: its name, and two groups of columns that it must have. */
+const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
+  [
+    'sessions',
+    names.ending('session'),
+    names.ending('session_(key|id|data) sid sess token payload'),
+    names.having('data sess payload expire expiry expiration last_activity'),
+  ],
+  ['sessions', /^sessions?$/, /^id$/, /^data$/],
+  ['a cache', names.having('cache'), names.ending('key'), names.ending('value data')],
+  [
+    'a job queue',
+    names.ending('job queue task'),
+    names.ending('handler payload arg argument kwarg serialized_param'),
+    names.having('queue attempt retry retrie locked run_at'),
+  ],
+];
+
+export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableRole {
+  const words = names.wordsOf(table.name);
+  const columnWords = table.columns.map(({ name }) => names.wordsOf(name));
+  const parents = [
+    ...table.columns.flatMap(({ references }) =>
+      references.map((to) => names.wordsOf(tables.get(to.table)?.name ?? '')),
+    ),
+    ...columnWords.filter((each) => each.endsWith('_id')),
+  ];
+  return {
+    ...{ words, columnWords, columns: table.columns },
+    isMigrations: names.isMigrationTable(table.name, table.columns),
+    isOfPeople: names.PEOPLE.test(words) || columnWords.some((each) => PERSONAL_COLUMN.test(each)),
+    isSensitive: names.SENSITIVE_TABLE.test(words) || parents.some((each) => /(^|_)patients?(_id)?$/.test(each)),
+    isStandalone: parents.length === 0 && !columnWords.some((each) => names.ACTOR.test(each.replace(/_?name$/, ''))),
+  };
+}
+
+/** Returns the tables that need no rows, by OID, each with the reason. No other table references one of them. */
+export function transientTables(tables: readonly Table[]): Map<number, string> {
+  const found = new Map<number, string>();
+  for (const { oid, name, columns } of tables) {
+    const has = (pattern: RegExp): boolean => columns.some((column) => pattern.test(names.wordsOf(column.name)));
+    const kind = TRANSIENT.find(([, table, ...groups]) => table.test(names.wordsOf(name)) && groups.every(has));
+    if (kind !== undefined) found.set(oid, `${kind[0]}: the application needs none of these rows`);
+  }
+  for (let size = -1; size !== found.size;) {
+    ({ size } = found);
+    for (const { columns } of tables.filter(({ oid }) => !found.has(oid))) {
+      for (const { table } of columns.flatMap(({ references }) => references)) found.delete(table);
+    }
+  }
+  return found;
+}
