@@ -137,3 +137,53 @@ test('a renamed column is blank, and cannot be kept without a confirmation', asy
   assert.deepEqual(await copy.inCopy('TABLE t'), [[null]]);
   await assert.rejects(copy.refresh({ rules: blank({ t: { contact: 'keep' } }) }), /was hidden as public\.t\.email/);
 });
+
+test('a table that gets rules is searched for the texts that were accepted while it was empty', async () => {
+  const copy = await servers.create(`CREATE TABLE t (email text DEFAULT 'kim@corp.test'); INSERT INTO t DEFAULT VALUES;
+    CREATE TABLE u (email text); INSERT INTO u VALUES ('lee@corp.test');
+    CREATE VIEW v AS SELECT FROM u WHERE email = 'lee@corp.test'`);
+  await copy.fill(blank({ u: 'empty' }));
+  const email = { email: 'email' } as const;
+  assert.deepEqual(await copy.tryRefresh({ rules: rulesOf({ t: email, u: 'empty' }) }), {
+    needsCopy: 'a definition in the masked branch quotes a value of public.t.email',
+  });
+  await copy.fill(rulesOf({ t: email, u: 'empty' }), false);
+  const rules = rulesOf({ t: email, u: email });
+  assert('needsCopy' in (await copy.tryRefresh({ rules })));
+  await assert.rejects(copy.fill(rules, false), /"VIEW public\.v" in database app quotes a value/);
+});
+
+test('a text that the reference has made acceptable is searched again without that reference', async () => {
+  const script = `CREATE TABLE t (id int PRIMARY KEY, email text); INSERT INTO t VALUES (1, 'kim@corp.test');
+    CREATE VIEW v AS SELECT FROM t WHERE email = 'kim@corp.test'`;
+  const [copy, rules] = [await servers.create(script), rulesOf({ t: { id: 'keep', email: 'email' } })];
+  await copy.fill(await copy.withReference(rules, await servers.create(script)));
+  await assert.rejects(copy.fill(rules, false), /"VIEW public\.v" in database app quotes a value/);
+});
+
+test('the bounds of partitions do not stop a copy if a conditional rule shifts their key', async () => {
+  const copy = await servers.create(`CREATE TABLE t (day date) PARTITION BY RANGE (day);
+    CREATE TABLE recent PARTITION OF t FOR VALUES FROM ('2020-01-01') TO (MAXVALUE);
+    CREATE TABLE rest PARTITION OF t DEFAULT; INSERT INTO t VALUES ('2020-01-01')`);
+  const cases = [{ when: `day < '2000-01-01'`, rule: { kind: 'keep' } }] as const;
+  const day = { kind: 'cases', cases, otherwise: { kind: 'shift', days: 9 } } as const;
+  assert.equal((await copy.fill(rulesOf({ t: { day } }))).writtenRowCount, 1);
+});
+
+test("a foreign key does not take a blank that is derived from another table's key", async () => {
+  const copy = await servers.create(`CREATE TABLE teams (id int PRIMARY KEY, code text NOT NULL UNIQUE);
+    CREATE TABLE people (id int PRIMARY KEY, team text NOT NULL REFERENCES teams (code));
+    INSERT INTO teams VALUES (123456, 'a'); INSERT INTO people VALUES (123456, 'a')`);
+  const rules = blank({ teams: { id: 'keep' }, people: { id: 'hash' } });
+  await assert.rejects(copy.fill(rules), /column public\.teams\.code of database app has no rule/);
+});
+
+test('a detached partition is blank, and cannot be kept without a confirmation', async () => {
+  const copy = await servers.create(`CREATE TABLE t (email text) PARTITION BY LIST (email);
+    CREATE TABLE part PARTITION OF t DEFAULT; INSERT INTO t VALUES ('kim@corp.test')`);
+  await copy.fill(blank({ t: { email: 'email' } }));
+  await copy.inSource('ALTER TABLE t DETACH PARTITION part');
+  await copy.fill(undefined, false);
+  const rules = blank({ t: { email: 'email' }, part: { email: 'keep' } });
+  await assert.rejects(copy.refresh({ rules }), /was hidden as public\.t\.email/);
+});

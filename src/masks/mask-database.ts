@@ -15,7 +15,7 @@ import { NeedsCopy, type Open, type Sessions, type Target } from './core/session
 import { blankNotes } from './plan/blanks.ts';
 import { nameOf } from './plan/catalog.ts';
 import type { DatabasePlan } from './plan/mask-plan.ts';
-import { changedDefaults } from './plan/rule-changes.ts';
+import { changedDefaults, filledTables } from './plan/rule-changes.ts';
 import { copyRanges, type Lane } from './rows/copy-ranges.ts';
 import { copyLargeObjects, refreshLargeObjects } from './rows/large-objects.ts';
 import { type RowWork, rowWork, type SourceChange } from './rows/row-work.ts';
@@ -30,7 +30,7 @@ import {
   verifyTables,
 } from './schema/apply-schema.ts';
 import { labelOf, majorOf, readSchema } from './schema/dump-entries.ts';
-import { acceptedTextsOf, keptDefaults, rejectQuotedValues } from './schema/quoted-values.ts';
+import { acceptedTextsOf, keptDefaults, quotedColumns, rejectQuotedValues } from './schema/quoted-values.ts';
 import { redacted } from './schema/redaction.ts';
 import { NO_CHANGE, type SchemaChange, schemaChange } from './schema/schema-change.ts';
 import { readSettings } from './schema/user-settings.ts';
@@ -100,7 +100,7 @@ export async function maskDatabase(
   const hasSameSchema =
     from !== undefined &&
     isDeepStrictEqual(from.before.rules.reviewedObjects, plan.rules.reviewedObjects) &&
-    changedDefaults(from.before, plan).length === 0 &&
+    changedDefaults(from.before, plan).length + filledTables(from.before, plan).length === 0 &&
     !(await mayHaveChangedSchema(base!, source, from.pages));
   const sources = { base, source };
   const schema = hasSameSchema ? NO_CHANGE : await checkedSchemaChange(run, sources, plan, from, strategy);
@@ -222,6 +222,10 @@ async function checkedSchemaChange(
     readSchema(open, source, plan.rules, sessions.signal),
   ]);
   const known = from === undefined ? [] : redacted(before!.entries, from.before, secret);
+  // A table is not searched while it is empty, so the branch's history may have its values in a definition.
+  const filled = { ...plan, tables: from === undefined ? [] : filledTables(from.before, plan) };
+  const [quoted] = (await quotedColumns(source, filled, known, { known: [], job, harmless: [] })).values();
+  if (quoted !== undefined) throw new NeedsCopy(`a definition in the masked branch quotes a value of ${quoted}`);
   const entries = redacted(after.entries, plan, secret);
   const change = await schemaChange(known, { ...after, entries }, strategy);
   const harmless = from === undefined ? [] : keptDefaults(from.before, plan);

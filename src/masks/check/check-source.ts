@@ -182,7 +182,8 @@ async function searchSchema({ sessions, open, secret, problems }: Check, plan: D
   const source = await sessions.source(open, database);
   await rejectUnguardedFunctions(source, database).catch(report);
   const { entries } = await readSchema(open, source, plan.rules, sessions.signal);
-  const accepted = { known: [], job: { secret, reviewedTables: [] }, harmless: [] };
+  const rules = { databases: [plan.rules] };
+  const accepted = { known: [], job: { secret, rules, previousRules: rules, reviewedTables: [] }, harmless: [] };
   await rejectQuotedValues(source, plan, redacted(entries, plan, secret), accepted).catch(report);
 }
 

@@ -61,7 +61,7 @@ export async function planWithBlanks(
   // A blank can conflict with a foreign key. The remedy is a rule, so report the missing rules in that case.
   const invalid = (problems: readonly MaskProblem[]): number =>
     problems.filter(({ kind }) => kind === 'invalid').length;
-  return invalid(blanked.problems) > invalid(plan.problems) ? plan : blanked;
+  return invalid(blanked.problems) > invalid(plan.problems) || passesOnKey(blanked) ? plan : blanked;
 }
 
 export function blankNotes({ rules }: DatabasePlan): string[] {
@@ -80,6 +80,14 @@ export function blankTest({ rules }: DatabasePlan): (table: Table, column: Colum
     const own = byKey.get(keyOf(table));
     return own?.isBlank ?? own?.columns.find(({ name }) => name === column.name)?.isBlank ?? false;
   };
+}
+
+/** Returns true if a foreign key takes a blank from `ruleFromKey`, which would then read the wrong table's key. */
+function passesOnKey({ rules, tables }: DatabasePlan): boolean {
+  const blanks = new Set(rules.tables.flatMap(({ columns }) => columns.flatMap((c) => (c.isBlank ? c.rule : []))));
+  return tables.some(({ columns }) =>
+    columns.some(({ column, rule }) => rule.kind === 'sql' && column.references.length > 0 && blanks.has(rule)),
+  );
 }
 
 async function blankRule(source: Client, plan: TablePlan, column: Column): Promise<MaskRule | undefined> {

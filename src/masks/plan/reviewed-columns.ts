@@ -20,16 +20,18 @@ export function reviewedTables(
 ): ReviewedTable[] {
   const { rules, tables } = plan;
   const isBlank = blankTest(plan);
-  const find = finderOf(
-    earlier.filter((each) => each.databaseOid === databaseOid),
-    (table) => table,
-  );
+  const reviewed = earlier.filter((each) => each.databaseOid === databaseOid);
+  const [find, ownersOf] = [finderOf(reviewed, (table) => table), ownersFinder(reviewed)];
   return tables.map(({ table, columns }) => {
     const partitions = table.tree.filter(({ oid }) => oid !== table.oid);
     const hiddenAs = (column: Column): string | undefined => {
       const was = find(table);
       const old = was?.columns.find((each) => isSameColumn(each, column));
-      return old && formerName(was!, old);
+      if (old !== undefined) return formerName(was!, old);
+      const owners = ownersOf(table).filter((owner) => owner !== was);
+      const namesIn = (owner: ReviewedTable) =>
+        owner.columns.flatMap((each) => (each.name === column.name && formerName(owner, each)) || []);
+      return owners.flatMap(namesIn)[0];
     };
     const kept = new Set(columns.filter(({ rule }) => !isMask(rule)).map(({ column }) => column.name));
     return {
@@ -57,20 +59,14 @@ export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: n
   if (job.acceptsReplaced === true) return [];
   const database = plan.rules.name;
   const reviewed = job.reviewedTables.filter((each) => each.databaseOid === databaseOid);
-  const members = reviewed.flatMap((owner) => [
-    { owner, oid: owner.oid, origin: owner.origin },
-    ...owner.partitionOids.map((oid, at) => ({ owner, oid, origin: owner.partitionOrigins?.[at] ?? undefined })),
-  ]);
-  const [findTable, findMember] = [finderOf(reviewed, (each) => each), finderOf(members, (each) => each)];
+  const [findTable, ownersOf] = [finderOf(reviewed, (each) => each), ownersFinder(reviewed)];
   const [oldRules, newRules] = [columnRules(rulesFor(job.previousRules, database)), columnRules(plan.rules)];
   return plan.tables.flatMap(({ table, columns }) => {
     const was = findTable(table);
     const hasSameName = was?.database === database && keyOf(was) === keyOf(table);
-    // Attaching or detaching a partition puts its rows under another table's masking rules, so find the table that they
-    // belonged to before.
-    const formerOwner = table.tree
-      .map((relation) => findMember(relation)?.owner)
-      .find((owner) => owner !== was && owner?.columns.some(({ isHidden }) => isHidden));
+    const formerOwner = ownersOf(table).find(
+      (owner) => owner !== was && owner.columns.some(({ isHidden }) => isHidden),
+    );
     const reasonFor = ({ column, rule }: ColumnPlan): string | undefined => {
       const key = `${keyOf(table)}\0${column.name}`;
       const hasOldRule = oldRules.has(key) && isDeepStrictEqual(oldRules.get(key)!.rule, newRules.get(key)?.rule);
@@ -95,21 +91,43 @@ export function replacedColumns(job: MaskJob, plan: DatabasePlan, databaseOid: n
   });
 }
 
-/** Returns a function that tells whether the last copy or refresh may have had a column's original values. */
-export function keptTest(
-  job: Pick<MaskJob, 'reviewedTables' | 'acceptsReplaced'>,
+/**
+ * Returns a function that tells whether the last copy or refresh may have accepted a column's values in the schema: it
+ * kept the column, or had another rule or reference for it.
+ */
+export function uncheckedTest(
+  job: Pick<MaskJob, 'reviewedTables' | 'acceptsReplaced' | 'rules' | 'previousRules'>,
   database: string,
 ): (table: Table, column: Column) => boolean {
   const reviewed = job.reviewedTables.filter((each) => each.database === database);
   const [find, byName] = [finderOf(reviewed, (each) => each), new Map(reviewed.map((each) => [keyOf(each), each]))];
+  const [was, is] = [rulesFor(job.previousRules, database), rulesFor(job.rules, database)];
+  const [oldRules, newRules] = [columnRules(was), columnRules(is)];
+  const hasSameSeeds = isDeepStrictEqual(was.seeds, is.seeds);
   return (table, column) => {
+    const key = `${keyOf(table)}\0${column.name}`;
     const olds = [
       find(table)?.columns.find((each) => isSameColumn(each, column)),
       byName.get(keyOf(table))?.columns.find(({ name }) => name === column.name),
     ].filter((old) => old !== undefined);
     // If the user had to confirm the rules, an unknown column may be a renamed one.
-    return olds.length === 0 ? job.acceptsReplaced === true : olds.some(({ isHidden }) => !isHidden);
+    if (olds.length === 0) return job.acceptsReplaced === true;
+    const hasSameRule = isDeepStrictEqual(oldRules.get(key)?.rule, newRules.get(key)?.rule);
+    return !hasSameSeeds || !hasSameRule || olds.some(({ isHidden }) => !isHidden);
   };
+}
+
+/**
+ * Returns a function that finds the tables to which a table's rows belonged before. Attaching or detaching a partition
+ * puts its rows under another table's masking rules.
+ */
+function ownersFinder(reviewed: readonly ReviewedTable[]): (table: Table) => ReviewedTable[] {
+  const members = reviewed.flatMap((owner) => [
+    { owner, oid: owner.oid, origin: owner.origin },
+    ...owner.partitionOids.map((oid, at) => ({ owner, oid, origin: owner.partitionOrigins?.[at] ?? undefined })),
+  ]);
+  const find = finderOf(members, (each) => each);
+  return ({ tree }) => tree.flatMap((relation) => find(relation)?.owner ?? []);
 }
 
 /** Returns the name under which a rule hid the column. A blank does not count, so a rename cannot hide behind one. */

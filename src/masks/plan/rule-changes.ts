@@ -5,8 +5,9 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { MaskRule } from '../../api/masks/rules.ts';
-import { nameOf } from './catalog.ts';
+import { keyOf, nameOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from './mask-plan.ts';
+import { isSameTable } from './origins.ts';
 
 /** Returns true if `rule` hides nothing that the old rule has shown. `was` and `is` are the table's plans. */
 export function isRelaxed(old: ColumnPlan, rule: MaskRule, { table }: TablePlan, is: TablePlan): boolean {
@@ -27,6 +28,14 @@ export function changedDefaults(before: DatabasePlan, after: DatabasePlan): Colu
       const old = earlier.get(nameOf(table))?.find((each) => each.column.name === column.name);
       return !isDeepStrictEqual(old?.rule, rule) || (rule.kind !== 'keep' && !isDeepStrictEqual(old?.shape, shape));
     }),
+  );
+}
+
+/** Returns the tables that were left empty, and now get rows. */
+export function filledTables(before: DatabasePlan, after: DatabasePlan): TablePlan[] {
+  const empty = before.tables.filter(({ isEmpty }) => isEmpty).map(({ table }) => table);
+  return after.tables.filter(
+    ({ table, isEmpty }) => !isEmpty && empty.some((was) => isSameTable(was, table) || keyOf(was) === keyOf(table)),
   );
 }
 

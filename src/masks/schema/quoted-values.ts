@@ -14,7 +14,7 @@ import { keepsByPattern } from '../plan/cases.ts';
 import { keyOf, nameOf } from '../plan/catalog.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, maskedValue } from '../plan/mask-plan.ts';
 import { isSeedValue } from '../plan/seed-plan.ts';
-import { keptTest } from '../plan/reviewed-columns.ts';
+import { uncheckedTest } from '../plan/reviewed-columns.ts';
 import { changedDefaults, mentions } from '../plan/rule-changes.ts';
 import { isShift } from '../values/value-mask.ts';
 import { type Entry, labelOf } from './dump-entries.ts';
@@ -63,7 +63,7 @@ export function withMaskedDefaults(entries: readonly Entry[], plan: DatabasePlan
 export interface Accepted {
   /** The definitions that the masked branch has. A full copy has none, but has the job's hashes of their texts. */
   readonly known: readonly Entry[];
-  readonly job: Pick<MaskJob, 'secret' | 'acceptedTexts' | 'reviewedTables' | 'acceptsReplaced'>;
+  readonly job: MaskJob;
   /** Further texts that need no search. */
   readonly harmless: readonly string[];
 }
@@ -86,16 +86,32 @@ export function keptDefaults(before: DatabasePlan, after: DatabasePlan): string[
     .filter((text) => !looksPersonal(text));
 }
 
-/**
- * Throws if one of `entries` quotes a value of a masked column. A text that was accepted is searched again only in the
- * columns that were kept at that time, so rows that arrive later cannot stop a copy.
- */
+/** Throws if one of `entries` quotes a value of a masked column. */
 export async function rejectQuotedValues(
   source: Client,
   plan: DatabasePlan,
   entries: readonly Entry[],
-  { known, job, harmless }: Accepted,
+  accepted: Accepted,
 ): Promise<void> {
+  const found = await quotedColumns(source, plan, entries, accepted);
+  if (found.size === 0) return;
+  const lines = [...found].slice(0, LISTED_OBJECTS_MAX).map(([label, column]) => {
+    const hint = 'change it in the source, or list it among the reviewed objects of the rules';
+    return `the definition of "${label}" in database ${plan.rules.name} quotes a value of ${column}: ${hint}`;
+  });
+  throw new StrataError('conflict', lines.join('\n'));
+}
+
+/**
+ * Returns the masked columns whose values `entries` quote, by the entries' labels. A text that was accepted is searched
+ * again only in the columns whose rules have changed, so rows that arrive later cannot stop a copy.
+ */
+export async function quotedColumns(
+  source: Client,
+  plan: DatabasePlan,
+  entries: readonly Entry[],
+  { known, job, harmless }: Accepted,
+): Promise<Map<string, string>> {
   const database = plan.rules.name;
   const old = new Set([...known.filter((entry) => !isReviewed(plan, entry)).flatMap(textsOf), ...harmless]);
   const quoting = Map.groupBy(
@@ -103,10 +119,10 @@ export async function rejectQuotedValues(
     ({ text }) => text,
   );
   const all = [...quoting.keys()].filter((text) => !old.has(text));
-  if (all.length === 0) return;
+  if (all.length === 0) return new Map();
   const accepted = new Set(job.acceptedTexts?.[database]);
   const fresh = all.filter((text) => !accepted.has(hashOf(text, job.secret)));
-  const [mayHaveBeenKept, isBlank] = [keptTest(job, database), blankTest(plan)];
+  const [isUnchecked, isBlank] = [uncheckedTest(job, database), blankTest(plan)];
   const maskedNames = plan.tables.flatMap(({ table, columns }) =>
     columns.flatMap(({ rule, column }) => (isMask(rule) && !isBlank(table, column) ? column.name : [])),
   );
@@ -122,9 +138,11 @@ export async function rejectQuotedValues(
     // Skip shifted columns. A date identifies no person, and partition bounds would always match some value.
     const searched = columns
       .filter(
-        ({ rule, column }) => isMask(rule) && !isShift(rule, column) && !UNSEARCHED_TYPES.includes(column.baseType),
+        ({ rule, column }) =>
+          finalRulesOf(rule).some((each) => isMask(each) && !isShift(each, column)) &&
+          !UNSEARCHED_TYPES.includes(column.baseType),
       )
-      .map((each) => ({ ...each, texts: mayHaveBeenKept(table, each.column) ? all : fresh }))
+      .map((each) => ({ ...each, texts: isUnchecked(table, each.column) ? all : fresh }))
       .filter(({ texts }) => texts.length > 0);
     if (searched.length === 0) continue;
     const read = async (text: string): Promise<(string | null)[][]> => {
@@ -163,12 +181,7 @@ export async function rejectQuotedValues(
       }
     }
   }
-  if (found.size === 0) return;
-  const lines = [...found].slice(0, LISTED_OBJECTS_MAX).map(([label, column]) => {
-    const hint = 'change it in the source, or list it among the reviewed objects of the rules';
-    return `the definition of "${label}" in database ${database} quotes a value of ${column}: ${hint}`;
-  });
-  throw new StrataError('conflict', lines.join('\n'));
+  return found;
 }
 
 export function maskedDefault(plan: ColumnPlan, expression: string, secret: string): string | undefined {
