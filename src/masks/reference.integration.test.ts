@@ -201,3 +201,35 @@ test('refreshes equal a new copy while production edits its seeds, and another r
     assert.deepEqual(await copy.tryRefresh({ rules }), { needsCopy: 'the reference has changed' });
   }
 });
+
+test('a blank address or a NULL key identifies nobody, and padding does not break a foreign key', async () => {
+  const common = `INSERT INTO codes VALUES ('eur'); INSERT INTO prices VALUES (1, 'eur');
+    INSERT INTO config VALUES (1, 'smtp_password', 'changeme'), (2, 'ldap_bindpw', 'sesame'), (3, 'theme', 'plain')`;
+  const [copy, rules] = await masked(
+    `CREATE TABLE users (id int PRIMARY KEY, email text, first_name text, city text);
+    CREATE TABLE staff (id int PRIMARY KEY, team int, badge text, first_name text, city text, UNIQUE (team, badge));
+    CREATE TABLE codes (code char(8) PRIMARY KEY); CREATE TABLE prices (id int, code varchar(8) REFERENCES codes);
+    CREATE TABLE config (id int PRIMARY KEY, name text UNIQUE, setting text)`,
+    `${common}; INSERT INTO users VALUES (1, '', 'Dana', 'Demo');
+    INSERT INTO staff VALUES (1, 1, NULL, 'Dana', 'Demo')`,
+    `${common}; INSERT INTO users VALUES (1, '', 'Dana', 'Real');
+    INSERT INTO staff VALUES (1, 1, NULL, 'Dana', 'Real')`,
+    {
+      users: { id: 'keep', email: 'email', first_name: 'first_name', city: 'city' },
+      staff: { id: 'keep', team: 'keep', badge: 'hash', first_name: 'first_name', city: 'city' },
+      ...{ codes: { code: 'hash' }, prices: { id: 'keep' }, config: { id: 'keep', name: 'hash', setting: 'hash' } },
+    },
+  );
+  assert.deepEqual(await keptIn(copy, 'users'), ['1  * *']);
+  assert.deepEqual(await keptIn(copy, 'staff'), ['1 1 null * *']);
+  assert.deepEqual(await keptIn(copy, 'prices'), ['1 eur']);
+  assert.deepEqual(await keptIn(copy, 'config'), ['1 smtp_password *', '2 ldap_bindpw *', '3 theme plain']);
+
+  const invalid = { kind: 'sql', expression: 'no_such_column', mask: { kind: 'hash' } } as const;
+  const { databases } = rulesOf({ config: { id: 'keep', name: 'hash', setting: invalid } });
+  const { preview } = await copy.inspect(
+    { databases: [{ ...databases[0]!, seeds: rules.databases[0]!.seeds! }] },
+    { preview: { database: undefined, name: ['config', 'name'], rule: undefined, rowCount: 3 } },
+  );
+  assert.deepEqual(preview!.columns[0]!.values, ['smtp_password', 'ldap_bindpw', 'theme']);
+});

@@ -107,16 +107,21 @@ function findReference(metadata: Metadata, access: Access, source: BranchRow, na
 
 /**
  * In the source's project, only a history that began without rows, and has received none from another history, is safe.
- * In any project, a followed or masked branch shows production's rows.
+ * In any project, a masked branch shows production's rows, and so does a cluster that was ever followed or imported.
  */
 function mayHaveRealRows({ context, branches }: MaskParts, branch: BranchRow, source: BranchRow): boolean {
   const { points } = branches;
   const all = branches.stored(branch.project_id);
   const isOwnProject = branch.project_id === source.project_id;
   if (isOwnProject && (points.schemaCopyOf(branch) === undefined || points.areRelated(branch, source))) return true;
+  const copies = (['follows', 'imports'] as const).flatMap((table) =>
+    context.metadata.all(db.selectFrom(table).select('timeline_id').where('project_id', '=', branch.project_id)),
+  );
   const origins = all
     .filter((each) => each.follow_method !== null || hasMaskedTimeline(each) || (isOwnProject && isApart(each)))
-    .map(({ timeline_id: timelineId }) => ({ timelineId, lsn: 0 }));
+    .map(({ timeline_id: timelineId }) => timelineId)
+    .concat(copies.map(({ timeline_id: timelineId }) => timelineId))
+    .map((timelineId) => ({ timelineId, lsn: 0 }));
   return holdersOf(context.metadata, branch.project_id, origins).some(({ id }) => id === branch.id);
 
   function isApart(other: BranchRow): boolean {

@@ -12,7 +12,8 @@ export function digestWith(salt: string): Digest {
   const bytes = Buffer.from(hash.buffer);
   return ({ isFolded }, value) => {
     if (value === null) return NULL_CELL;
-    hashText(key, isFolded ? value.toLowerCase() : value, hash);
+    // A key of type char(n) is padded, and a foreign key of another type is not.
+    hashText(key, (isFolded ? value.toLowerCase() : value).trimEnd(), hash);
     return bytes.toString('base64', 0, DIGEST_BYTES);
   };
 }
@@ -26,12 +27,18 @@ export function positionsOf({ columns }: SeedTable, names: readonly string[]): n
   return names.map((name) => columns.findIndex((column) => column.name === name));
 }
 
-/** Returns the seed rows by the joined digests of a key. A row whose key is NULL or withheld is missing. */
-export function rowsByKey({ rows }: SeedTable, key: readonly number[]): Map<string, readonly string[]> {
+/**
+ * Returns the seed rows by the joined digests of a key. A row whose key is NULL or withheld is missing. So is one with
+ * NULL in each natural part of the key, because any number of rows can have that.
+ */
+export function rowsByKey(seed: SeedTable, key: readonly number[]): Map<string, readonly string[]> {
+  const naming = isNatural(seed, key) ? key.filter((at) => isNatural(seed, [at])) : key;
   return new Map(
-    rows.flatMap((row) => {
+    seed.rows.flatMap((row) => {
       const cells = key.map((at) => row[at]!);
-      return cells.some(isDigest) && !cells.includes(WITHHELD_CELL) ? [[cells.join(), row] as const] : [];
+      return naming.some((at) => isDigest(row[at]!)) && !cells.includes(WITHHELD_CELL)
+        ? [[cells.join(), row] as const]
+        : [];
     }),
   );
 }

@@ -32,8 +32,11 @@ export async function readUncheckedPlan(
   rules: DatabaseRules,
   maskVersion: MaskVersion,
 ): Promise<DatabasePlan> {
-  const tables = await withOrigins(source, await readTables(source));
-  return withSeeds(await planWithBlanks(source, tables, rules, maskVersion));
+  return withSeeds(await planByRules(source, rules, maskVersion));
+}
+
+async function planByRules(source: Client, rules: DatabaseRules, maskVersion: MaskVersion): Promise<DatabasePlan> {
+  return planWithBlanks(source, await withOrigins(source, await readTables(source)), rules, maskVersion);
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
@@ -43,7 +46,7 @@ export async function readPlan(
   maskVersion: MaskVersion,
   atMs = Date.now(),
 ): Promise<DatabasePlan> {
-  const unfiltered = await readUncheckedPlan(source, rules, maskVersion);
+  const unfiltered = await planByRules(source, rules, maskVersion);
   await source.query(USERS_PATH);
   const plan = await withFilters(source, unfiltered, atMs);
   const problems = [...plan.problems];
@@ -61,7 +64,8 @@ export async function readPlan(
     ...table,
     columns: table.columns.filter((each) => !rejected.has(each)),
   }));
-  return { ...plan, tables, problems };
+  // Add the seeds last. They read all masked columns of a row, and must not run the SQL that was rejected.
+  return withSeeds({ ...plan, tables, problems });
 }
 
 /**

@@ -10,8 +10,9 @@ import { overwritten } from '../schema/credentials.ts';
 
 /** Matches the result of `snakeCase` for the name of a table, a column or a setting. */
 const SECRET = new RegExp(
-  'passw|passphrase|passcode|secret|token|credential|(api|access|private|auth|app|license)key|(^|_)(pass|pwd?|pin|' +
-    'salt|pepper|key|t?otp|nonce|digest|hash|hashed|crypt|crypted|encrypted|signature|cookie|jwt|hmac|dsn|bearer|' +
+  'passw|passphrase|passcode|(pass|pwd?)s?(_|$)|secret|token|credential|(api|access|private|auth|app|license)key|' +
+    '(^|_)(pin|basic_auth|security_answer|salt|pepper|key|t?otp|nonce|digest|hash|hashed|crypt|' +
+    'crypted|encrypted|signature|cookie|jwt|hmac|dsn|bearer|' +
     '(backup|recovery|access|invite|invitation|activation|reset|verification|confirmation|auth)_code)s?(_|$)',
 );
 /** Matches the columns that say what a row is, as in a table of settings. */
@@ -36,10 +37,12 @@ const SETTING_NAME = /^[\w.:/-]{1,100}$/;
 /** Returns a function that tells, for each cell of a row, whether it may be a credential. */
 export function credentialCells(table: Omit<SeedTable, 'rows'>): (row: Cells) => boolean[] {
   const isOfSecrets = SECRET.test(snakeCase(table.name));
+  const labelCount = table.columns.filter(({ name }) => LABEL.test(snakeCase(name))).length;
   const columns = table.columns.map(({ name, kind }) => {
     const words = snakeCase(name);
-    const isValue = VALUE.test(words);
     const isKey = table.keys.some((key) => key.includes(name));
+    // Beside a name, `setting` is the value, as in `pg_settings`.
+    const isValue = VALUE.test(words) || (words === 'setting' && labelCount > 1 && !isKey);
     const isLabel = !isValue && (LABEL.test(words) || isKey);
     const isNamed = (SECRET.test(words) && !LABEL.test(words)) || (isOfSecrets && TOKEN.test(words));
     return { kind, isValue, isLabel, isSecret: kind === 'binary' || (isNamed && !/_id$/.test(words)) };

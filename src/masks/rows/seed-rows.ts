@@ -120,8 +120,9 @@ function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secre
     const row = natural ?? byId;
     if (row === undefined) return [];
     const isEqual = (at: number): boolean => row[at] === digestAt(fields, originals, at);
+    const isFilled = (at: number): boolean => isDigest(row[at]!) && fields[originals[at]!]!.trim() !== '';
     const isCertain =
-      (row === byId && (row === natural || handles.some((at) => isDigest(row[at]!) && isEqual(at)))) ||
+      (row === byId && (row === natural || handles.some((at) => isFilled(at) && isEqual(at)))) ||
       telling.every((at) => row[at] === WITHHELD_CELL || isEqual(at));
     const isCredential = findCredentials(originals.map((from) => valueOf(fields[from]!)));
     return kept.flatMap(({ plan, at, to, isPersonal, guard }) => {
@@ -152,10 +153,13 @@ function walker(plans: readonly ColumnPlan[], slot: Slot, secret: string, stepsM
   );
   return (fields: string[], isTaken: () => boolean): void => {
     for (let step = 0; step < stepsMax && masks.length > 0 && isTaken(); step++) {
+      const before = masks.map(({ to }) => fields[to]);
       for (const { to, mask } of masks) {
         const value = valueOf(fields[to]!);
         if (value !== null) fields[to] = mask(value).replace(/[\n\r\t\\]/g, (character) => ESCAPED[character]!);
       }
+      // An empty text is its own mask, and any number of rows can have it.
+      if (masks.every(({ to }, at) => fields[to] === before[at])) return;
     }
   };
 }
