@@ -77,7 +77,7 @@ export interface Review {
   /** The version of the masks in the branch's rows. The default is 1. */
   readonly maskVersion?: MaskVersion | undefined;
   /** The temporary branches of an unfinished first copy (interrupted-copy.ts). */
-  readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number };
+  readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number } | undefined;
   readonly acceptedTexts?: AcceptedTexts | undefined;
 }
 

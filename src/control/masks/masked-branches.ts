@@ -277,10 +277,10 @@ export class MaskedBranches {
     const acceptsReplaced = options.acceptsReplaced === true;
     const lineage = parts.branches.points.lineageOf(state.source);
     let review = storedReview(metadata, branch.id);
-    if (branch.state === 'init' && review === undefined) {
-      review = { lineage, tables: (await inspect(parts, state, { rules, sampleRowCount: 0 })).reviewedTables };
-      // Store the rules now, so that the copy can start again after a crash.
-      storeRules(metadata, branch.id, rules, review);
+    if (branch.state === 'init' && (review === undefined || options.rules !== undefined)) {
+      review ??= { lineage, tables: (await inspect(parts, state, { rules, sampleRowCount: 0 })).reviewedTables };
+      // Store the rules now, so that the copy can continue after a crash. An earlier attempt had other rules.
+      storeRules(metadata, branch.id, rules, { ...review, copy: undefined });
     }
     if (review?.lineage !== lineage && !acceptsReplaced) throw new StrataError('conflict', UNKNOWN_COLUMNS);
     let maskVersion = review?.maskVersion;

@@ -3,6 +3,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../../test/clients/control-api.ts';
 import { addBranch, callerOf, team } from '../../../../test/harness/team.ts';
+import { parseRules } from '../../../api/masks/rules-document.ts';
 import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
@@ -548,4 +549,44 @@ test('after a crash at any step, a purge has destroyed all or nothing, and can b
     assert(world.storage.timelines.has(row().timeline_id));
   }
   assert.deepEqual([...outcomes], [3, 0]);
+});
+
+test('a first copy that was started again with other rules resumes with those', async () => {
+  await using api = new Api();
+  const { world } = api;
+  const { project, main } = await team(api);
+  const { masks, projects, branches } = world.control;
+  const { id } = masks.create(projects.get(project), branches.get(project, main.branch), { name: 'safe' }, []);
+  const start = (email: string) =>
+    masks.refresh(branches.get(project, id), { rules: () => Promise.resolve(parseRules(rulesWith(email))) });
+  failAt(api, 'fill');
+  await assert.rejects(start('keep'));
+  const reached = Promise.withResolvers<void>();
+  world.masker.onStep = () => new Promise(() => reached.resolve());
+  void start('email');
+  await reached.promise;
+  world.die();
+  world.masker.onStep = () => {};
+  await world.restart();
+  await world.control.operations.idle();
+  world.control.masks.look();
+  await world.control.operations.idle();
+  const { rules, isResumed } = world.masker.jobs.at(-1)!;
+  assert.deepEqual([rules, isResumed], [parseRules(rulesWith('email')), true]);
+});
+
+test('a project that was imported from a cluster cannot be a reference', async () => {
+  await using api = new Api();
+  const { project, main } = await team(api);
+  const made = await api.ok(201, 'POST', '/projects', { project: { name: 'seeds' } });
+  const branch = api.world.metadata.byId('branches', (made['branch'] as { id: string }).id)!;
+  const path = `/projects/${project}/branches/${main.branch}/masks/check`;
+  const body = { rules: { ...rulesWith('email'), reference: 'seeds' } };
+  await api.ok(200, 'POST', path, body);
+  api.world.metadata.insert('imports', {
+    ...{ id: 'import', project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id },
+    ...{ data_directory: '/data', owner_name: 'owner', keep: 0, state: 'finished', error: null, notes: '[]' },
+    ...{ created_at: 0, updated_at: 0 },
+  });
+  await api.refused(409, ['may have the rows of main'], 'POST', path, body);
 });
