@@ -128,13 +128,18 @@ export class ComputeSpecs {
     const isIsolated = this.#isolated.has((homeOf(metadata, branch) ?? branch).id);
     const recovered =
       hasLogicalReplication(project) && new Settings(metadata).get(`recovered-lsn-${branch.timeline_id}`);
+    // The other temporary branch of a masked copy is its target, which begins a history of its own.
+    const isMaskSource =
+      branch.kind === 'temporary' && branch.holder === 'mask' && branch.timeline_id !== branch.ancestor_timeline_id;
     return {
       ...commonSpecOf(metadata, project, branch, endpointId),
+      // Masking reads its source in several snapshots, so no job may write to it.
+      ...(isMaskSource && librariesWithoutScheduler(project)),
       sharing: cacheSharingOf(metadata, branch, true),
       ...(branch.copies_subscriptions === 1 ? { disableSubscriptions: true } : {}),
       ...(recovered && { recoveredLsn: Number(recovered) }),
       ...(leavesFollow && { leavesFollow }),
-      ...(leavesFollow && branch.kind === 'temporary' && branch.holder === 'mask' && { keepsFollowState: true }),
+      ...(leavesFollow && isMaskSource && { keepsFollowState: true }),
       ...(xidEpochMin && { xidEpochMin }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),
@@ -189,14 +194,13 @@ export class ComputeSpecs {
   ): Pick<ComputeSpec, 'shard' | 'otherShardTimelineIds' | 'preloadLibraries'> {
     const shard = this.#shards.specOf(branch);
     if (shard === undefined) return {};
-    const preloadLibraries = preloadLibrariesOf(project).preloadLibraries?.filter((name) => name !== JOB_SCHEDULER);
     const { metadata } = this.#context;
     const home = homeOf(metadata, branch)!;
     const others = [home, ...servingShards(metadata, home)].filter(({ id }) => id !== branch.id);
     return {
       shard,
       otherShardTimelineIds: others.map((each) => each.timeline_id),
-      ...(preloadLibraries && { preloadLibraries }),
+      ...librariesWithoutScheduler(project),
     };
   }
 
@@ -246,6 +250,11 @@ function commonSpecOf(metadata: Metadata, project: ProjectRow, branch: BranchRow
 
 function namesOf({ id, address }: EndpointRow): Pick<ComputeSpec, 'endpointId' | 'address'> {
   return { endpointId: id, ...(address === null ? {} : { address }) };
+}
+
+function librariesWithoutScheduler(project: ProjectRow): Pick<ComputeSpec, 'preloadLibraries'> {
+  const preloadLibraries = preloadLibrariesOf(project).preloadLibraries?.filter((name) => name !== JOB_SCHEDULER);
+  return preloadLibraries === undefined ? {} : { preloadLibraries };
 }
 
 export function preloadsScheduler(project: Pick<ProjectRow, 'settings'>): boolean {

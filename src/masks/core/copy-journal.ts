@@ -2,15 +2,15 @@
  * Records the finished pieces of a full copy in its target, so that the copy can resume after an interruption.
  *
  * Each record commits in the transaction of its piece. Records are rows of `pg_shseclabel` that label no object. That
- * catalog is shared by all databases and closed to users, and using it adds nothing to the schema that is being copied:
+ * catalog is shared by all databases, users cannot write it, and using it adds nothing to the schema that is copied:
  *
  *   objoid, classoid  0
  *   provider          `strata_copy <fingerprint of the job> <random ID>`
  *   label             `[key, value]` as JSON, in Base64 because databases can have different encodings
  *
- * A record never contains a value of the source.
+ * A user's view can read the records. They contain no value of the source, and the fingerprint is keyed.
  */
-import { createHash, randomUUID } from 'node:crypto';
+import { createHmac, randomUUID } from 'node:crypto';
 import type { Client } from 'pg';
 import type { MaskJob } from '../../api/masker/masker.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -33,7 +33,7 @@ export class CopyJournal {
   /** Only the same job and release see the records, because any other could mask differently. */
   constructor(job: MaskJob) {
     const relevant = { ...job, secret: undefined, isResumed: undefined };
-    const fingerprint = createHash('sha256').update(JSON.stringify([packageVersion(), relevant]));
+    const fingerprint = createHmac('sha256', job.secret).update(JSON.stringify([packageVersion(), relevant]));
     this.#prefix = `strata_copy ${fingerprint.digest('hex')} `;
   }
 

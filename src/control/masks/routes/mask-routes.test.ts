@@ -120,6 +120,22 @@ test('a masked branch shares no history with its source, and only refreshes can 
   await api.refused(400, ['cannot mask branch staging', 'sharded'], 'POST', `${at}/masked_branches`, ofShards);
 });
 
+test('the source of a masked copy runs no scheduled jobs, and only the target can create pg_cron', async () => {
+  await using api = new Api();
+  const { project, refresh } = await maskedTeam(api);
+  const { metadata, masker } = api.world;
+  const settings = JSON.stringify({ preload_libraries: { enabled_libraries: ['pg_cron'] } });
+  metadata.update('projects', project, { settings });
+  const fill = masker.fill.bind(masker);
+  const preloaded: unknown[] = [];
+  masker.fill = (from, to, job) => {
+    preloaded.push(from.preloadLibraries, to.preloadLibraries);
+    return fill(from, to, job);
+  };
+  await refresh({ full: true });
+  assert.deepEqual(preloaded, [[], ['pg_cron']]);
+});
+
 test('a failed first copy of a masked branch leaves no branch and no timeline', async () => {
   await using api = new Api();
   const { project } = await team(api);
