@@ -156,8 +156,9 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs
   /**
    * Tries the rules against the constraints, in temporary tables, so the compute must be discarded afterwards.
    * `withSearches` also searches the schema and the kept columns for masked values. Each step ends after `stepMs`.
+   * `isMasked` says that the source has a masked branch, which may have accepted the texts in the schema.
    */
-  readonly trial?: { readonly withSearches: boolean; readonly stepMs: number };
+  readonly trial?: { readonly withSearches: boolean; readonly stepMs: number; readonly isMasked?: boolean };
   /** Asks for a preview, instead of the description of the tables. */
   readonly preview?: PreviewRequest;
   /** Asks for only `suggestions`, given the seeds of `rules`. An agent of an earlier release ignores this field. */

@@ -185,8 +185,8 @@ export interface MaskProblem {
 /** A finding that does not stop a copy. It never contains a value from the source. */
 export interface MaskWarning extends Omit<MaskProblem, 'kind'> {
   /**
-   * `exposed`: a kept column has values that are masked elsewhere. `uncertain`: a constraint failed, but can depend on
-   * other tables. `incomplete`: something was not checked.
+   * `exposed`: a kept column has values that are masked elsewhere. `uncertain`: a check failed that a copy or refresh
+   * can pass. `incomplete`: something was not checked.
    */
   readonly kind: 'exposed' | 'uncertain' | 'incomplete';
 }

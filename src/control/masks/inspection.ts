@@ -8,7 +8,14 @@ import type { MaskProblem, MaskRules, MaskWarning } from '../../api/masks/rules.
 import type { MaskedTable, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
-import { headOfSource, type Masked, type MaskParts, type SourceState, storedRules } from './mask-records.ts';
+import {
+  headOfSource,
+  type Masked,
+  maskedBranches,
+  type MaskParts,
+  type SourceState,
+  storedRules,
+} from './mask-records.ts';
 
 export const NO_RULES: MaskRules = { databases: [] };
 
@@ -56,7 +63,10 @@ export async function problemsOf(parts: MaskParts, state: SourceState, rules: Ma
 
 /** Like `problemsOf`, but also tries the rules on a sample. */
 export async function tryRules(parts: MaskParts, state: SourceState, rules: MaskRules) {
-  const trial = { withSearches: true, stepMs: CHECK_STEP_MS };
+  const isMasked = maskedBranches(parts.context.metadata, state.source.project_id).some(
+    ({ branch, mask }) => mask.source_branch_id === state.source.id && branch.state !== 'init',
+  );
+  const trial = { withSearches: true, stepMs: CHECK_STEP_MS, isMasked };
   const found = await inspect(parts, state, { rules, sampleRowCount: 0, secret: CHECK_SECRET, trial });
   const untried = rules.databases.map(({ name: database }): MaskWarning => {
     const message = `database ${database} was not tried on a sample: finish the upgrade of the cluster`;

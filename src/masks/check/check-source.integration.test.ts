@@ -84,6 +84,15 @@ test('one check reports every problem that would stop a copy, without a value an
   assert.deepEqual(await copy.inSource(objects), objectsBefore);
 });
 
+test('a quoted value is only a warning if a masked branch may have accepted it', async () => {
+  const copy = await servers.create(`CREATE TABLE staff (email text); INSERT INTO staff VALUES ('zqxj@shop.test');
+    CREATE VIEW boss AS SELECT FROM staff WHERE email = 'zqxj@shop.test'`);
+  const trial = { withSearches: true, stepMs: 60_000, isMasked: true };
+  const { problems, warnings } = await copy.inspect(rulesOf({ staff: { email: 'email' } }), { trial });
+  assert.deepEqual(problems, []);
+  assertMessages(warnings!, [/a first copy would stop: .*"VIEW public.boss"/]);
+});
+
 test('rules that a copy accepts have no problems', async () => {
   const copy = await servers.create(`
     CREATE DOMAIN late AS text;

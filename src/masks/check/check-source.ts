@@ -29,6 +29,7 @@ interface Check {
   readonly sessions: Sessions;
   readonly open: Open;
   readonly secret: string;
+  readonly isMasked: boolean;
   readonly problems: MaskProblem[];
   readonly warnings: MaskWarning[];
 }
@@ -72,7 +73,7 @@ export async function checkSource(
       await using sessions = new Sessions(rights, signal);
       try {
         signal.throwIfAborted();
-        await step({ sessions, open, secret, problems, warnings }, plan);
+        await step({ sessions, open, secret, isMasked: trial.isMasked === true, problems, warnings }, plan);
       } catch (error) {
         if (!signal.aborted) throw error;
         const database = plan.rules.name;
@@ -166,9 +167,10 @@ function describe(database: string, { table }: TablePlan, violation: Violation):
 }
 
 /** Makes the checks with which a copy begins. */
-async function searchSchema({ sessions, open, secret, problems }: Check, plan: DatabasePlan): Promise<void> {
+async function searchSchema(check: Check, plan: DatabasePlan): Promise<void> {
+  const { sessions, open, secret, isMasked, problems, warnings } = check;
   const database = plan.rules.name;
-  const report = (error: unknown): void => {
+  const report = (error: unknown, isCertain = true): void => {
     if (!(error instanceof StrataError) || error.code !== 'conflict') throw error;
     for (const message of error.message.split('\n')) {
       const [place] = plan.tables.flatMap(({ table, columns }) =>
@@ -176,7 +178,8 @@ async function searchSchema({ sessions, open, secret, problems }: Check, plan: D
           .filter(({ column }) => message.includes(` of ${nameOf(table)}.${column.name}: `))
           .map(({ column }) => ({ schema: table.schema, table: table.name, column: column.name })),
       );
-      problems.push({ kind: 'invalid', database, ...place, message });
+      if (isCertain) problems.push({ kind: 'invalid', database, ...place, message });
+      else warnings.push({ kind: 'uncertain', database, ...place, message: `a first copy would stop: ${message}` });
     }
   };
   const source = await sessions.source(open, database);
@@ -184,7 +187,9 @@ async function searchSchema({ sessions, open, secret, problems }: Check, plan: D
   const { entries } = await readSchema(open, source, plan.rules, sessions.signal);
   const rules = { databases: [plan.rules] };
   const accepted = { known: [], job: { secret, rules, previousRules: rules, reviewedTables: [] }, harmless: [] };
-  await rejectQuotedValues(source, plan, redacted(entries, plan, secret), accepted).catch(report);
+  await rejectQuotedValues(source, plan, redacted(entries, plan, secret), accepted).catch((error: unknown) =>
+    report(error, !isMasked),
+  );
 }
 
 function searchKept({ sessions, open, secret, warnings }: Check, plan: DatabasePlan): Promise<void> {

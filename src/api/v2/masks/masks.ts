@@ -241,8 +241,8 @@ export const maskRoutes = {
   'POST /projects/:project/branches/:branch/masks/check': {
     action: 'masks.manage',
     operation: 'mask',
-    summary: 'Check masking rules against the schema of a source branch and a sample of its rows. Changes nothing.',
-    query: object({ sample: described(flagText, 'If false, no rows are read') }),
+    summary: 'Check masking rules against the schema of a source branch. Changes nothing.',
+    query: object({ sample: described(flagText, 'If true, the rules are also tried on a sample of the rows') }),
     body: exactObject({ rules }, ['rules']),
     response: record({ problems: list(problem) }, { warnings: list(warning) }),
   },

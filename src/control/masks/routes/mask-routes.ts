@@ -44,7 +44,7 @@ export function registerMasks(api: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
     const { state, rules } = await rulesToTry(request, request.body.rules);
-    if (request.query.sample !== 'false') return tryRules(control, state, rules);
+    if (request.query.sample === 'true') return tryRules(control, state, rules);
     return { problems: await problemsOf(control, state, rules), warnings: [] };
   });
 
