@@ -13,7 +13,7 @@ void describe('a masked branch for each developer', () => {
   test('suggested rules contain no values, and give a read-only copy without personal data', async () => {
     assert.match(await shop.cli('masks suggest --file RULES'), /added 9 rules/);
     const rules = readFileSync(shop.rulesPath, 'utf8');
-    assert.match(rules, /email: email\n +full_name: name\n +plan: keep\n +profile: scramble/);
+    assert.match(rules, /email: email\n +full_name: name\n +plan: keep .*\n +profile: scramble/);
     assert(!rules.includes(MARKER));
     writeFileSync(shop.rulesPath, rules.replace('user_email: email', 'user_email: keep'));
     assert.match(await shop.failure('masks check RULES'), /masks\.yaml:\d+: .*user_email .*cannot be kept/);
