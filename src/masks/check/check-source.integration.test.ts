@@ -168,7 +168,7 @@ test('kept columns with masked values cause warnings, and codes, small numbers a
   ]);
 });
 
-test('the trial follows filters and conditions, and reports the values that a mask cannot read', async () => {
+test('the trial follows filters and conditions, and accepts a password hash', async () => {
   const copy = await servers.create(`
     CREATE TABLE events (id int, kind text CHECK (kind = 'a')); ${rows('events', `n, 'a'`, 100_000)}
     CREATE TABLE plain (id int); INSERT INTO plain VALUES (0);
@@ -192,7 +192,7 @@ test('the trial follows filters and conditions, and reports the values that a ma
     { filters },
   );
   const { problems, warnings } = await copy.inspect(rules, { trial: { withSearches: true, stepMs: 60_000 } });
-  assertMessages(problems, [/events_kind_check/, /plain .*22012.*filter/, /people.digest .*could not mask a value/]);
+  assertMessages(problems, [/events_kind_check/, /plain .*22012.*filter/]);
   assert.deepEqual(warnings, []);
 });
 

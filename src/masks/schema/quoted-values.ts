@@ -175,7 +175,9 @@ export async function quotedColumns(
         if (keepsByPattern(rule, column, value)) continue;
         const users = quoting.get(value) ?? [];
         const isDeclared = users.some(({ entry }) => DECLARATION.test(entry.kind));
-        if (isCategory && isDeclared && isLabel(value)) continue;
+        // A single label says what every row has.
+        const isOneOfMany = users.every(({ entry }) => (entry.definition.match(STRING)?.length ?? 0) > 1);
+        if (isCategory && isDeclared && isOneOfMany && isLabel(value)) continue;
         if (hasLabels && (isDeclared || !isBlank(table, column)) && isUnrelatedLabel(value)) continue;
         for (const { entry } of users) found.set(labelOf(entry), `${nameOf(table)}.${column.name}`);
       }
