@@ -1,12 +1,17 @@
 /** Tests that production has priority when memory runs short. The tests of a full host need a cgroup of their own. */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { chmodSync, chownSync, mkdtempSync, readFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
+import { isReachableBy, type UnixUser } from '../../../src/compute/process/installation.ts';
+import { executable } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { ALLOCATE_FOREVER, keep, parentMemoryGroup, SmallMemory } from '../../harness/scarcity/small-memory.ts';
 
+const NOBODY: UnixUser = { name: 'nobody', uid: 65534, gid: 65534 };
 const ENDED = { code: '57P01', message: 'terminating connection because the host is short of memory' };
 
 const scoreOf = (pid: number): number => Number(readFileSync(`/proc/${pid}/oom_score_adj`, 'utf8'));
@@ -82,9 +87,14 @@ suite('a host with memory for two computes', () => {
 });
 
 const parentGroup = await parentMemoryGroup();
-const skip = parentGroup === undefined ? 'needs root and cgroup v1' : false;
 
-suite('a host that runs out of memory', { skip }, () => {
+for (const user of [undefined, NOBODY]) {
+  const cannotRead = user !== undefined && !isReachableBy(user, executable) && 'the user cannot read the repository';
+  const skip = (parentGroup === undefined && 'needs root and cgroup v1') || cannotRead;
+  suite(`a host that runs out of memory, with Strata as ${user?.name ?? 'root'}`, { skip }, () => shortageTests(user));
+}
+
+function shortageTests(user: UnixUser | undefined): void {
   let memory: SmallMemory;
   let platform: TestPlatform;
   let sandbox: Awaited<ReturnType<typeof createBranch>>;
@@ -106,7 +116,10 @@ suite('a host that runs out of memory', { skip }, () => {
 
   before(async () => {
     memory = new SmallMemory(parentGroup!, 2048);
-    platform = await memory.enter(() => TestPlatform.start());
+    const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
+    chmodSync(dataDir, 0o711);
+    if (user !== undefined) chownSync(dataDir, user.uid, user.gid);
+    platform = await memory.enter(() => TestPlatform.start({ dataDir, user }));
     await platform.psql('CREATE TABLE t (n int)');
     sandbox = await createBranch(platform, 'sandbox');
   });
@@ -162,4 +175,4 @@ suite('a host that runs out of memory', { skip }, () => {
     await session.query('SELECT 1');
     await session.end();
   });
-});
+}
