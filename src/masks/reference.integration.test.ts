@@ -233,3 +233,25 @@ test('a blank address or a NULL key identifies nobody, and padding does not brea
   );
   assert.deepEqual(preview!.columns[0]!.values, ['smtp_password', 'ldap_bindpw', 'theme']);
 });
+
+test("a person's seed row keeps only the cells that are known to be no credentials", async () => {
+  const rows = `INSERT INTO benutzer VALUES (1, 'chef', 'ganz geheim', 4711, 'Leitung');
+    INSERT INTO konten VALUES (1, 'admin', 'geheim'); INSERT INTO zugaenge VALUES (1, 1, 'geheim');
+    INSERT INTO dienste VALUES (1, 'post', 'Sommer2024!')`;
+  const [copy] = await masked(
+    `CREATE TABLE benutzer (id int PRIMARY KEY, login text UNIQUE, kennwort text, zahl int, role text);
+    CREATE TABLE konten (id int PRIMARY KEY, kennung text UNIQUE, kennwort text);
+    CREATE TABLE zugaenge (id int PRIMARY KEY, user_id int, kennwort text);
+    CREATE TABLE dienste (id int PRIMARY KEY, art text, kennwort text)`,
+    rows,
+    rows,
+    {
+      benutzer: { id: 'keep', login: 'hash', kennwort: 'hash', zahl: 'hash', role: 'hash' },
+      konten: { id: 'keep', kennung: 'hash', kennwort: 'hash' },
+      zugaenge: { id: 'keep', user_id: 'keep', kennwort: 'hash' },
+      dienste: { id: 'keep', art: 'hash', kennwort: 'hash' },
+    },
+  );
+  const kept = await Promise.all(['benutzer', 'konten', 'zugaenge', 'dienste'].map((table) => keptIn(copy, table)));
+  assert.deepEqual(kept.flat(), ['1 chef * * Leitung', '1 admin *', '1 1 *', '1 post *']);
+});

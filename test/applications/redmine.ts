@@ -64,8 +64,7 @@ export const REDMINE: Application = {
     const issue = { project_id: 1, tracker_id: 1, subject: 'Written on the branch' };
     await browser.submit('/issues/new', '/issues', nested('issue', issue));
     await browser.submit('/issues/1', '/issues/1', { _method: 'patch', 'issue[notes]': 'Noted on the branch' });
-    const [id] = await column('SELECT max(id) FROM issues');
-    assert.match(await browser.page(`/issues/${id}`), /Written on the branch/);
+    assert.match(await browser.page('/issues'), /Written on the branch/);
     assert.match(await browser.page('/issues/1'), /Noted on the branch/);
   },
 };

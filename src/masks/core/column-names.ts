@@ -83,11 +83,6 @@ export const FREE_TEXT = ending(`text body content message comment note descript
 
 export const IDENTIFIER = ending('id uid uuid guid key code slug ref reference number identifier sku');
 
-/** Matches the numbers and times that a program maintains. */
-export const TECHNICAL = ending(`id pk count counter size byte length version position order rank index seq sequence
-  lft rgt depth level at on time timestamp ts date ms second duration mask bit flag crc checksum offset limit quota
-  total amount price cent status state type kind by created updated modified joined login expire expiry`);
-
 export const SETTING_KEY = ending('name key var variable setting option property attribute param parameter');
 export const SETTING_VALUE = ending('value val');
 export const SETTINGS = having('setting config configuration option preference parameter propertie system');
@@ -113,6 +108,12 @@ const KINDS: readonly (readonly [RegExp, PlausibleKind])[] = [
   [ending('address addr street address_line street_address'), 'address'],
   [ending('city town'), 'city'],
 ];
+
+/** Returns true if a column's name, such as `author_id` or `created_by`, refers to a person. */
+export function refersToPerson(words: string): boolean {
+  const stem = words.replace(/_?(id|uuid|pk|name)s?$/, '');
+  return ACTOR.test(stem) || PEOPLE.test(stem);
+}
 
 /** Converts `billingAddress2` to `billing_address_2`. */
 export function wordsOf(name: string): string {

@@ -10,9 +10,11 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { type Column, keyOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, SeedValues, TablePlan, TableSeeds } from './mask-plan.ts';
 import { isComputed } from '../values/value-mask.ts';
+import * as names from '../core/column-names.ts';
 import { digestWith, isDigest, positionsOf, snakeCase } from '../core/seed-digests.ts';
 
 const PERSONAL_KINDS = ['email', 'name', 'first_name', 'last_name', 'username', 'phone', 'address', 'city', 'ip'];
+const PERSON_KINDS = ['email', 'name', 'first_name', 'last_name', 'username'];
 const PERSONAL_NAME = new RegExp(
   '(^|_)((first|last|middle|given|family|full|real|display|nick|user|sur|fore)_?name|login|e?mail|phone|address|' +
     'birth(day|date)?|born|dob)(_|$)',
@@ -27,7 +29,7 @@ export function withSeeds(database: DatabasePlan): DatabasePlan {
   const seeded = tables.map((plan) => {
     const { table } = plan;
     const seed = sharedColumns(byName.get(keyOf(table)), plan);
-    const byRow = plan.columns.filter(
+    const byRow = keepableColumns(plan, seed).filter(
       (each) => !joined.has(each) && alternativesOf(each.rule).some(yields) && valuesOf(seed, each).digests.size > 0,
     );
     const byValue = new Map(
@@ -76,6 +78,30 @@ export function isPersonal({ column, rule }: ColumnPlan): boolean {
     PERSONAL_KINDS.includes(((each.kind === 'sql' && each.mask) || each).kind),
   );
   return hasKind || PERSONAL_NAME.test(snakeCase(column.name));
+}
+
+/** Returns true if the column is known to hold something else than a credential: a name, an address or a code. */
+export function isNoCredential({ column, rule }: ColumnPlan): boolean {
+  const words = names.wordsOf(column.name);
+  return (
+    PERSONAL_KINDS.includes(rule.kind) ||
+    names.kindOfName('', words) !== undefined ||
+    names.CODE.test(words) ||
+    /^(id|name|title|label|slug|mail)$/.test(words)
+  );
+}
+
+/**
+ * Any cell of a person's row can be a password, whatever its column is called. Such a table therefore keeps only the
+ * columns that are known to be something else, and its keys if no other column names the person.
+ */
+function keepableColumns({ table, columns }: TablePlan, seed: SeedTable): readonly ColumnPlan[] {
+  const isNamed = columns.some(({ column, rule }) =>
+    [rule.kind, names.kindOfName('', names.wordsOf(column.name)) ?? ''].some((kind) => PERSON_KINDS.includes(kind)),
+  );
+  if (!isNamed && !names.PEOPLE.test(names.wordsOf(table.name))) return columns;
+  const isKey = ({ column }: ColumnPlan): boolean => seed.keys.some((key) => key.join() === column.name);
+  return columns.filter((each) => isNoCredential(each) || (!isNamed && isKey(each)));
 }
 
 export function originalOf(column: Column): ColumnPlan {

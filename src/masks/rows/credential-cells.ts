@@ -5,6 +5,7 @@
 import type { SeedColumn, SeedTable } from '../../api/masks/seeds.ts';
 import type { Cells } from '../../api/row-comparison.ts';
 import { embedsPassword } from '../../postgres/auth/stored-secrets.ts';
+import { CODE, PEOPLE, refersToPerson, SETTINGS, wordsOf } from '../core/column-names.ts';
 import { snakeCase } from '../core/seed-digests.ts';
 import { overwritten } from '../schema/credentials.ts';
 
@@ -26,6 +27,9 @@ export const VALUE = /(^|_)(val|value|data|content)s?(_|$)|value$/;
 /** Matches the columns that hold the credential in a table such as `api_tokens`. */
 const TOKEN = /(^|_)(key|val|value|data|code|uid|uuid)$/;
 const PASSWORD_HASH = /^(?:\{[\w-]+\}|[\w-]*\$[\w-]+\$|(?:pbkdf2|scrypt|argon2|sha\d+|md5)[\w-]*[:$])\S{8}/i;
+/** Matches a password as people choose it: a word with a year or a counter, and a symbol or a capital. */
+const CHOSEN_PASSWORD = /^(?=.{8,40}$)(?:\p{Lu}\p{Ll}+\d{2,}|(?=.*\d)\p{L}[\p{L}\d]*[!?#$%*]+\d*)$/u;
+const ACCOUNT_NAME = /^(?:admin\w*|root|super_?user|[^\s@]+@[^\s@]+)$/i;
 const HEX = /[\da-f]{20}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}/i;
 const RUN = /[A-Za-z\d+/]{16,}/g;
 const CHANGE_OF_CLASS = /\d(?=[A-Za-z])|[A-Za-z](?=\d)|[a-z](?=[A-Z])/g;
@@ -61,8 +65,22 @@ export function credentialCells(table: Omit<SeedTable, 'rows'>): (row: Cells) =>
   };
 }
 
+/**
+ * Returns a function that tells whether a row may belong to an account, although its table is not known to have people:
+ * it refers to a person, or has the name of an administrator or an e-mail address.
+ */
+export function accountRows({ name, columns }: Omit<SeedTable, 'rows'>): (row: Cells) => boolean {
+  if ([CODE, SETTINGS].some((pattern) => pattern.test(wordsOf(name)))) return () => false;
+  const owners = columns.map(
+    ({ name, kind, parent }) =>
+      kind === 'id' && (refersToPerson(wordsOf(name)) || PEOPLE.test(wordsOf(parent?.table ?? ''))),
+  );
+  return (row) => row.some((value, at) => value !== null && (owners[at]! ? value !== '0' : ACCOUNT_NAME.test(value)));
+}
+
 function looksSecret(kind: SeedColumn['kind'], value: string): boolean {
   if (kind === 'id') return false;
+  if (CHOSEN_PASSWORD.test(value)) return true;
   if (PASSWORD_HASH.test(value) || HEX.test(value) || embedsPassword(value) || overwritten(value) !== value)
     return true;
   if (value.match(RUN)?.some((run) => (run.match(CHANGE_OF_CLASS)?.length ?? 0) >= run.length / 4)) return true;

@@ -8,9 +8,9 @@ import type { MaskRule } from '../../api/masks/rules.ts';
 import { WITHHELD_CELL } from '../../api/masks/seeds.ts';
 import type { ColumnPlan, TableSeeds } from '../plan/mask-plan.ts';
 import { isComputed, valueMask } from '../values/value-mask.ts';
-import { credentialCells } from './credential-cells.ts';
+import { accountRows, credentialCells } from './credential-cells.ts';
 import { digestWith, isDigest, isNatural, positionsOf, rowsByKey, snakeCase } from '../core/seed-digests.ts';
-import { isPersonal, originalOf, yields } from '../plan/seed-plan.ts';
+import { isNoCredential, isPersonal, originalOf, yields } from '../plan/seed-plan.ts';
 
 /** Reads masked rows with these columns, in batches of whole lines in COPY's text format. */
 type Read = (columns: readonly ColumnPlan[]) => AsyncGenerator<Buffer>;
@@ -22,6 +22,8 @@ type Step = (fields: string[]) => void;
 const NULL = '\\N';
 const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r: '\r', t: '\t', v: '\v' };
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
+/** Matches a text that could be a password, unlike a sentence or a document. */
+const SINGLE_WORD = /^[^\s[{]\S*$/;
 const HANDLE = /^(login|user_?name|e?_?mail)$/;
 
 export function withSeedValues(columns: readonly ColumnPlan[], secret: string, read: Read): AsyncGenerator<Buffer> {
@@ -72,13 +74,21 @@ function keepByValue({ byValue, salt }: TableSeeds, slot: Slot, secret: string):
 function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secret: string): Step {
   const digest = digestWith(salt);
   const findCredentials = credentialCells(seed);
+  const isOfAccount = accountRows(seed);
   const originals = columns.map(({ column }) => slot(originalOf(column)));
   const digestAt = (fields: readonly string[], slots: readonly number[], at: number): string =>
     digest(seed.columns[at]!, valueOf(fields[slots[at]!]!));
   const kept = byRow.map((plan) => {
     const [at] = positionsOf(seed, [plan.column.name]) as [number];
     const guard = plan.rule.kind === 'cases' ? { ...originalOf(plan.column), select: yieldsSql(plan.rule) } : undefined;
-    return { plan, at, to: slot(plan), isPersonal: isPersonal(plan), guard: guard && slot(guard) };
+    return {
+      plan,
+      at,
+      to: slot(plan),
+      isPersonal: isPersonal(plan),
+      isUnknown: !isNoCredential(plan),
+      guard: guard && slot(guard),
+    };
   });
   const results = columns.map(({ column, plan }) => slot(plan?.column.isUnique ? plan : originalOf(column)));
   const keyOf = (positions: readonly number[]) => {
@@ -124,12 +134,14 @@ function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secre
     const isCertain =
       (row === byId && (row === natural || handles.some((at) => isFilled(at) && isEqual(at)))) ||
       telling.every((at) => row[at] === WITHHELD_CELL || isEqual(at));
-    const isCredential = findCredentials(originals.map((from) => valueOf(fields[from]!)));
-    return kept.flatMap(({ plan, at, to, isPersonal, guard }) => {
+    const cells = originals.map((from) => valueOf(fields[from]!));
+    const [isCredential, hasAccount] = [findCredentials(cells), isOfAccount(cells)];
+    return kept.flatMap(({ plan, at, to, isPersonal, isUnknown, guard }) => {
       const isKey = keys.some(({ positions }, k) => found[k] !== undefined && positions.includes(at));
       // Keeping a part of a key that is no seed's could make the key equal to another row's masked key.
       const isSeed = isKey || (isEqual(at) && !(isInKey(at) && plan.column.isUnique));
       if (!isSeed || isCredential[at]! || (guard !== undefined && fields[guard] !== 't')) return [];
+      if (hasAccount && isUnknown && !isInKey(at) && SINGLE_WORD.test(cells[at] ?? '')) return [];
       if (isPersonal && !isCertain && (hasId || !isKey)) return [];
       fields[to] = fields[originals[at]!]!;
       return at;

@@ -135,11 +135,12 @@ export async function quotedColumns(
       .every((line) => !maskedNames.some((name) => mentions(line, name)));
   const found = new Map<string, string>();
   for (const { table, columns } of plan.tables) {
-    // Skip shifted columns. A date identifies no person, and partition bounds would always match some value.
+    // Skip shifted dates, and those of a partition key. A date identifies no person, and bounds would match some value.
     const searched = columns
       .filter(
         ({ rule, column }) =>
           finalRulesOf(rule).some((each) => isMask(each) && !isShift(each, column)) &&
+          !(column.isPartitionKey && /^(?:date|timestamp)/.test(column.baseType)) &&
           !UNSEARCHED_TYPES.includes(column.baseType),
       )
       .map((each) => ({ ...each, texts: isUnchecked(table, each.column) ? all : fresh }))

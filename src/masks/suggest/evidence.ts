@@ -63,6 +63,12 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
       FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
     UNION ALL SELECT 'referenced', confrelid, ARRAY[attname::text], '{}'
       FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid AND attnum = ANY (confkey)
+    UNION ALL SELECT 'bounds', partrelid, ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_depend
+          ON classid = 'pg_class'::regclass AND objid = attrelid AND objsubid = attnum AND deptype = 'i'
+          WHERE attrelid = partrelid),
+        ARRAY(SELECT pg_get_expr(relpartbound, oid) FROM pg_inherits JOIN pg_class ON oid = inhrelid
+          WHERE inhparent = partrelid)
+      FROM pg_partitioned_table WHERE partstrat <> 'h' AND partdefid = 0
     UNION ALL SELECT 'distinct', c.oid, ARRAY[attname::text],
         ARRAY[(CASE WHEN n_distinct < 0 THEN -n_distinct * reltuples ELSE n_distinct END)::text]
       FROM pg_stats JOIN pg_namespace AS n ON nspname = schemaname
@@ -70,7 +76,8 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
   ) AS facts (kind, relation, columns, detail) WHERE relation >= ${FIRST_NORMAL_OID}`;
 
 export interface Fact {
-  readonly kind: 'check' | 'domain' | 'enum' | 'index' | 'referenced' | 'distinct';
+  /** `bounds` are those of partitions that do not accept every value. */
+  readonly kind: 'check' | 'domain' | 'enum' | 'index' | 'referenced' | 'bounds' | 'distinct';
   readonly table: number;
   readonly columns: readonly string[];
   readonly detail: readonly string[];

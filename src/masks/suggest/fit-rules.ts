@@ -6,8 +6,8 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, withoutValues } from '../core/sessions.ts';
 import { ruleMisfit } from '../plan/mask-plan.ts';
 import { isComputed, valueMask } from '../values/value-mask.ts';
+import { blanks } from './attributes.ts';
 import { type ColumnEvidence, spread, stringsOf } from './evidence.ts';
-import { blanks } from './guess.ts';
 import { constant, NUMBER_TYPE, SCRAMBLE, TEXT_TYPE } from './subject.ts';
 
 const TRIED_VALUES_MAX = 200;

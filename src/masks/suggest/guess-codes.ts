@@ -1,15 +1,17 @@
 /**
  * Recognizes text that the application defines: statuses, class names, standard codes and internal keys. A sample says
- * nothing about other rows, so the rule keeps only values of the code's pattern, and masks the rest. The patterns are
- * fixed, and contain no sampled value. Each has the same meaning in JavaScript and in Postgres.
+ * nothing about other rows, so the rule keeps only values of the code's pattern, and masks the rest. A pattern is
+ * fixed, or lists values that consist only of known words. It has the same meaning in JavaScript and in Postgres.
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
+import { isUuidKey } from './guess-keys.ts';
 import { shareOf } from './sampled-values.ts';
 import { type Guess, HASH, KEEP, SCRAMBLE, type Subject } from './subject.ts';
 import { stemOf } from './vocabulary.ts';
 
 const DISTINCT_CODES_MAX = 2000;
+const LISTED_CODES_MAX = 100;
 const LOWER_CASE = '^[a-z][a-z_]*$';
 const LOWER_CASE_OR_NUMBER = '^([a-z][a-z_]*|[0-9]{1,4})$';
 const CAMEL_CASE = '^[A-Z][A-Za-z:]*$';
@@ -66,8 +68,8 @@ export function guessStandard(subject: Subject): Guess | undefined {
   if (stem !== undefined && isKey) {
     return { rules: keeping(subject, key), reason: 'the key of a row in another table' };
   }
-  if (/(^|_)(id|uuid|guid|key)$/.test(words) && fits(`^${UUID}$`, 1)) {
-    return { rules: keeping(subject, `^${UUID}$`), reason: 'UUIDs, which are kept in every column' };
+  if (/(^|_)(id|uuid|guid|key)$/.test(words) && fits(`^${UUID}$`, 1) && isUuidKey(subject)) {
+    return { rules: keeping(subject, `^${UUID}$`), reason: 'UUIDs that identify rows' };
   }
   const path = role.columnWords.includes('depth') ? '^(0[0-9A-Z]{3})+$' : '^[/.,-]?([0-9]{1,7}([/.,-]|$))+$';
   if (/(^|_)(path|ancestry|ids)$/.test(words) && fits(path, 1)) {
@@ -122,12 +124,16 @@ export function guessCode(subject: Subject): Guess | undefined {
       : undefined;
   }
   // Unknown values that the pattern matches would be kept too.
-  const strangers = values
-    .filter((value) => /\D/.test(value) && !known.includes(value))
-    .filter(matcher(pattern)).length;
-  const isPure = strangers <= known.length / 4;
+  const others = values.filter((value) => /\D/.test(value) && !known.includes(value)).filter(matcher(pattern));
+  const strangers = others.length;
+  const keepWithStrangers = (reason: string): Guess => {
+    if (!hasRareValue(subject, others, known)) return keep(pattern, reason, 'exposure');
+    const listed = known.filter((value) => /^[\w.:/ -]+$/.test(value) && vocabulary.knowsAll(value));
+    const choices = [...listed.toSorted().slice(0, LISTED_CODES_MAX), '[0-9]{1,4}'].join('|').replaceAll('.', '[.]');
+    return keep(`^(${choices})$`, 'codes, but rare unknown values are masked; add those that are codes', 'application');
+  };
   if (isNamed && share >= (role.isOfPeople ? 0.7 : 0.5)) {
-    return isPure ? keep(pattern, 'codes') : keep(pattern, 'kept as codes, but some words are unknown', 'exposure');
+    return strangers === 0 ? keep(pattern, 'codes') : keepWithStrangers('kept as codes, but some words are unknown');
   }
   if (share < 0.7 || names.FREE_TEXT.test(words) || /(^|_)(slug|tag|label)s?$/.test(isOwnName ? role.words : words)) {
     return undefined;
@@ -136,14 +142,36 @@ export function guessCode(subject: Subject): Guess | undefined {
   const isCompound = shareOf(known, (value) => /[a-z][_.:A-Z]/.test(value)) >= 0.2;
   if (strangers === 0 && (hasDefault || (isCompound && isRepeated))) return keep(pattern, 'codes');
   if (words !== 'slug' && (hasDefault || isCompound || (isRepeated && strangers === 0))) {
-    return keep(pattern, 'kept, because the values look like codes; mask it if users can choose them', 'exposure');
+    return keepWithStrangers('kept, because the values look like codes; mask it if users can choose them');
   }
   return undefined;
 }
 
-/** Drafts the value of a setting. Switches and the choices of settings that are named like codes are kept. */
+/** Returns true if one of `others` is much rarer than a usual code. Someone may have typed it. */
+function hasRareValue({ cells, column }: Subject, others: readonly string[], known: readonly string[]): boolean {
+  const groups = Map.groupBy(column.isArray ? cells.flatMap((cell) => cell.split(/[{}",]/)) : cells, (cell) => cell);
+  const countOf = (value: string): number => groups.get(value)?.length ?? 0;
+  const usual = known.map(countOf).sort((a, b) => a - b)[Math.floor(known.length / 2)] ?? 0;
+  return others.some((value) => countOf(value) * 3 <= usual);
+}
+
+/**
+ * Finds the values that list the schema's own tables or columns, such as the columns of a report, in YAML, in JSON or
+ * with commas. Returns their number, and a pattern for any list of the same names, which only Postgres can evaluate.
+ */
+export function schemaLists({ values, vocabulary }: Subject, isKnown: (name: string) => boolean) {
+  const lists = values
+    .filter((value) => /^(---|\[)|,/.test(value))
+    .map((value) => value.split(/[[\]\s",:-]+/).filter((item) => item !== ''))
+    .filter((items) => items.every((item) => /^[A-Za-z]\w*$/.test(item) && isKnown(item)))
+    .filter((items) => items.length === 0 || shareOf(items, (item) => vocabulary.isSchemaName(item)) >= 0.5);
+  const items = [...new Set(lists.flat())].sort().slice(0, LISTED_CODES_MAX);
+  return items.length === 0 ? undefined : { count: lists.length, pattern: `^([][\\s",:-]|${items.join('|')})*$` };
+}
+
+/** Drafts the value of a setting. It keeps switches, lists of columns, and choices that are named like codes. */
 export function settingRules(subject: Subject): MaskRule[] {
-  const { role, column } = subject;
+  const { role, column, vocabulary } = subject;
   const key = role.columns.find((each) => each !== column && names.SETTING_KEY.test(names.wordsOf(each.name)));
   if (key === undefined) return [SCRAMBLE];
   const [name, value] = [`${key.quotedName}::text`, column.quotedName];
@@ -151,6 +179,8 @@ export function settingRules(subject: Subject): MaskRule[] {
     `${value} ~ '^([0-9]{1,3}|true|false|yes|no|on|off)$'`,
     `${name} ~* '(${SETTING_CHOICES})$' AND ${value} ~ '${LOWER_CASE}'`,
   ];
+  const lists = schemaLists(subject, (each) => vocabulary.knowsAll(each));
+  if (lists !== undefined) whens.push(`${value} ~ '${lists.pattern}'`);
   return [{ kind: 'cases', cases: whens.map((when) => ({ when, rule: KEEP })), otherwise: SCRAMBLE }, SCRAMBLE];
 }
 

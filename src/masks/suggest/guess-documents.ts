@@ -1,26 +1,29 @@
-/** Drafts rules for JSON, YAML and `hstore`. A mask copies plain keys, so a document with data in them is blanked. */
+/** Drafts rules for JSON, YAML and `hstore`. A mask copies plain keys and booleans, so doubtful ones are removed. */
 import { parseDocument } from 'yaml';
 import type { JsonPathRule, MaskRule } from '../../api/masks/rules.ts';
-import { isPersonalKey } from '../values/scramble.ts';
 import * as names from '../core/column-names.ts';
+import { doubtfulParts, type Leaf, leavesOf, OBJECTS_MIN } from './document-parts.ts';
 import { CELL_LENGTH_MAX, spread } from './evidence.ts';
-import { keeping } from './guess-codes.ts';
+import { keeping, schemaLists } from './guess-codes.ts';
 import { shareOf } from './sampled-values.ts';
-import { constant, type Guess, KEEP, NULL, SCRAMBLE, seedRisk, type Subject } from './subject.ts';
+import { constant, type Guess, KEEP, NULL, SCRAMBLE, seedRisk, type Subject, TEXT_TYPE } from './subject.ts';
 import { isSoftwareName } from './vocabulary.ts';
 
 type Format = 'json' | 'yaml';
 
-interface Leaf {
-  readonly path: readonly string[];
-  readonly value: unknown;
+interface Parts {
+  readonly leaves: readonly Leaf[];
+  readonly removed: readonly Leaf[];
+  readonly codes: readonly JsonPathRule[];
 }
 
 const DOCUMENTS_MAX = 200;
 const CODE_PATHS_MAX = 8;
+const FIELDS_MAX = 40;
 const STARTS = { json: /^\s*(\{\s*["}]|\[\s*(["{[\]\d-]|true|false|null))/, yaml: /^---(\s|$)/ } as const;
 /** A list of Ruby symbols in YAML. A program writes symbols, and its users write strings. */
 const SYMBOLS = '^---( \\[\\])?\\s(- :[a-z_.]+[0-9]{0,4}\\s)*$';
+const PAIR = /"([^"\\]{1,200})"(?::|=>) ?"?(?:(\w{1,5})(?=["},]))?/g;
 const WORD_LIST = '^\\[("[a-z][a-z_.:*-]*",? ?)*\\]$';
 
 /** Returns the format that the sampled values of a text column have. */
@@ -29,39 +32,47 @@ export function formatOf(values: readonly string[]): Format | undefined {
 }
 
 export function guessDocument(subject: Subject, format: Format): Guess {
-  const { column, values, vocabulary, words, role } = subject;
-  const documents = spread(column.isArray ? [] : values, DOCUMENTS_MAX).map((text) =>
-    leavesOf(parsed(text, column.baseType === 'hstore' ? 'hstore' : format), []),
-  );
-  if (hasPersonalKeys(subject, documents)) {
-    const blank = constant(column.baseType === 'hstore' ? '' : format === 'yaml' ? '--- {}\n' : '{}');
-    const reason = 'the keys of these documents look personal, and a mask would copy them; list the paths to keep';
-    return { rules: [blank, NULL], reason, risk: 'application' };
-  }
+  const { column, values, cells, vocabulary, words, role } = subject;
+  // Many equal documents show as much about their keys as many different ones do.
+  const repeated = values.length < OBJECTS_MIN && cells.length >= OBJECTS_MIN ? spread(cells, OBJECTS_MIN) : [];
+  const documents = spread(
+    column.isArray ? [] : [...values, ...repeated.filter((cell) => cell !== '')],
+    DOCUMENTS_MAX,
+  ).map((text) => leavesOf(parsed(text, column.baseType === 'hstore' ? 'hstore' : format), []));
   const leaves = documents.flat();
+  const { removed, hasUnknown } = doubtfulParts(subject, documents);
   const isCode = (value: unknown): boolean =>
     typeof value === 'string' && /^[\w.:-]+$/.test(value) && vocabulary.knows(value);
-  const rule = (paths: readonly JsonPathRule[]): MaskRule => ({
+  const paths = role.isSensitive ? [] : codePaths(leaves, isCode);
+  if (removed.length > 0) return withoutParts(subject, format, { leaves, removed, codes: paths });
+  const rule: MaskRule = {
     ...{ kind: format, others: 'remove' },
     paths: [{ path: ['*'], rule: SCRAMBLE }, ...paths],
-  });
+  };
   const all = (pattern: string): boolean => values.length > 0 && values.every((each) => RegExp(pattern).test(each));
-  if (
-    !role.isSensitive &&
-    shareOf(
-      leaves.map(({ value }) => String(value)),
-      isCode,
-    ) >= 0.7
-  ) {
-    if (all(SYMBOLS)) return { rules: keeping(subject, SYMBOLS, SCRAMBLE), reason: 'lists of symbols' };
-    if (all(WORD_LIST) && names.CODE.test(words)) {
-      return { rules: keeping(subject, WORD_LIST, SCRAMBLE), reason: 'lists of codes' };
+  const codeShare = shareOf(
+    leaves.map(({ value }) => String(value)),
+    isCode,
+  );
+  if (!role.isSensitive && codeShare >= 0.7) {
+    const pattern = all(SYMBOLS) ? SYMBOLS : all(WORD_LIST) && names.CODE.test(words) ? WORD_LIST : undefined;
+    if (pattern !== undefined) {
+      const rules = keeping(subject, pattern, SCRAMBLE);
+      if (codeShare === 1) return { rules, reason: 'lists of codes' };
+      return { rules, reason: 'kept as lists of codes, but some words are unknown', risk: 'exposure' };
+    }
+    const lists = schemaLists(subject, (each) => isSoftwareName(names.wordsOf(each)));
+    if (lists?.count === values.length && TEXT_TYPE.test(column.baseType)) {
+      return { rules: keeping(subject, lists.pattern, SCRAMBLE), reason: 'lists of columns' };
     }
   }
-  const paths = role.isSensitive ? [] : codePaths(leaves, isCode);
+  if (hasUnknown) {
+    const reason = 'unknown keys or booleans are copied, as are paths with "keep"; use null for those about a person';
+    return { rules: [...(paths.length > 0 ? [rule] : []), SCRAMBLE, NULL], reason, risk: 'exposure' };
+  }
   if (paths.length > 0) {
     const reason = 'the paths with "keep" have only codes in the sample; mask them if users can choose their values';
-    return { rules: [rule(paths), SCRAMBLE, NULL], reason, risk: 'exposure' };
+    return { rules: [rule, SCRAMBLE, NULL], reason, risk: 'exposure' };
   }
   if (leaves.some(({ value }) => isCode(value))) {
     const reason = 'the documents seem to have codes, which are masked; keep the paths that the application interprets';
@@ -80,34 +91,46 @@ function codePaths(leaves: readonly Leaf[], isCode: (value: unknown) => boolean)
     const words = names.wordsOf(path.at(-1) ?? '');
     return path.length <= 4 && /^:?\w+$/.test(path.at(-1) ?? '') && names.CODE.test(words) && isSoftwareName(words);
   });
-  const isHarmless = ({ value }: Leaf): boolean =>
-    isCode(value) || (typeof value === 'string' && /^[a-z!=<>*~^$+-]{0,3}$/.test(value));
+  // A short word can be a name, unless it stands among operators such as `>=`.
+  const isHarmless = ({ value }: Leaf, _: number, group: readonly Leaf[]): boolean =>
+    value === '' ||
+    isCode(value) ||
+    (typeof value === 'string' &&
+      /^[a-z!=<>*~^$+-]{1,3}$/.test(value) &&
+      group.some((each) => /^[!=<>~]+$/.test(String(each.value))));
   return [...Map.groupBy(named, ({ path }) => `${path.length} ${path.at(-1)}`).values()]
     .filter((group) => group.every(isHarmless) && group.some(({ value }) => value !== ''))
     .slice(0, CODE_PATHS_MAX)
     .map(([leaf]) => ({ path: leaf!.path.map((key, at, { length }) => (at === length - 1 ? key : '*')), rule: KEEP }));
 }
 
-function hasPersonalKeys({ vocabulary }: Subject, documents: readonly (readonly Leaf[])[]): boolean {
-  const counts = new Map<string, number>();
-  for (const key of documents.flatMap((leaves) => [...new Set(leaves.flatMap(({ path }) => path))])) {
-    if (!/^(\d{0,7}|[\da-f-]{36})$/.test(key)) counts.set(key, (counts.get(key) ?? 0) + 1);
-  }
-  const unknown = [...counts.keys()].filter((key) => !vocabulary.knows(key) && !isPersonalKey(key));
-  const rare = unknown.filter((key) => counts.get(key) === 1);
-  // The value of a key such as `pregnant` is personal even if it is only present, or a boolean.
-  const isFlag = ({ path, value }: Leaf): boolean =>
-    typeof value === 'boolean' && names.SENSITIVE.test(names.wordsOf(path.at(-1) ?? ''));
-  return (
-    (documents.length >= 5 && rare.length >= documents.length / 2 && rare.length > counts.size / 2) ||
-    documents.some((leaves) => leaves.some(isFlag))
-  );
+/** Keeps only the top-level fields that have known names and no removed part. The others cannot be named in a draft. */
+function withoutParts(subject: Subject, format: Format, { leaves, removed, codes }: Parts): Guess {
+  const { column, vocabulary, values, role } = subject;
+  const fieldOf = ({ path }: Leaf): string => path.find((key) => !/^\d+$/.test(key)) ?? '';
+  const spoiled = new Set(removed.map(fieldOf));
+  const isKnown = (key: string): boolean =>
+    /^:?[A-Za-z]\w*$/.test(key) && (role.isSensitive ? isSoftwareName(names.wordsOf(key)) : vocabulary.knowsAll(key));
+  const fields = [...new Set(leaves.map(fieldOf))].filter((key) => !spoiled.has(key) && isKnown(key));
+  const paths = fields
+    .slice(0, FIELDS_MAX)
+    .map((key) => ({ path: [key], rule: codes.some(({ path }) => path.join() === key) ? KEEP : SCRAMBLE }));
+  const empty = values.every((value) => /^(\s*\[|---\s+- )/.test(value)) ? '[]' : '{}';
+  const blank = constant(column.baseType === 'hstore' ? '' : format === 'yaml' ? `--- ${empty}\n` : empty);
+  return {
+    rules: [
+      ...(paths.length > 0 && !column.isArray ? [{ kind: format, paths, others: 'remove' } as const] : []),
+      blank,
+      NULL,
+    ],
+    reason: 'some keys or booleans may describe a person, and are removed; list the paths that the application needs',
+    risk: 'application',
+  };
 }
 
-/** Of a document that the sample has cut, only the keys are recovered. */
+/** Of a document that the sample has cut, only the keys and the flags are recovered. */
 function parsed(text: string, format: Format | 'hstore'): unknown {
-  const keys = () =>
-    Object.fromEntries(Array.from(text.matchAll(/"([^"\\]{1,200})"(?::|=>)/g), ([, key]) => [key, null]));
+  const keys = () => Object.fromEntries(Array.from(text.matchAll(PAIR), ([, key, flag]) => [key, flag ?? null]));
   if (format === 'hstore' || (format === 'json' && text.length >= CELL_LENGTH_MAX)) return keys();
   try {
     return format === 'json'
@@ -116,10 +139,4 @@ function parsed(text: string, format: Format | 'hstore'): unknown {
   } catch {
     return keys();
   }
-}
-
-function leavesOf(value: unknown, path: readonly string[]): Leaf[] {
-  if (typeof value !== 'object' || value === null || path.length > 20) return [{ path, value }];
-  const children = Object.entries(value).flatMap(([key, child]) => leavesOf(child, [...path, key]));
-  return children.length === 0 && path.length > 0 ? [{ path, value: null }] : children;
 }

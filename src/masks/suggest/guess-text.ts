@@ -2,6 +2,7 @@
 import type { MaskRule } from '../../api/masks/rules.ts';
 import { isPasswordHash } from '../values/password.ts';
 import * as names from '../core/column-names.ts';
+import { isSensitiveName } from './attributes.ts';
 import { guessCode, guessStandard, settingRules } from './guess-codes.ts';
 import { formatOf, guessDocument } from './guess-documents.ts';
 import { hasSensitiveValue, kindOfValues, shareOf } from './sampled-values.ts';
@@ -77,14 +78,6 @@ export function guessText(subject: Subject): Guess {
     return { rules: masks, reason, risk: seedRisk(subject) };
   }
   return { rules: masks };
-}
-
-/** Returns true if the name is that of an attribute such as a diagnosis or a religion. */
-export function isSensitiveName({ words, role }: Subject): boolean {
-  return (
-    names.SENSITIVE.test(words) ||
-    ((role.isOfPeople || role.isSensitive) && names.BODILY.test(words) && !names.ABOUT_A_VALUE.test(words))
-  );
 }
 
 function guessPassword({ values }: Subject): Guess {

@@ -1,53 +1,32 @@
 /**
  * Drafts the rule of one column from its evidence. A column that may hold personal data is masked. Few distinct values
- * never make a column kept, because a diagnosis has few.
+ * never make a column kept, because a diagnosis has few. In a table that is linked to people, a column is kept only on
+ * evidence that it is structural, or with a request for review if a mask would break applications.
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
+import { blanks, hasPersonalName, isPersonalAttribute, isSensitiveName, keptInDoubt } from './attributes.ts';
 import { guessDocument } from './guess-documents.ts';
-import { guessText, isSensitiveName } from './guess-text.ts';
-import {
-  hasPersonalPart,
-  hasSensitiveValue,
-  isCoordinate,
-  isEarlyDate,
-  isLongNumber,
-  shareOf,
-} from './sampled-values.ts';
+import { guessForeignKey, guessUuid } from './guess-keys.ts';
+import { guessNumber, isStructural } from './guess-numbers.ts';
+import { guessText } from './guess-text.ts';
+import { hasPersonalPart, hasSensitiveValue, isEarlyDate, shareOf } from './sampled-values.ts';
 import {
   constant,
   type Guess,
   HASH,
   KEEP,
   KEPT,
-  NULL,
   NUMBER_TYPE,
   SHIFT,
   type Subject,
   TEXT_TYPE,
   TIME_TYPE,
 } from './subject.ts';
-import { isSoftwareName } from './vocabulary.ts';
+import { isSoftwareName, isSwitchName } from './vocabulary.ts';
 
 const PLAIN_TYPE = /^(time|timetz|interval|bit|varbit|oid|xid8?|pg_lsn|reg\w+|\w+range)$/;
-
-/** For each type that has no mask, a value that says nothing. */
-const BLANKS: readonly (readonly [RegExp, string])[] = [
-  [/^(tsvector|hstore|xml|ltree|bytea|varbit)$/, ''],
-  [/^bool$/, 'false'],
-  [/^(int[248]|numeric|float[48]|money|interval)$/, '0'],
-  [/^(date|timestamp|timestamptz)$/, '2000-01-01'],
-  [/^(time|timetz)$/, '00:00'],
-  [/^(jsonb?|\w+multirange)$/, '{}'],
-  [/range$/, 'empty'],
-  [/^(inet|cidr)$/, '192.0.2.1'],
-  [/^macaddr8?$/, '02:00:00:00:00:00'],
-  [/^point$/, '(0,0)'],
-  [/^(line|lseg|box|path|polygon)$/, '((0,0),(1,1))'],
-  [/^circle$/, '<(0,0),1>'],
-  [/^(geometry|geography)$/, 'POINT EMPTY'],
-  [/^(geometry|geography)$/, 'POLYGON EMPTY'],
-];
+const SYSTEM_TYPE = /^(oid|xid8?|pg_lsn|reg\w+)$/;
 
 export function guess(subject: Subject): Guess {
   const { column, words, role, labels } = subject;
@@ -55,59 +34,21 @@ export function guess(subject: Subject): Guess {
   if (role.isMigrations) {
     return column.name === 'logs' ? { rules: blanks(subject), reason: 'errors can quote rows' } : KEPT;
   }
-  if (column.references.length > 0) return guessKey(subject);
+  if (column.references.length > 0) return guessForeignKey(subject);
   if (labels !== undefined) return guessListed(subject, labels);
   if (TEXT_TYPE.test(type)) return guessText(subject);
   if (/^(jsonb?|hstore)$/.test(type)) return guessDocument(subject, 'json');
   if (NUMBER_TYPE.test(type)) return guessNumber(subject);
   if (TIME_TYPE.test(type)) return guessTime(subject);
   if (type === 'inet') return { rules: [{ kind: 'ip' }] };
-  if (type === 'uuid') {
-    return names.SECRET.test(/^(id|uuid|key|value)$/.test(words) ? role.words : words) ? { rules: [HASH] } : KEPT;
-  }
-  if (type === 'bool' || PLAIN_TYPE.test(type)) {
-    if (isPersonalAttribute(subject) || (type !== 'bool' && hasPersonalName(subject))) {
-      // An application rarely expects NULL in a boolean.
-      return { rules: type === 'bool' ? blanks(subject).reverse() : blanks(subject), reason: 'a personal attribute' };
-    }
-    return KEPT;
-  }
+  if (type === 'uuid') return guessUuid(subject);
+  if (type === 'bool') return guessBoolean(subject);
+  if (PLAIN_TYPE.test(type)) return guessPlain(subject);
   if (type === 'bytea' && (names.SECRET.test(words) || column.isUnique)) return { rules: [HASH] };
   if (type === 'tsvector') return { rules: blanks(subject), reason: 'has the words of the original text' };
   const rules = type === 'bytea' ? blanks(subject).reverse() : blanks(subject);
   const risk = subject.cells.length === 0 ? undefined : 'application';
   return { rules, reason: 'blanked, because the contents of this type are not analyzed', risk };
-}
-
-/** Returns the rules that remove a column's values. They are the last resort of every mask. */
-export function blanks({ column }: Pick<Subject, 'column'>): MaskRule[] {
-  const values = column.isArray
-    ? ['{}']
-    : BLANKS.filter(([type]) => type.test(column.baseType)).map(([, value]) => value);
-  return [NULL, ...values.map(constant)];
-}
-
-function hasPersonalName({ words }: Subject): boolean {
-  const patterns = [names.PERSONAL_NUMBER, names.PERSONAL_DATE, names.POSITION];
-  return patterns.some((pattern) => pattern.test(words)) && !names.ABOUT_A_VALUE.test(words);
-}
-
-/** In a table about health, every column is an attribute unless software commonly has its name. */
-function isPersonalAttribute(subject: Subject): boolean {
-  const { role, words } = subject;
-  return isSensitiveName(subject) || (role.isSensitive && (!isSoftwareName(words) || /result|value|level/.test(words)));
-}
-
-/** A foreign key takes the rule of its target later. It can be an attribute itself, as `religion_id` is. */
-function guessKey(subject: Subject): Guess {
-  if (!names.SENSITIVE.test(subject.words)) return KEPT;
-  return subject.column.isNotNull
-    ? {
-        rules: [KEEP],
-        reason: 'kept, because it is a required key, but the name suggests a sensitive attribute',
-        risk: 'exposure',
-      }
-    : { rules: [NULL], reason: 'a sensitive attribute' };
 }
 
 /** A list in the schema also holds for later rows. Which of its values a person has can still be a secret. */
@@ -132,54 +73,43 @@ function guessListed(subject: Subject, labels: readonly string[]): Guess {
   };
 }
 
-function guessNumber(subject: Subject): Guess {
-  const { words, values, role, column } = subject;
-  const isKey = /(^|_)(id|pk)s?$/.test(words);
-  const removed = [...blanks(subject), HASH];
-  if (isKey && !/(tax|vat|national|personal|passport)_?id$/.test(words)) {
-    if (names.SENSITIVE.test(words) && !column.isUnique) return guessKey(subject);
-    const isForeign = role.isOfPeople && words.includes('_') && !subject.vocabulary.namesTable(words);
-    if (!isForeign || !values.some((value) => value.length <= 15 && isLongNumber(value))) return KEPT;
-    return { rules: [HASH], reason: "masked, because it may be a person's number elsewhere", risk: 'application' };
-  }
-  if (hasPersonalName(subject)) {
-    // A hash would leave the valid range of a date or a position.
-    const isRanged = names.PERSONAL_DATE.test(words) || names.POSITION.test(words);
-    return { rules: isRanged ? removed : [HASH], reason: 'the name suggests a personal number' };
-  }
-  if (names.SECRET.test(words) && !names.ABOUT_A_VALUE.test(words) && !/_(at|on|used)$/.test(words))
-    return { rules: [HASH] };
-  if (isPersonalAttribute(subject) || (role.isSensitive && !names.TECHNICAL.test(words))) {
-    return { rules: removed, reason: 'a personal attribute' };
-  }
-  if (names.TECHNICAL.test(words) || column.defaults.some((each) => each.startsWith('nextval('))) return KEPT;
-  if (values.some(isLongNumber)) {
-    const reason = 'masked, because the values are as long as telephone or account numbers; keep it if they are not';
-    return { rules: [HASH], reason, risk: 'application' };
-  }
-  if (
-    shareOf(values, isCoordinate) >= 0.8 &&
-    (role.isOfPeople || /(^|_)([xy]|location|place|geo|pos)(_|$)/.test(words))
-  ) {
-    return { rules: removed, reason: 'masked, because the values look like coordinates', risk: 'application' };
-  }
-  if (role.isOfPeople && !isSoftwareName(words) && values.some((value) => /\d{4}/.test(value))) {
-    return {
-      rules: [HASH],
-      reason: 'an unknown number about a person; keep it if it is not personal',
-      risk: 'application',
-    };
-  }
-  return KEPT;
+function guessBoolean(subject: Subject): Guess {
+  const { words, role, column, isLinked } = subject;
+  // An application rarely expects NULL in a boolean.
+  const rules = blanks(subject).reverse();
+  if (isPersonalAttribute(subject)) return { rules, reason: 'a personal attribute' };
+  if (!isLinked || isSwitchName(words)) return KEPT;
+  if (!role.isOfPeople || column.isUnique) return keptInDoubt('a boolean');
+  return {
+    rules: column.defaults.includes('true') ? [constant('true'), ...rules] : rules,
+    reason: 'an unknown fact about a person, so all rows get one value; keep it if it is a switch of the application',
+    risk: 'application',
+  };
 }
 
 function guessTime(subject: Subject): Guess {
-  const { words, values, role, column } = subject;
+  const { words } = subject;
   if (names.PERSONAL_DATE.test(words) || names.SENSITIVE.test(words)) return { rules: [SHIFT] };
-  const isBookkeeping = /(^|_)(created|updated|modified|inserted|deleted)(_|$)/.test(words);
-  const isOfPerson = role.isOfPeople && column.baseType === 'date';
-  if (!isBookkeeping && (isOfPerson || role.isSensitive || shareOf(values, isEarlyDate) >= 0.3)) {
-    return { rules: [SHIFT], reason: "may be a date in a person's life" };
-  }
-  return KEPT;
+  return isOfLife(subject, subject.values) ? { rules: [SHIFT], reason: "may be a date in a person's life" } : KEPT;
+}
+
+/** Returns true unless the dates seem to record when the application did something. */
+function isOfLife({ words, role, column, isLinked }: Subject, dates: readonly string[]): boolean {
+  if (/(^|_)(created|updated|modified|inserted|deleted)(_|$)/.test(words)) return false;
+  if (role.isSensitive || shareOf(dates, isEarlyDate) >= 0.3) return true;
+  const isKnown = isSoftwareName(words) || /(^|_)(at|on)$/.test(words);
+  return column.baseType.startsWith('date') && (role.isOfPeople || (isLinked && !isKnown));
+}
+
+/** Ranges, times of day, intervals and bit strings have no mask. */
+function guessPlain(subject: Subject): Guess {
+  const { column, values, isLinked, words } = subject;
+  const rules = blanks(subject);
+  if (isPersonalAttribute(subject) || hasPersonalName(subject)) return { rules, reason: 'a personal attribute' };
+  const starts = values.flatMap((value) => /\d{4}-\d\d-\d\d/.exec(value) ?? []);
+  const isDoubtful = /^(date|ts)/.test(column.baseType)
+    ? isOfLife(subject, starts)
+    : isLinked && !(column.baseType.endsWith('range') ? isStructural(subject) : isSoftwareName(words));
+  if (!isDoubtful || SYSTEM_TYPE.test(column.baseType)) return KEPT;
+  return { rules, reason: 'blanked, because it may describe a person; keep it if it does not', risk: 'application' };
 }

@@ -7,9 +7,9 @@ import { isDeepStrictEqual } from 'node:util';
 import { alternativesOf, type MaskRule, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
 import { type Column, nameOf, type Table } from '../plan/catalog.ts';
 import { ruleMisfit } from '../plan/mask-plan.ts';
-import { wordsOf } from '../core/column-names.ts';
-import { type Guess, HASH, NUMBER_TYPE, type Subject, TEXT_TYPE } from './subject.ts';
-import { stemOf } from './vocabulary.ts';
+import { refersToPerson, wordsOf } from '../core/column-names.ts';
+import { type Guess, HASH, KEEP, NUMBER_TYPE, type Subject, TEXT_TYPE } from './subject.ts';
+import { stemOf, type Vocabulary } from './vocabulary.ts';
 
 /** A column's draft. It has no sampled value, so the drafts of all tables fit in memory. */
 export interface Drafted {
@@ -24,6 +24,10 @@ export interface Drafted {
   readonly sketch: Uint32Array;
   /** True if the sketch has every value of the column. */
   readonly isComplete: boolean;
+  readonly mayBeKey: boolean;
+  /** The length of the longest sampled value. */
+  readonly length: number;
+  readonly isReferenced: boolean;
 }
 
 export const SKETCH_SIZE = 256;
@@ -31,16 +35,47 @@ export const SKETCH_SIZE = 256;
 const KEYS_PER_VALUE_MAX = 20;
 /** The length from which no address, user name or URL is cut. */
 const ROOMY_LENGTH = 60;
+/** The types among which columns can be joined. */
+const TYPE_FAMILIES = [TEXT_TYPE, NUMBER_TYPE, /^uuid$/];
 
 /** Returns the smallest hashes of the values that could identify something. Columns with equal values choose alike. */
 export function sketchOf({ column, values, vocabulary }: Subject, isKept: boolean): Uint32Array {
-  if (!TEXT_TYPE.test(column.baseType) && !NUMBER_TYPE.test(column.baseType)) return new Uint32Array();
+  if (familyOf(column) === undefined) return new Uint32Array();
   const isTelling = (value: string): boolean =>
     /^[\d.-]+$/.test(value)
       ? value.length >= 7
       : value.length >= 3 && value.length <= 200 && !(isKept && vocabulary.knows(value));
   const hashes = Uint32Array.from(values.filter(isTelling), (value) => crc32(value));
   return hashes.sort().slice(0, SKETCH_SIZE);
+}
+
+/** Returns the OIDs of the tables of each inferred join. */
+export function joinedTables(all: readonly Drafted[]): number[][] {
+  const free = all.filter(({ column }) => column.references.length === 0);
+  return groupsOf(free).map((group) => group.map(({ table }) => table.oid));
+}
+
+/**
+ * Keeps the doubtful columns that fit a kept key: UUIDs that the key has too, and numbers that are as long as those of
+ * the table which their name suggests.
+ */
+export function keepFittingKeys(all: readonly Drafted[], vocabulary: Vocabulary, people: ReadonlySet<number>): void {
+  const keys = all.filter(
+    ({ column, rule }) => rule.kind === 'keep' && column.isUnique && /^(id|uuid|guid|pk)$/.test(wordsOf(column.name)),
+  );
+  for (const drafted of all.filter(({ mayBeKey }) => mayBeKey)) {
+    const { column, sketch, length, table } = drafted;
+    const words = wordsOf(column.name);
+    const named = /(^|_)(parent|root)_/.test(words) ? [table.oid] : [];
+    named.push(...vocabulary.tablesNamedBy(words), ...(refersToPerson(words) ? people : []));
+    const hashes = new Set(sketch);
+    const fits = (key: Drafted): boolean =>
+      column.baseType === 'uuid'
+        ? key.sketch.filter((hash) => hashes.has(hash)).length >= Math.max(1, Math.min(3, sketch.length))
+        : named.includes(key.table.oid) && key.length === length;
+    const key = keys.find((each) => familyOf(each.column) === familyOf(column) && fits(each));
+    if (key !== undefined) Object.assign(drafted, { rule: KEEP, reason: `fits ${placeOf(key)}`, risk: undefined });
+  }
 }
 
 export function alignJoined(all: readonly Drafted[]): void {
@@ -83,8 +118,7 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
     const words = wordsOf(drafted.column.name).split('_');
     const named = words.flatMap((_, at) => byName.get(words.slice(at).join('_')) ?? []).map(({ key }) => key);
     const isJoined = (key: Drafted): boolean => {
-      if (key === drafted || TEXT_TYPE.test(key.column.baseType) !== TEXT_TYPE.test(drafted.column.baseType))
-        return false;
+      if (key === drafted || familyOf(key.column) !== familyOf(drafted.column)) return false;
       const count = hits.get(key) ?? 0;
       const isKept = alternativesOf(drafted.rule).some(({ kind }) => kind === 'keep');
       if (named.includes(key))
@@ -151,9 +185,13 @@ function isIdentity({ rule }: Drafted): boolean {
 /** Documents and blanked columns keep their rules. So do the values of settings, which are of many kinds. */
 function mayFollow(drafted: Drafted): boolean {
   const { rule, column } = drafted;
-  if (!TEXT_TYPE.test(column.baseType) && !NUMBER_TYPE.test(column.baseType)) return false;
+  if (familyOf(column) === undefined) return false;
   if (rule.kind === 'cases') return rule.otherwise.kind === 'hash';
   return isOneToOne(drafted) || rule.kind === 'keep' || (rule.kind === 'scramble' && !/value$/.test(column.name));
+}
+
+function familyOf({ baseType }: Column): RegExp | undefined {
+  return TYPE_FAMILIES.find((family) => family.test(baseType));
 }
 
 function placeOf({ table, column }: Drafted): string {

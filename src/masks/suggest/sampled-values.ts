@@ -35,9 +35,23 @@ export function hasSensitiveValue(values: readonly string[]): boolean {
   return isSex || values.some((value) => value.length <= 40 && SENSITIVE_VALUE.test(wordsOf(value)));
 }
 
-/** Returns true if a number has the digits of a telephone, card or identity number, and is not a recent Unix time. */
+/** Returns true if a number has the digits of a telephone, card or identity number. */
 export function isLongNumber(value: string): boolean {
-  return /^\d{8,19}(\.0*)?$/.test(value) && !/^(1[2-9]|2[01])\d{8}(\d{3}){0,3}(\.0*)?$/.test(value);
+  return /^\d{8,}(\.0*)?$/.test(value);
+}
+
+/** A telephone number can have these digits too, so the column's name must also suggest a time. */
+export function isRecentUnixTime(value: string): boolean {
+  return /^(1[1-9]|2[01])\d{8}(\d{3}){0,3}(\.\d*)?$/.test(value);
+}
+
+/** Returns true if a number has the length and the Luhn check digit of a payment card or an IMEI. */
+export function isCardNumber(value: string): boolean {
+  if (!/^[2-9]\d{12,18}$/.test(value)) return false;
+  const digits = Array.from(value, Number).reverse();
+  return (
+    digits.reduce((sum, digit, at) => sum + (at % 2 === 0 ? digit : digit * 2 - (digit > 4 ? 9 : 0)), 0) % 10 === 0
+  );
 }
 
 export function isCoordinate(value: string): boolean {

@@ -9,19 +9,23 @@ export interface Subject extends ColumnEvidence {
   /** The column's name, as `wordsOf` returns it. */
   readonly words: string;
   readonly role: TableRole;
+  /** True if the rows describe people, or are linked to such rows. A value then needs evidence to be kept. */
+  readonly isLinked: boolean;
   readonly rowCount: number;
   readonly vocabulary: Vocabulary;
   /** True if the masked branch will keep the values that a reference has. */
   readonly hasReference: boolean;
 }
 
-/** No text of a guess may contain a sampled value. */
+/** No text of a guess may contain a sampled value, unless the vocabulary knows all of its words. */
 export interface Guess {
   /** The first rule that fits the column is suggested. */
   readonly rules: readonly MaskRule[];
   readonly reason?: string | undefined;
   /** What a wrong guess would cost. Present only if a person must decide. */
   readonly risk?: Risk | undefined;
+  /** True if the column is kept after all if its values fit the key of a table. */
+  readonly mayBeKey?: boolean;
 }
 
 export const KEEP = { kind: 'keep' } as const;

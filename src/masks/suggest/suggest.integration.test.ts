@@ -117,3 +117,84 @@ test('the sample reaches the middle of a large table, and decisions are ordered 
   ]);
   assert.deepEqual((await drafted(script, true)).decisions, []);
 });
+
+const USERS = `CREATE TABLE users (id int PRIMARY KEY, email text);
+  INSERT INTO users SELECT n, n || '@shop.test' FROM generate_series(1, 60) AS n`;
+
+test('in tables that are linked to people, only structural numbers, ranges and booleans are kept', async () => {
+  const { fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE vitals (id int PRIMARY KEY, user_id int REFERENCES users, systolic int, glucose_level numeric,
+      value numeric, viral_load int, band numrange, route float8[], fasting bool, stufe int, is_hidden bool,
+      position int, lock_version int, filesize bigint, status int, sent_at bigint, created_at timestamptz);
+    INSERT INTO vitals SELECT n, n, 120 + n, 5.5 + n, 70 + n, 4000 + n, numrange(n, 99), ARRAY[52.52001, 13.40495],
+      true, n % 3, true, n, n, 123456789, 10, 1700000000 + n, now() FROM generate_series(1, 60) AS n;
+    CREATE TABLE proben (id int, vital_id int, wert int); INSERT INTO proben SELECT id, id, systolic FROM vitals;
+    CREATE TABLE kunden (id int PRIMARY KEY, post text, nummer text UNIQUE, gehalt int, schwanger bool,
+      leben daterange);
+    INSERT INTO kunden SELECT id, 'k' || email, 'K-' || id, 54000 + id, id % 2 = 0,
+      daterange(date '2012-03-01' + id, NULL) FROM users;
+    CREATE TABLE akten (id int, bezug text, wert int); INSERT INTO akten SELECT id, nummer, 100 + id FROM kunden;
+    CREATE TABLE orte (id int, breite float8, hoehe int, offen bool);
+    INSERT INTO orte SELECT id, 52.52001 + id / 1e4, 100 + id, true FROM users`);
+  await fill();
+  const structural = 'id user_id fasting stufe is_hidden position lock_version filesize status sent_at created_at';
+  assert.deepEqual(await unchanged('vitals'), structural.split(' '));
+  assert.deepEqual(await unchanged('proben'), ['id', 'vital_id']);
+  assert.deepEqual(await unchanged('kunden'), ['id']);
+  assert.deepEqual(await unchanged('akten'), ['id']);
+  assert.deepEqual(await unchanged('orte'), ['id', 'hoehe', 'offen']);
+  const exposed = decisions.filter((each) => each.endsWith('exposure'));
+  assert.deepEqual(exposed, ['vitals.fasting exposure', 'vitals.stufe exposure']);
+});
+
+test('long numbers and UUIDs are kept only if they fit a key', async () => {
+  const { fill, unchanged } = await drafted(`${USERS};
+    CREATE TABLE posts (id bigint PRIMARY KEY, uuid uuid UNIQUE); CREATE TABLE cards (id int PRIMARY KEY);
+    INSERT INTO posts SELECT 1500000000000000000 + id, gen_random_uuid() FROM users;
+    CREATE TABLE calls (id int PRIMARY KEY, caller_id bigint, sms_to bigint, card_id bigint, total bigint,
+      post_id bigint);
+    INSERT INTO calls SELECT id, 447700900100 + id, 2125550100 + id, 4111111111111000 + id,
+      (ARRAY[4111111111111111, 5555555555554444, 378282246310005])[id % 3 + 1], 1500000000000000000 + id FROM users;
+    CREATE TABLE staff (id int, session_uuid uuid, magic_link uuid, einladung_key text, beitrag uuid);
+    INSERT INTO staff SELECT id % 100, gen_random_uuid(), gen_random_uuid(), gen_random_uuid(), uuid FROM posts`);
+  await fill();
+  assert.deepEqual(await unchanged('calls'), ['id', 'post_id']);
+  assert.deepEqual(await unchanged('staff'), ['id', 'beitrag']);
+});
+
+test('names and diagnoses pass neither as keys and booleans of documents, nor among codes', async () => {
+  const { copy, fill, decisions } = await drafted(`CREATE EXTENSION hstore;
+    CREATE TABLE customers (id int PRIMARY KEY, history jsonb, flags jsonb, tags hstore, facts hstore);
+    INSERT INTO customers SELECT n, jsonb_build_object(d, '{"since": 2019}'::jsonb),
+        jsonb_build_object('zqxj', n % 2 = 0, 'is_public', true), hstore(d, 'x'), hstore('zqxj', 'true')
+      FROM generate_series(1, 60) AS n, LATERAL (SELECT (ARRAY['zqxja', 'zqxjb'])[n % 2 + 1] AS d) AS x;
+    CREATE TABLE tickets (id int PRIMARY KEY, source text, votes jsonb, extra jsonb);
+    INSERT INTO tickets SELECT n,
+      CASE n WHEN 8 THEN 'zqxj' ELSE (ARRAY['web', 'api', 'email', 'import'])[n % 4 + 1] END,
+      jsonb_build_object((ARRAY['hans.zqxj', 'jo.zqxj'])[n % 2 + 1], 1), '{"type": "bob"}'
+      FROM generate_series(1, 60) n;
+    CREATE TABLE settings (id int, name text, value text);
+    INSERT INTO settings VALUES (1, 'list_default', E'---\\n- source\\n- votes\\n'),
+      (2, 'owner', E'---\\n- source\\n- zqxj\\n')`);
+  await fill();
+  assert.doesNotMatch((await servers.target.dump(copy.database)).join('\n'), /zqxj|"bob"/);
+  const text = `SELECT (SELECT flags FROM customers WHERE id = 8), (SELECT source FROM tickets WHERE id = 4),
+    (SELECT value FROM settings WHERE id = 1)`;
+  assert.deepEqual(await copy.inCopy(text), [[{ is_public: true }, 'web', '---\n- source\n- votes\n']]);
+  assert(decisions.includes('tickets.source application') && decisions.includes('customers.flags application'));
+});
+
+test('the draft leaves rows in their partitions, and does not keep a personal partition key', async () => {
+  const { fill, unchanged, decisions } = await drafted(`
+    CREATE TABLE visits (id int, patient_id int, day date NOT NULL) PARTITION BY RANGE (day);
+    CREATE TABLE visits_24 PARTITION OF visits FOR VALUES FROM ('2024-01-01') TO ('2025-01-01');
+    INSERT INTO visits SELECT n, n, date '2024-01-01' + n FROM generate_series(0, 300) AS n;
+    CREATE TABLE sales (id int, region text NOT NULL) PARTITION BY LIST (region);
+    CREATE TABLE sales_1 PARTITION OF sales FOR VALUES IN ('nord', 'sued');
+    INSERT INTO sales SELECT n, (ARRAY['nord', 'sued'])[n % 2 + 1] FROM generate_series(1, 60) AS n;
+    CREATE TABLE leads (id int, email text) PARTITION BY RANGE (email);
+    CREATE TABLE leads_1 PARTITION OF leads FOR VALUES FROM ('a') TO ('m')`);
+  await fill();
+  assert.deepEqual(await unchanged('visits'), ['id', 'patient_id']);
+  assert.deepEqual(decisions, ['sales.region exposure', 'visits.day exposure', 'leads.email copy']);
+});

@@ -1,6 +1,6 @@
 /**
  * Drafts the masking rules of a source. It runs in the mask worker, next to the source, and no result contains a
- * sampled value.
+ * sampled value, except for codes and keys that consist only of known words.
  */
 import type { Client } from 'pg';
 import type { MaskRules } from '../../api/masks/rules.ts';
@@ -15,9 +15,10 @@ import { wordsOf } from '../core/column-names.ts';
 import { readEvidence, readFacts, type TableEvidence } from './evidence.ts';
 import { firstFitting } from './fit-rules.ts';
 import { guess } from './guess.ts';
-import { alignJoined, type Drafted, SKETCH_SIZE, sketchOf } from './joins.ts';
+import { alignJoined, type Drafted, joinedTables, keepFittingKeys, SKETCH_SIZE, sketchOf } from './joins.ts';
+import { fitPartitions } from './partition-keys.ts';
 import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
-import { roleOf, transientTables } from './table-roles.ts';
+import { hasContacts, linkedTables, mentionsPeople, roleOf, type TableRole, transientTables } from './table-roles.ts';
 import { Vocabulary } from './vocabulary.ts';
 
 const [TABLE_ROWS_MIN, TABLE_ROWS_MAX] = [64, 2000];
@@ -48,22 +49,43 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
   const byOid = new Map(tables.map((table) => [table.oid, table]));
   const vocabulary = new Vocabulary(tables);
   const wide = Math.max(TABLE_ROWS_MIN, Math.min(TABLE_ROWS_MAX, Math.floor(DATABASE_ROWS_MAX / tables.length)));
-  const drafts: Drafted[][] = [];
+  const roles = new Map(tables.map((table) => [table.oid, roleOf(table, byOid)]));
+  const oidsWhere = (test: (role: TableRole) => boolean) =>
+    new Set([...roles.keys()].filter((oid) => test(roles.get(oid)!)));
+  const people = oidsWhere(({ isOfPeople }) => isOfPeople);
+  const personal = oidsWhere((role) => role.isSensitive || mentionsPeople(role));
+  const linkedByNames = linkedTables(tables, vocabulary, { people, personal, joins: [] });
+  // The sample of a later table can still link a table to people, so each gets a draft for both cases.
+  const variants: { readonly ifLinked: Drafted[]; readonly otherwise: Drafted[] }[] = [];
   await source.query(`${USERS_PATH}; SAVEPOINT unlocked`);
   for (const table of tables) {
     const rowCountMax = performance.now() < deadline ? wide : TABLE_ROWS_MIN;
     const evidence = await readEvidence(source, table, facts.get(table.oid) ?? [], rowCountMax);
-    const shared = { role: roleOf(table, byOid), rowCount: evidence.rowCount, vocabulary, hasReference };
-    const drafted: Drafted[] = [];
-    for (const each of evidence.columns) {
-      drafted.push(await draftColumn(source, evidence, { ...each, ...shared, words: wordsOf(each.column.name) }));
-    }
-    alignCompared(evidence, drafted);
-    drafts.push(drafted);
+    if (hasContacts(evidence.columns)) people.add(table.oid);
+    const role = { ...roles.get(table.oid)!, isOfPeople: people.has(table.oid) };
+    const draft = async (isLinked: boolean): Promise<Drafted[]> => {
+      const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, hasReference };
+      const drafted: Drafted[] = [];
+      for (const each of evidence.columns) {
+        drafted.push(await draftColumn(source, evidence, { ...each, ...shared, words: wordsOf(each.column.name) }));
+      }
+      alignCompared(evidence, drafted);
+      return drafted;
+    };
+    const ifLinked = await draft(true);
+    variants.push({
+      ifLinked,
+      otherwise: role.isOfPeople || linkedByNames.has(table.oid) ? ifLinked : await draft(false),
+    });
     // One transaction cannot hold the locks of a large schema.
     await source.query('ROLLBACK TO unlocked');
   }
+  const joins = joinedTables(variants.flatMap(({ otherwise }) => otherwise));
+  const linked = linkedTables(tables, vocabulary, { people, personal, joins });
+  const drafts = variants.map(({ ifLinked, otherwise }, at) => (linked.has(tables[at]!.oid) ? ifLinked : otherwise));
+  keepFittingKeys(drafts.flat(), vocabulary, people);
   alignJoined(drafts.flat());
+  for (const drafted of drafts.flat()) fitPartitions(drafted, facts.get(drafted.table.oid) ?? []);
   const transient = transientTables(tables);
   return tables.map(({ oid, schema, name }, at): SuggestedTable => {
     const note = transient.get(oid);
@@ -76,7 +98,7 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
 }
 
 async function draftColumn(source: Client, { table, isComplete }: TableEvidence, subject: Subject): Promise<Drafted> {
-  const { column, isIndexed, checks, values } = subject;
+  const { column, isIndexed, isReferenced, checks, values } = subject;
   const guessed = guess(subject);
   const fitting = await firstFitting(source, subject, guessed.rules);
   // If no mask fits, suggest the rule `null`. That does not fit either, so copying fails until the user chooses a rule.
@@ -94,7 +116,9 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
   }
   const sketch = sketchOf(subject, rule.kind === 'keep' || rule.kind === 'cases');
   return {
-    ...{ table, column, rule, reason, risk, isIndexed, sketch },
+    ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch },
+    mayBeKey: guessed.mayBeKey === true,
+    length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
     isChecked: checks.length > 0,
     isComplete: isComplete && sketch.length < SKETCH_SIZE,
   };

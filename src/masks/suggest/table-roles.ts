@@ -1,6 +1,9 @@
 /** What a table is for, judging by its name, its columns and its foreign keys. */
 import type { Table } from '../plan/catalog.ts';
 import * as names from '../core/column-names.ts';
+import type { ColumnEvidence } from './evidence.ts';
+import { kindOfValues } from './sampled-values.ts';
+import type { Vocabulary } from './vocabulary.ts';
 
 export interface TableRole {
   /** The names of the table and of its columns, as `wordsOf` returns them. */
@@ -17,6 +20,7 @@ export interface TableRole {
 }
 
 const PERSONAL_COLUMN = names.ending('first_?name last_?name full_?name surname date_of_birth birth_?date dob');
+const OWN_ADDRESS = /^e?_?mail(_address)?$/;
 
 /** For each kind of table whose rows are short-lived: its name, and two groups of columns that it must have. */
 const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
@@ -48,10 +52,64 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
   return {
     ...{ words, columnWords, columns: table.columns },
     isMigrations: names.isMigrationTable(table.name, table.columns),
-    isOfPeople: names.PEOPLE.test(words) || columnWords.some((each) => PERSONAL_COLUMN.test(each)),
+    isOfPeople:
+      names.PEOPLE.test(words) || columnWords.some((each) => PERSONAL_COLUMN.test(each) || OWN_ADDRESS.test(each)),
     isSensitive: names.SENSITIVE_TABLE.test(words) || parents.some((each) => /(^|_)patients?(_id)?$/.test(each)),
     isStandalone: parents.length === 0 && !columnWords.some((each) => names.ACTOR.test(each.replace(/_?name$/, ''))),
   };
+}
+
+/** Returns true if the rows have their own e-mail addresses or telephone numbers, under whatever name. */
+export function hasContacts(columns: readonly ColumnEvidence[]): boolean {
+  return columns.some(
+    ({ column, values, cells }) =>
+      column.references.length === 0 &&
+      values.length * 2 > cells.length &&
+      /^(email|phone)$/.test(kindOfValues(values) ?? ''),
+  );
+}
+
+/** Returns true if a column of the table says something about a person, or can refer to one. */
+export function mentionsPeople({ words, columnWords }: TableRole): boolean {
+  const isPolymorphic = (each: string): boolean =>
+    each.endsWith('_type') && columnWords.includes(each.replace(/type$/, 'id'));
+  return columnWords.some(
+    (each) =>
+      names.refersToPerson(each) ||
+      isPolymorphic(each) ||
+      !/^(|url|company)$/.test(names.kindOfName(words, each) ?? '') ||
+      [names.PERSONAL_DATE, names.PERSONAL_NUMBER, names.SENSITIVE].some((pattern) => pattern.test(each)),
+  );
+}
+
+/**
+ * Returns the OIDs of the tables whose rows can be attributed to a person: the `personal` ones, and all that refer to
+ * them or are joined with them, at any distance. The tables to which `people` refer directly count too.
+ */
+export function linkedTables(
+  tables: readonly Table[],
+  vocabulary: Vocabulary,
+  found: { people: ReadonlySet<number>; personal: ReadonlySet<number>; joins: readonly (readonly number[])[] },
+): Set<number> {
+  const edges = tables.flatMap(({ oid, columns }) =>
+    columns
+      .flatMap(({ name, references }) =>
+        references.length > 0 ? references.map(({ table }) => table) : vocabulary.tablesNamedBy(names.wordsOf(name)),
+      )
+      .map((parent) => ({ parent, child: oid })),
+  );
+  const joined = found.joins.flatMap(([key, ...others]) =>
+    others.flatMap((other) => [
+      { parent: key!, child: other },
+      { parent: other, child: key! },
+    ]),
+  );
+  const byParent = Map.groupBy([...edges, ...joined], ({ parent }) => parent);
+  const linked = new Set([...found.people, ...found.personal]);
+  // The iteration also visits the tables that it adds.
+  for (const oid of linked) for (const { child } of byParent.get(oid) ?? []) linked.add(child);
+  for (const { parent, child } of edges) if (found.people.has(child)) linked.add(parent);
+  return linked;
 }
 
 /** Returns the tables that need no rows, by OID, each with the reason. No other table references one of them. */

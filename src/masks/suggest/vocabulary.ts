@@ -51,38 +51,86 @@ const SOFTWARE_WORDS = `a abort accept access account acknowledge action activat
   transfer transition trash tree trial trigger true trust tx txt type unit unknown unlimited up update upgrade upload
   urgent url use user utf v valid value variant vendor verify version video view viewer visible visit void vote wait
   warehouse warn watch web webhook week weekly welcome wholesale widget wiki with withdrawal work worker workflow
-  workspace write xml yaml year yearly yes`
+  workspace write xml yaml year yearly yes
+  agree as be builtin consent force keep mark marketing mfa must need newsletter passwd pattern seen should sticky
+  was`
   .split(/\s+/)
   .concat(CODE_WORDS);
 
+const SWITCH = /_(enabled|required|visible)$/;
+
 export class Vocabulary {
   readonly #stems: ReadonlySet<string>;
-  readonly #tableStems: ReadonlySet<string>;
+  /** The OIDs of the tables, by the stem of their last word. */
+  readonly #tables: ReadonlyMap<string, readonly { readonly oid: number }[]>;
+  readonly #names: ReadonlySet<string>;
 
   /** Enum labels and the constants of checks are left out, because they can list diagnoses. */
-  constructor(tables: readonly Pick<Table, 'name' | 'columns'>[]) {
+  constructor(tables: readonly Pick<Table, 'oid' | 'name' | 'columns'>[]) {
     const tableWords = tables.map(({ name }) => wordsOf(name).split('_'));
-    const columnWords = tables.flatMap(({ columns }) => columns.flatMap(({ name }) => wordsOf(name).split('_')));
+    const columnNames = tables.flatMap(({ columns }) => columns.map(({ name }) => wordsOf(name)));
+    const columnWords = columnNames.flatMap((name) => name.split('_'));
     // A table `blog_log_entry` may belong to the model `logentry`.
     const joined = tableWords.flatMap((words) => words.map((_, at) => words.slice(at).join('')));
     const words = [...new Set([...SOFTWARE_WORDS, ...tableWords.flat(), ...columnWords, ...joined])];
-    this.#tableStems = new Set(tableWords.map((each) => stemOf(each.at(-1)!)));
+    this.#tables = Map.groupBy(tables, (_, at) => stemOf(tableWords[at]!.at(-1)!));
     this.#stems = new Set(words.filter((word) => !SENSITIVE_VALUE.test(word)).map(stemOf));
+    this.#names = new Set([...tableWords.map((each) => each.join('_')), ...columnNames].map(withoutId));
   }
 
-  /** Returns true if a name such as `parent_order_id` refers to a table. */
+  /** Returns the OIDs of the tables to which a name such as `parent_order_id` refers. */
+  tablesNamedBy(words: string): number[] {
+    const stem = stemOf(/([^_]+?)_?(id|uuid|guid|pk)s?$/.exec(words)?.[1] ?? '');
+    // Other languages have other plurals.
+    const stems = stem === '' ? [] : ['', 'n', 'en', 'er', 'i'].map((plural) => stem + plural);
+    return stems.flatMap((each) => this.#tables.get(each) ?? []).map(({ oid }) => oid);
+  }
+
   namesTable(words: string): boolean {
-    return this.#tableStems.has(stemOf(words.split('_').at(-2) ?? ''));
+    return this.tablesNamedBy(words).length > 0;
+  }
+
+  /** Returns true for the name of a table or a column, or of the association that a column such as `author_id` has. */
+  isSchemaName(value: string): boolean {
+    return this.#names.has(withoutId(wordsOf(value)));
   }
 
   /** Returns true if more than half of the value's words are known. */
   knows(value: string): boolean {
+    return this.#knownShare(value) > 0.5;
+  }
+
+  /** Returns true if all of the value's words are known. Only such a value may appear in a draft. */
+  knowsAll(value: string): boolean {
+    return value.length <= 64 && this.#knownShare(value) === 1;
+  }
+
+  #knownShare(value: string): number {
     const words = wordsOf(value.slice(0, 200))
       .split('_')
       .filter((word) => !/^\d{0,3}$/.test(word));
     const known = words.filter((word) => [word, word.replace(/^un/, '')].some((each) => this.#stems.has(stemOf(each))));
-    return known.length * 2 > words.length;
+    const joined = words.filter((word) => !known.includes(word) && isCompound(word));
+    return (known.length + joined.length) / Math.max(1, words.length);
   }
+}
+
+/** Returns true for two software words without a separator, as in `logentry`. */
+function isCompound(word: string): boolean {
+  const cuts = Array.from({ length: Math.max(0, word.length - 5) }, (_, at) => at + 3);
+  return cuts.some((at) => [word.slice(0, at), word.slice(at)].every((part) => SOFTWARE_STEMS.has(stemOf(part))));
+}
+
+function withoutId(words: string): string {
+  return words.replace(/_id$/, '');
+}
+
+/** Returns true if a boolean with this name is a switch of a program, and not a fact about a person. */
+export function isSwitchName(words: string): boolean {
+  if (/(^|_)(child|dead|family|minor|single|student)(_|$)/.test(words)) return false;
+  return (
+    isSoftwareName(words.replace(/(?<=^|_)un|(?<=...)able(?=_|$)/g, '')) || isSoftwareName(words) || SWITCH.test(words)
+  );
 }
 
 /** Returns true if all words of a column's name are common in software, whatever the schema. */

@@ -1,0 +1,67 @@
+/** Drafts the rule of a number. A number about a person is kept only if a program maintains it. */
+import * as names from '../core/column-names.ts';
+import { blanks, hasPersonalName, isPersonalAttribute, keptInDoubt } from './attributes.ts';
+import { guessNumericKey } from './guess-keys.ts';
+import { isCardNumber, isCoordinate, isLongNumber, isRecentUnixTime, shareOf } from './sampled-values.ts';
+import { type Guess, HASH, KEPT, type Subject } from './subject.ts';
+import { isSoftwareName } from './vocabulary.ts';
+
+/** The last words of the numbers that can have any number of digits. */
+const MAGNITUDES = `count counter size byte length version seq sequence ms second duration mask bit flag crc checksum
+  offset limit quota total subtotal amount price cost fee cent`;
+const SMALL_NUMBERS = `position order rank index lft rgt depth revision step page port timeout delay attempt retry
+  retrie quantity qty ratio percent percentage progress minute hour day ${names.CODE_WORDS.join(' ')}`;
+const MAGNITUDE = names.ending(MAGNITUDES);
+/** The first group has the words that qualify the last one, which can be joined with it, as in `filesize`. */
+const STRUCTURAL = new RegExp(`^(.*?)_?(${`${MAGNITUDES} ${SMALL_NUMBERS}`.replace(/\s+/g, '|')})(e?s)?$`);
+const TIME = names.ending('at on time timestamp ts date ms created updated modified joined login expire expiry');
+const CALENDAR = /(^.?|_)(year|month|week)$/;
+const KEY = /(^|_)(id|pk)s?$|_(by|from)$/;
+
+export function guessNumber(subject: Subject): Guess {
+  const { words, values, role, column, isLinked } = subject;
+  const removed = [...blanks(subject), HASH];
+  if (values.length >= 3 && shareOf(values, isCardNumber) >= 0.8) return { rules: [HASH], reason: 'card numbers' };
+  const isKey = KEY.test(words) && (!/_(by|from)$/.test(words) || (isSoftwareName(words) && !hasPersonalName(subject)));
+  if (isKey && !/(tax|vat|national|personal|passport)_?id$/.test(words)) return guessNumericKey(subject);
+  if (hasPersonalName(subject)) {
+    // A hash would leave the valid range of a date or a position.
+    const isRanged = names.PERSONAL_DATE.test(words) || names.POSITION.test(words);
+    return { rules: isRanged ? removed : [HASH], reason: 'the name suggests a personal number' };
+  }
+  if (names.SECRET.test(words) && !names.ABOUT_A_VALUE.test(words) && !/_(at|on|used)$/.test(words)) {
+    return { rules: [HASH] };
+  }
+  const isTime = TIME.test(words) && values.every((value) => Number(value) <= 0 || isRecentUnixTime(value));
+  if (isPersonalAttribute(subject) || (role.isSensitive && !isTime && !isStructural(subject))) {
+    return { rules: removed, reason: 'a personal attribute' };
+  }
+  if (isTime || column.defaults.some((each) => each.startsWith('nextval('))) return KEPT;
+  const last = isStructural(subject) ? STRUCTURAL.exec(words)?.[2] : undefined;
+  if (!MAGNITUDE.test(last ?? words) && values.some(isLongNumber)) {
+    const reason = 'masked, because the values are as long as telephone or account numbers; keep it if they are not';
+    return { rules: [HASH], reason, risk: 'application' };
+  }
+  const isMeasure = isStructural(subject) && !words.endsWith('position');
+  if (!isMeasure && shareOf(values, isCoordinate) >= 0.8) {
+    return { rules: removed, reason: 'masked, because the values look like coordinates', risk: 'application' };
+  }
+  if (!isLinked || isStructural(subject) || subject.vocabulary.namesTable(words)) return KEPT;
+  const isSmall = values.length > 0 ? values.every((value) => /^-?\d$/.test(value)) : isSoftwareName(words);
+  if (isSmall && column.baseType.startsWith('int') && !column.isArray) return keptInDoubt('a small number');
+  const reason = 'an unknown number that is linked to a person; keep it if it is not personal';
+  return { rules: [HASH], reason, risk: values.length > 0 ? 'application' : undefined };
+}
+
+/** Returns true if the whole name is that of a counter, a position, a size, a price or a code. */
+export function isStructural({ words, role, vocabulary, column }: Subject): boolean {
+  if (hasPersonalName({ words: role.words }) && !/(count|version|position)$/.test(words)) return false;
+  if (CALENDAR.test(words))
+    return !role.isOfPeople && isSoftwareName(words.replace(CALENDAR, '_day').replace(/^_/, ''));
+  const qualifier = STRUCTURAL.exec(words)?.[1];
+  if (qualifier === '' || (qualifier !== undefined && isSoftwareName(qualifier))) return true;
+  if (qualifier !== undefined && words.endsWith('count')) return vocabulary.namesTable(`${qualifier}_id`);
+  // A plural such as `downloads` is a counter.
+  const isPlural = /[^su]s$/.test(words) && !/(value|result|number|rate)s$/.test(words);
+  return isPlural && isSoftwareName(words) && column.baseType.startsWith('int') && !column.isArray;
+}
