@@ -107,8 +107,14 @@ test('a cached branch gets the label of its next use, and does not expire during
   const { projects, pastBranches } = world.control;
   const { project, branch } = await projects.create({});
   const cached = await pastBranches.use(project.id, { branchId: branch.id }, (past) => Promise.resolve(past));
-  await pastBranches.use(project.id, { branchId: branch.id, purpose: 'mask' }, async () => {
-    assert.match(labelOf(world.metadata, world.metadata.byId('branches', cached.id)!), /\(masking\)/);
+  // Masking has its own copies, because their computes do not load pg_cron.
+  const masked = await pastBranches.use(project.id, { branchId: branch.id, purpose: 'mask' }, (past) =>
+    Promise.resolve(past),
+  );
+  assert.notEqual(masked.id, cached.id);
+  assert.match(labelOf(world.metadata, masked), /\(masking\)/);
+  await pastBranches.use(project.id, { branchId: branch.id, purpose: 'upgrade' }, async () => {
+    assert.match(labelOf(world.metadata, world.metadata.byId('branches', cached.id)!), /\(major upgrade\)/);
     assert.deepEqual(await areStoredAfter(world, HOUR_MS, cached), [true]);
   });
   assert.deepEqual(await areStoredAfter(world, 0, cached), [true]);
