@@ -1,4 +1,7 @@
-/** The drafted rules of a source, as the worker returns them and the API shows them. They contain no sampled value. */
+/**
+ * The drafted rules of a source, as the worker returns them and the API shows them. They can quote codes and keys that
+ * consist of known words, constants of the schema, and a most common digit or boolean, but no other sampled value.
+ */
 import type { WrittenRule } from './rules-document.ts';
 
 /**

@@ -21,9 +21,10 @@ import { purgeCommand } from './purge.ts';
 const SUGGEST_HELP: CommandHelp = {
   notes: `
 Guesses a rule for each column from its name, its type, its constraints and a
-sample of its values, and lists the decisions that remain, by importance. No
-sampled value is written to the file. Review every rule before you use the file,
-and keep it in git.`,
+sample of its values, and lists the decisions that remain, by importance. The
+file can quote sampled codes and keys that consist of known words, constants of
+the schema, and a column's most common digit or boolean, but no other sampled
+value. Review every rule before you use the file, and keep it in git.`,
   examples: ['strata masks suggest main --file masks.yaml'],
 };
 const CHECK_HELP: CommandHelp = {

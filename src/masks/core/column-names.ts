@@ -11,13 +11,14 @@ const oneOf = (words: string) => new RegExp(`^(${words.trim().replace(/\s+/g, '|
 const MIGRATION_TABLE =
   oneOf(`((schema|data|django|prisma|drizzle|knex|kysely|sqlx|typeorm|mikro_orm|seaql)_)?migrations?(_lock)?
   diesel_schema_migrations doctrine_migration_versions (flyway_)?schema_(history|version) databasechangelog(lock)?
-  alembic_version (goose_)?db_version ar_internal_metadata sequelize_meta ef_migrations_history`);
+  alembic_version (goose_)?db_version ar_internal_metadata sequelize_meta ef_migrations_history phinxlog
+  migration_(log|history|versions?)`);
 
 const MIGRATION_COLUMN = oneOf(`id index name app key value hash checksum batch dirty timestamp tstamp type script
   success description logs version(_num|_id|_rank)? product_version migration(_name|_time|_id)? applied(_steps_count)?
   is_applied (applied|created|updated|inserted|started|finished|executed|rolled_back)_at run_on installed_(rank|by|on)
   execution_time is_locked locked lockgranted lockedby author filename dateexecuted orderexecuted exectype md_5_?sum
-  comments tag liquibase contexts labels deployment_id`);
+  comments tag liquibase contexts labels deployment_id (start|end|apply)_time breakpoint sql error`);
 
 /** Returns true if both the table's name and all of its columns are those of a known migration tool. */
 export function isMigrationTable(name: string, columns: readonly { readonly name: string }[]): boolean {

@@ -1,7 +1,7 @@
 /** Recognizes the attributes of a person by their names, and removes values for which there is no mask. */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
-import { constant, type Guess, KEEP, NULL, type Subject } from './subject.ts';
+import { constant, NULL, type Subject } from './subject.ts';
 import { isSoftwareName } from './vocabulary.ts';
 
 /** For each type that has no mask, a value that says nothing. */
@@ -47,10 +47,4 @@ export function isSensitiveName({ words, role }: Subject): boolean {
     names.SENSITIVE.test(words) ||
     ((role.isOfPeople || role.isSensitive) && names.BODILY.test(words) && !names.ABOUT_A_VALUE.test(words))
   );
-}
-
-/** For the values that applications compare with constants, so that any mask would break them. */
-export function keptInDoubt(what: string): Guess {
-  const reason = `kept, because ${what} is usually a state; use a constant if it describes a person`;
-  return { rules: [KEEP], reason, risk: 'exposure' };
 }

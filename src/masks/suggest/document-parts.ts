@@ -50,7 +50,7 @@ export function doubtfulParts(subject: Subject, documents: readonly (readonly Le
     const words = names.wordsOf(key);
     if (names.SENSITIVE_VALUE.test(words)) return 'remove';
     if (!isLinked || (isSwitchName(words) && !(role.isSensitive && /result|value/.test(words)))) return undefined;
-    return role.isOfPeople || role.isSensitive ? 'remove' : 'review';
+    return 'remove';
   };
   const judged = documents.flat().map((leaf) => {
     const ofKeys = leaf.path.map((_, at) => {

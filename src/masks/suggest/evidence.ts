@@ -1,18 +1,26 @@
 /**
  * Reads what a source shows about its columns beyond names and types: checks, value lists, indexes, statistics and a
- * sample. Only one table's sample is in memory at a time, and no sampled value leaves the worker.
+ * sample. Only one table's sample is in memory at a time, and no sample leaves the worker.
  */
 import type { Client } from 'pg';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, withoutValues } from '../core/sessions.ts';
 import { type Column, nameOf, type Part, type Table } from '../plan/catalog.ts';
+import { TEXT_TYPE } from './subject.ts';
 
 export interface Check {
   /** The check of a domain calls its column `VALUE`. */
   readonly expression: string;
   readonly columns: readonly string[];
   readonly isOfDomain: boolean;
+}
+
+export interface Twin {
+  readonly name: string;
+  readonly isLowerCase: boolean;
+  /** True if the name of the copy, such as `lower_name`, says that it is one. */
+  readonly isNamed: boolean;
 }
 
 export interface ColumnEvidence {
@@ -23,6 +31,10 @@ export interface ColumnEvidence {
   readonly isIndexed: boolean;
   /** True if a foreign key references the column. */
   readonly isReferenced: boolean;
+  /** The string constants in the predicates of the indexes that use the column. */
+  readonly indexedTexts: readonly string[];
+  /** Set if the column repeats another one of its table in lower or upper case. */
+  readonly twin: Twin | undefined;
   /** The sampled cells that are not NULL. Long ones are cut. */
   readonly cells: readonly string[];
   /** The distinct values that are not blank, or the elements of arrays. */
@@ -44,7 +56,7 @@ const SAMPLE_CHARACTERS_MAX = 32_000_000;
 const WINDOW_COUNT = 32;
 const PARTS_MAX = 8;
 /** The types whose values the draft does not read. */
-const OPAQUE_TYPES = /^(bytea|bool|tsvector|xml|vector|geometry|geography|record)$/;
+const OPAQUE_TYPES = /^(bytea|tsvector|xml|vector|geometry|geography|record)$/;
 
 const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
     SELECT attrelid, attname, atttypid FROM pg_attribute
@@ -61,6 +73,10 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
       FROM types JOIN pg_enum ON enumtypid = type GROUP BY relation, name
     UNION ALL SELECT 'index', indrelid, ARRAY[attname::text], '{}'
       FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
+    UNION ALL SELECT 'predicate', indrelid, ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_depend
+          ON classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = attrelid AND refobjsubid = attnum
+          WHERE attrelid = indrelid), ARRAY[pg_get_expr(indpred, indrelid)]
+      FROM pg_index WHERE indpred IS NOT NULL
     UNION ALL SELECT 'referenced', confrelid, ARRAY[attname::text], '{}'
       FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid AND attnum = ANY (confkey)
     UNION ALL SELECT 'bounds', partrelid, ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_depend
@@ -77,7 +93,7 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
 
 export interface Fact {
   /** `bounds` are those of partitions that do not accept every value. */
-  readonly kind: 'check' | 'domain' | 'enum' | 'index' | 'referenced' | 'bounds' | 'distinct';
+  readonly kind: 'check' | 'domain' | 'enum' | 'index' | 'predicate' | 'referenced' | 'bounds' | 'distinct';
   readonly table: number;
   readonly columns: readonly string[];
   readonly detail: readonly string[];
@@ -112,11 +128,32 @@ export async function readEvidence(
       ...{ column, checks, cells, values },
       labels: own('enum')[0]?.detail ?? checks.map(labelsOf).find((labels) => labels !== undefined),
       isIndexed: own('index').length > 0,
+      indexedTexts: own('predicate').flatMap(({ detail }) => stringsOf(detail[0]!)),
+      twin: twinOf(written, rows, at),
       isReferenced: own('referenced').length > 0,
       distinctCount: Math.max(values.length, ...(isComplete ? [] : own('distinct').map(({ detail }) => +detail[0]!))),
     };
   });
   return { table, columns, rowCount: rows.length, isComplete };
+}
+
+/** Applications find a row by such a copy of a name. Equal columns count only if the name of one says so. */
+function twinOf(columns: readonly Column[], rows: readonly (string | null)[][], at: number): Twin | undefined {
+  const isText = ({ baseType, isArray }: Column): boolean => TEXT_TYPE.test(baseType) && !isArray;
+  const filled = isText(columns[at]!) ? rows.filter((row) => /\p{L}/u.test(row[at] ?? '')) : [];
+  if (filled.length === 0) return undefined;
+  const isNamed = /lower|upper|normali[sz]ed|canonical/i.test(columns[at]!.name);
+  for (const isLowerCase of [true, false]) {
+    const other = columns.find(
+      (column, from) =>
+        from !== at &&
+        isText(column) &&
+        filled.every((row) => row[at] === (isLowerCase ? row[from]?.toLowerCase() : row[from]?.toUpperCase())) &&
+        (isNamed || filled.some((row) => row[at] !== row[from])),
+    );
+    if (other !== undefined) return { name: other.name, isLowerCase, isNamed };
+  }
+  return undefined;
 }
 
 /** Returns the string constants of an expression as Postgres prints it. */

@@ -5,9 +5,12 @@
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
-import { isUuidKey } from './guess-keys.ts';
+import { UUID as WHOLE_UUID } from '../values/scalar-mask.ts';
+import { stringsOf } from './evidence.ts';
+import { isSecretUuid, isUuidKey } from './guess-keys.ts';
+import { defaultOf, isConstrained, mostCommon } from './replacements.ts';
 import { shareOf } from './sampled-values.ts';
-import { type Guess, HASH, KEEP, SCRAMBLE, type Subject } from './subject.ts';
+import { constant, type Guess, HASH, KEEP, SCRAMBLE, type Subject } from './subject.ts';
 import { stemOf } from './vocabulary.ts';
 
 const DISTINCT_CODES_MAX = 2000;
@@ -20,8 +23,10 @@ const UPPER_CASE = '^[A-Z][A-Z_]*[0-9]{0,3}$';
 const ANY_CASE = '^[A-Za-z][A-Za-z_.:/-]*[0-9]{0,3}[A-Za-z_]*$';
 const CLASS = '^[A-Za-z][A-Za-z0-9_.:\\\\]*$';
 const PHRASE = '^[A-Za-z][a-z_ -]{0,30}$';
+/** Matches the names of codes that say what a program may do or loads, and nothing about a person. */
+const PROGRAM_PART = names.ending('permission privilege scope module driver backend engine provider codename klass');
 const SETTING_CHOICES = 'format|formatting|language|locale|mode|scheme|status|style|theme|type';
-const UUID = '[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}';
+const UUID = WHOLE_UUID.source.slice(1, -1).replace('?:', '');
 
 /** Columns whose name and values follow a standard: what they hold, their names, and the pattern of their values. */
 const STANDARDS: readonly (readonly [string, RegExp, string])[] = [
@@ -71,6 +76,7 @@ export function guessStandard(subject: Subject): Guess | undefined {
   if (/(^|_)(id|uuid|guid|key)$/.test(words) && fits(`^${UUID}$`, 1) && isUuidKey(subject)) {
     return { rules: keeping(subject, `^${UUID}$`), reason: 'UUIDs that identify rows' };
   }
+  if (fits(`^${UUID}$`, 1)) return { rules: [HASH], mayBeKey: !isSecretUuid(subject) };
   const path = role.columnWords.includes('depth') ? '^(0[0-9A-Z]{3})+$' : '^[/.,-]?([0-9]{1,7}([/.,-]|$))+$';
   if (/(^|_)(path|ancestry|ids)$/.test(words) && fits(path, 1)) {
     return { rules: keeping(subject, path), reason: 'positions in a tree' };
@@ -80,7 +86,7 @@ export function guessStandard(subject: Subject): Guess | undefined {
 
 /** Recognizes values that are harmless because they consist of a program's words. */
 export function guessCode(subject: Subject): Guess | undefined {
-  const { words, values, role, column, vocabulary, cells, distinctCount } = subject;
+  const { words, values, role, column, vocabulary, cells, distinctCount, isLinked } = subject;
   if (names.ACTOR.test(words) || distinctCount > DISTINCT_CODES_MAX) return undefined;
   const isClass = names.CLASS.test(words);
   const isPolymorphic = isClass && words.includes('_') && role.columnWords.includes(words.replace(/[^_]+$/, 'id'));
@@ -117,21 +123,18 @@ export function guessCode(subject: Subject): Guess | undefined {
   if (role.isSensitive && !(names.STATE.test(words) && share === 1)) return undefined;
   const isRepeated = cells.length >= 2 * values.length;
   if (pattern === undefined) {
-    const unknown = covering(values, 1);
-    const isState = names.STATE.test(words) && !role.isOfPeople && cells.length >= 5 * values.length;
-    return isState && unknown !== undefined
-      ? keep(unknown, 'kept, because it is named like a code, but its words are unknown', 'exposure')
-      : undefined;
+    const isState = names.STATE.test(words) && cells.length >= 5 * values.length;
+    return isState && covering(values, 1) !== undefined ? listedCodes(subject, known) : undefined;
   }
   // Unknown values that the pattern matches would be kept too.
   const others = values.filter((value) => /\D/.test(value) && !known.includes(value)).filter(matcher(pattern));
   const strangers = others.length;
-  const keepWithStrangers = (reason: string): Guess => {
-    if (!hasRareValue(subject, others, known)) return keep(pattern, reason, 'exposure');
-    const listed = known.filter((value) => /^[\w.:/ -]+$/.test(value) && vocabulary.knowsAll(value));
-    const choices = [...listed.toSorted().slice(0, LISTED_CODES_MAX), '[0-9]{1,4}'].join('|').replaceAll('.', '[.]');
-    return keep(`^(${choices})$`, 'codes, but rare unknown values are masked; add those that are codes', 'application');
-  };
+  // A table that is not linked to people, and has each value once, is the application's list of its codes.
+  const isCatalog = !isLinked && (isSettingKey || column.isUnique || !isRepeated);
+  const keepWithStrangers = (reason: string): Guess =>
+    isCatalog && !hasRareValue(subject, others, known)
+      ? keep(pattern, reason, 'exposure')
+      : listedCodes(subject, known);
   if (isNamed && share >= (role.isOfPeople ? 0.7 : 0.5)) {
     return strangers === 0 ? keep(pattern, 'codes') : keepWithStrangers('kept as codes, but some words are unknown');
   }
@@ -145,6 +148,26 @@ export function guessCode(subject: Subject): Guess | undefined {
     return keepWithStrangers('kept, because the values look like codes; mask it if users can choose them');
   }
   return undefined;
+}
+
+/** Keeps the codes that have known words or that the schema quotes. Where possible, others become one of those. */
+function listedCodes(subject: Subject, known: readonly string[]): Guess {
+  const { column, vocabulary, checks, indexedTexts } = subject;
+  const usual = defaultOf(subject);
+  const quoted = [usual ?? '', ...indexedTexts, ...checks.flatMap(({ expression }) => stringsOf(expression))];
+  const listed = [...new Set([...quoted, ...known.filter((value) => vocabulary.knowsAll(value))])]
+    .filter((value) => /^[\w.:/ -]+$/.test(value))
+    .slice(0, LISTED_CODES_MAX)
+    .sort();
+  const choices = `(${[...listed, '[0-9]{1,4}'].join('|').replaceAll('.', '[.]')})`;
+  const pattern = column.isArray ? `^[{](${choices},?)*[}]$` : `^${choices}$`;
+  const valid = column.isArray ? '{}' : (usual ?? mostCommon(subject, listed));
+  const others = [...(valid === undefined || isConstrained(subject) ? [] : [constant(valid)]), HASH];
+  return {
+    rules: [...others.map((otherwise) => keeping(subject, pattern, otherwise)[0]!), HASH],
+    reason: 'codes, but unknown values are replaced; add those that the application defines',
+    risk: 'application',
+  };
 }
 
 /** Returns true if one of `others` is much rarer than a usual code. Someone may have typed it. */
@@ -178,6 +201,7 @@ export function settingRules(subject: Subject): MaskRule[] {
   const whens = [
     `${value} ~ '^([0-9]{1,3}|true|false|yes|no|on|off)$'`,
     `${name} ~* '(${SETTING_CHOICES})$' AND ${value} ~ '${LOWER_CASE}'`,
+    `${name} ~* 'version$' AND ${value} ~ '^v?[0-9]{1,4}([.][0-9]{1,4}){0,3}$'`,
   ];
   const lists = schemaLists(subject, (each) => vocabulary.knowsAll(each));
   if (lists !== undefined) whens.push(`${value} ~ '${lists.pattern}'`);

@@ -67,7 +67,7 @@ export function guessDocument(subject: Subject, format: Format): Guess {
     }
   }
   if (hasUnknown) {
-    const reason = 'unknown keys or booleans are copied, as are paths with "keep"; use null for those about a person';
+    const reason = 'unknown keys are copied, as are paths with "keep"; use null for those about a person';
     return { rules: [...(paths.length > 0 ? [rule] : []), SCRAMBLE, NULL], reason, risk: 'exposure' };
   }
   if (paths.length > 0) {

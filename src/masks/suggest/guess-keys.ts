@@ -2,8 +2,13 @@
 import * as names from '../core/column-names.ts';
 import { isLongNumber } from './sampled-values.ts';
 import { type Guess, HASH, KEEP, KEPT, NULL, type Subject } from './subject.ts';
+import { isSoftwareName } from './vocabulary.ts';
 
 const OWN_KEY = /^(id|uuid|guid|pk)$/;
+/** The tables whose key is commonly sent to a person, in a link or a cookie. */
+const GRANTS = names.ending(`session invitation invite link reset verification confirmation activation recovery login
+  challenge share grant key code`);
+const LIFETIME = names.having('expire expired expiry expiration valid_until revoked consumed redeemed used ttl');
 /** Generated IDs with a timestamp in them are longer than telephone, identity and most card numbers. */
 const GENERATED_DIGITS_MIN = 17;
 
@@ -47,7 +52,18 @@ export function isUuidKey(subject: Subject): boolean {
   return stem !== undefined && (/^(parent|root)$/.test(stem) || role.columnWords.includes(`${stem}_type`));
 }
 
-function isSecretUuid({ words, role }: Subject): boolean {
-  if (/^(id|uuid|guid|key|value)$/.test(words)) return names.SECRET.test(`${role.words.replace(/s$/, '')}_id`);
-  return names.SECRET.test(words.replace(/(uuid|guid)$/, 'id'));
+export function isSecretUuid(subject: Subject): boolean {
+  const { words, role } = subject;
+  if (!/^(id|uuid|guid|pk|key|value)$/.test(words)) return names.SECRET.test(words.replace(/(uuid|guid)$/, 'id'));
+  return names.SECRET.test(`${role.words.replace(/s$/, '')}_id`) || mayGrantAccess(subject);
+}
+
+/** A row's own UUID can be a token. Foreign keys follow its mask, and without a reference the mask breaks nothing. */
+function mayGrantAccess({ words, role, vocabulary, isLinked, isReferenced }: Subject): boolean {
+  if (GRANTS.test(role.words)) return true;
+  if (!isLinked || isReferenced) return false;
+  if (role.columnWords.some((each) => LIFETIME.test(each) && !names.SECRET.test(each))) return true;
+  if (vocabulary.hasPolymorphicUuids) return false;
+  const isSecondKey = words !== 'id' && role.columnWords.includes('id');
+  return (isSecondKey && role.isOfPeople) || !isSoftwareName(role.words.split('_').at(-1)!);
 }

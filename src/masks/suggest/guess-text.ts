@@ -5,8 +5,9 @@ import * as names from '../core/column-names.ts';
 import { isSensitiveName } from './attributes.ts';
 import { guessCode, guessStandard, settingRules } from './guess-codes.ts';
 import { formatOf, guessDocument } from './guess-documents.ts';
+import { defaultOf } from './replacements.ts';
 import { hasSensitiveValue, kindOfValues, shareOf } from './sampled-values.ts';
-import { type Guess, HASH, KEEP, NULL, SCRAMBLE, seedRisk, type Subject, TEXT } from './subject.ts';
+import { constant, type Guess, HASH, KEEP, NULL, SCRAMBLE, seedRisk, type Subject, TEXT } from './subject.ts';
 
 const LOOKUP_ROWS_MAX = 300;
 const DEVELOPMENT_PASSWORD = { kind: 'password', value: 'development' } as const;
@@ -23,7 +24,10 @@ export function guessText(subject: Subject): Guess {
     return { rules: format === undefined ? [HASH] : [SCRAMBLE, HASH] };
   }
   if (isValue && !column.isUnique && !column.isArray) {
-    if (!role.isStandalone || !names.SETTINGS.test(role.words)) {
+    if (
+      !role.isStandalone ||
+      !(names.SETTINGS.test(role.words) || /^(\w+_)?(meta|metadata|variables?)$/.test(role.words))
+    ) {
       return format === undefined ? { rules: [SCRAMBLE, HASH] } : guessDocument(subject, format);
     }
     const reason = 'settings: switches are kept, and other values are masked; keep those that the application needs';
@@ -53,7 +57,13 @@ export function guessText(subject: Subject): Guess {
     guessStandard(subject) ??
     (isRegion && !values.every((each) => each.length > 2 && vocabulary.knows(each)) ? undefined : guessCode(subject));
   if (code !== undefined) return code;
-  if (column.lengthMax === 1 && !role.isSensitive && (!role.isOfPeople || names.STATE.test(words))) {
+  if (column.lengthMax === 1 && !role.isSensitive) {
+    const isCode = role.isOfPeople ? names.STATE.test(words) : !subject.isLinked || names.CODE.test(words);
+    if (!isCode) {
+      const reason = 'one character may be a fact about a person; keep it if it is a code of the application';
+      const rules = [constant(defaultOf(subject) ?? ''), HASH];
+      return { rules, reason, risk: values.length > 0 ? 'application' : undefined };
+    }
     return { rules: [KEEP], reason: 'kept, because one character is usually a code', risk: 'exposure' };
   }
   if (values.length === 0 || isRegion) return { rules: masks };

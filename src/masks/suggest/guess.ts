@@ -5,34 +5,26 @@
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
-import { blanks, hasPersonalName, isPersonalAttribute, isSensitiveName, keptInDoubt } from './attributes.ts';
+import { blanks, hasPersonalName, isPersonalAttribute, isSensitiveName } from './attributes.ts';
 import { guessDocument } from './guess-documents.ts';
 import { guessForeignKey, guessUuid } from './guess-keys.ts';
 import { guessNumber, isStructural } from './guess-numbers.ts';
 import { guessText } from './guess-text.ts';
+import { isConstrained, KEPT_SWITCH, keptInDoubt, oneValue } from './replacements.ts';
 import { hasPersonalPart, hasSensitiveValue, isEarlyDate, shareOf } from './sampled-values.ts';
-import {
-  constant,
-  type Guess,
-  HASH,
-  KEEP,
-  KEPT,
-  NUMBER_TYPE,
-  SHIFT,
-  type Subject,
-  TEXT_TYPE,
-  TIME_TYPE,
-} from './subject.ts';
+import { type Guess, HASH, KEEP, KEPT, NUMBER_TYPE, SHIFT, type Subject, TEXT_TYPE, TIME_TYPE } from './subject.ts';
 import { isSoftwareName, isSwitchName } from './vocabulary.ts';
 
 const PLAIN_TYPE = /^(time|timetz|interval|bit|varbit|oid|xid8?|pg_lsn|reg\w+|\w+range)$/;
 const SYSTEM_TYPE = /^(oid|xid8?|pg_lsn|reg\w+)$/;
 
-export function guess(subject: Subject): Guess {
-  const { column, words, role, labels } = subject;
+export function guess(named: Subject): Guess {
+  const { column, role, labels } = named;
+  const words = TEXT_TYPE.test(column.baseType) ? named.words : named.words.slice(role.prefix.length);
+  const subject = { ...named, words };
   const { baseType: type } = column;
   if (role.isMigrations) {
-    return column.name === 'logs' ? { rules: blanks(subject), reason: 'errors can quote rows' } : KEPT;
+    return /^(logs|error)$/.test(column.name) ? { rules: blanks(subject), reason: 'errors can quote rows' } : KEPT;
   }
   if (column.references.length > 0) return guessForeignKey(subject);
   if (labels !== undefined) return guessListed(subject, labels);
@@ -53,11 +45,14 @@ export function guess(subject: Subject): Guess {
 
 /** A list in the schema also holds for later rows. Which of its values a person has can still be a secret. */
 function guessListed(subject: Subject, labels: readonly string[]): Guess {
-  const { column, words, role, vocabulary } = subject;
+  const { column, words, role, vocabulary, isLinked } = subject;
   const share = shareOf(labels, (label) => vocabulary.knows(label));
   const isState = names.STATE.test(words) && share >= 0.5;
   const isSensitive = isSensitiveName(subject) || hasSensitiveValue(labels) || labels.some(hasPersonalPart);
-  const isDoubtful = role.isSensitive ? !isState : role.isOfPeople && share < 0.5 && !names.CODE.test(words);
+  const isUnknown = share < 0.5 && !names.CODE.test(words);
+  const isDoubtful = role.isSensitive
+    ? !isState
+    : isUnknown && (role.isOfPeople || (isLinked && !isSoftwareName(words)));
   if (isSensitive || isDoubtful) {
     const first: MaskRule[] = column.isEnum ? [{ kind: 'sql', expression: `enum_first(${column.quotedName})` }] : [];
     const rules = [...blanks(subject), ...(column.isArray || column.isUnique ? [] : first)];
@@ -65,7 +60,8 @@ function guessListed(subject: Subject, labels: readonly string[]): Guess {
       'its values may describe a person; keep it if not, or else list its type or table in reviewed_objects';
     return isSensitive ? { rules, reason: 'a sensitive attribute' } : { rules, reason, risk: 'copy' };
   }
-  if (share >= 0.5 || names.CODE.test(words)) return { rules: [KEEP], reason: 'the schema lists its values' };
+  if (share >= 0.5 || (!isLinked && names.CODE.test(words)))
+    return { rules: [KEEP], reason: 'the schema lists its values' };
   return {
     rules: [KEEP],
     reason: 'kept, because the schema lists its values; mask it if they describe a person',
@@ -74,17 +70,14 @@ function guessListed(subject: Subject, labels: readonly string[]): Guess {
 }
 
 function guessBoolean(subject: Subject): Guess {
-  const { words, role, column, isLinked } = subject;
+  const { words, column, isLinked } = subject;
   // An application rarely expects NULL in a boolean.
   const rules = blanks(subject).reverse();
   if (isPersonalAttribute(subject)) return { rules, reason: 'a personal attribute' };
-  if (!isLinked || isSwitchName(words)) return KEPT;
-  if (!role.isOfPeople || column.isUnique) return keptInDoubt('a boolean');
-  return {
-    rules: column.defaults.includes('true') ? [constant('true'), ...rules] : rules,
-    reason: 'an unknown fact about a person, so all rows get one value; keep it if it is a switch of the application',
-    risk: 'application',
-  };
+  if (!isLinked) return KEPT;
+  if (isSwitchName(words)) return KEPT_SWITCH;
+  if (column.isArray) return { rules, reason: 'may be facts about a person' };
+  return isConstrained(subject) ? keptInDoubt('a boolean in a constraint') : oneValue(subject, 'false', rules);
 }
 
 function guessTime(subject: Subject): Guess {
@@ -98,7 +91,7 @@ function isOfLife({ words, role, column, isLinked }: Subject, dates: readonly st
   if (/(^|_)(created|updated|modified|inserted|deleted)(_|$)/.test(words)) return false;
   if (role.isSensitive || shareOf(dates, isEarlyDate) >= 0.3) return true;
   const isKnown = isSoftwareName(words) || /(^|_)(at|on)$/.test(words);
-  return column.baseType.startsWith('date') && (role.isOfPeople || (isLinked && !isKnown));
+  return (isLinked && !isKnown) || (column.baseType.startsWith('date') && role.isOfPeople);
 }
 
 /** Ranges, times of day, intervals and bit strings have no mask. */

@@ -8,6 +8,7 @@ import { alternativesOf, type MaskRule, PLAUSIBLE_KINDS } from '../../api/masks/
 import { type Column, nameOf, type Table } from '../plan/catalog.ts';
 import { ruleMisfit } from '../plan/mask-plan.ts';
 import { refersToPerson, wordsOf } from '../core/column-names.ts';
+import type { Twin } from './evidence.ts';
 import { type Guess, HASH, KEEP, NUMBER_TYPE, type Subject, TEXT_TYPE } from './subject.ts';
 import { stemOf, type Vocabulary } from './vocabulary.ts';
 
@@ -28,6 +29,7 @@ export interface Drafted {
   /** The length of the longest sampled value. */
   readonly length: number;
   readonly isReferenced: boolean;
+  readonly twin: Twin | undefined;
 }
 
 export const SKETCH_SIZE = 256;
@@ -61,7 +63,7 @@ export function joinedTables(all: readonly Drafted[]): number[][] {
  */
 export function keepFittingKeys(all: readonly Drafted[], vocabulary: Vocabulary, people: ReadonlySet<number>): void {
   const keys = all.filter(
-    ({ column, rule }) => rule.kind === 'keep' && column.isUnique && /^(id|uuid|guid|pk)$/.test(wordsOf(column.name)),
+    ({ column, rule }) => hasKeep(rule) && column.isUnique && /^(id|uuid|guid|pk)$/.test(wordsOf(column.name)),
   );
   for (const drafted of all.filter(({ mayBeKey }) => mayBeKey)) {
     const { column, sketch, length, table } = drafted;
@@ -70,10 +72,12 @@ export function keepFittingKeys(all: readonly Drafted[], vocabulary: Vocabulary,
     named.push(...vocabulary.tablesNamedBy(words), ...(refersToPerson(words) ? people : []));
     const hashes = new Set(sketch);
     const fits = (key: Drafted): boolean =>
-      column.baseType === 'uuid'
+      !NUMBER_TYPE.test(column.baseType)
         ? key.sketch.filter((hash) => hashes.has(hash)).length >= Math.max(1, Math.min(3, sketch.length))
         : named.includes(key.table.oid) && key.length === length;
-    const key = keys.find((each) => familyOf(each.column) === familyOf(column) && fits(each));
+    const key = keys.find(
+      (each) => NUMBER_TYPE.test(each.column.baseType) === NUMBER_TYPE.test(column.baseType) && fits(each),
+    );
     if (key !== undefined) Object.assign(drafted, { rule: KEEP, reason: `fits ${placeOf(key)}`, risk: undefined });
   }
 }
@@ -109,6 +113,12 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
     ({ name }) => name,
   );
   const groups = new Map<Drafted, Drafted[]>();
+  const unite = (key: Drafted, drafted: Drafted): void => {
+    const [theirs, own] = [groups.get(key) ?? [key], groups.get(drafted) ?? [drafted]];
+    if (theirs === own) return;
+    theirs.push(...own);
+    for (const member of [key, ...own]) groups.set(member, theirs);
+  };
   for (const drafted of all.filter(mayFollow)) {
     const hits = new Map<Drafted, number>();
     for (const hash of drafted.sketch) {
@@ -120,17 +130,18 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
     const isJoined = (key: Drafted): boolean => {
       if (key === drafted || familyOf(key.column) !== familyOf(drafted.column)) return false;
       const count = hits.get(key) ?? 0;
-      const isKept = alternativesOf(drafted.rule).some(({ kind }) => kind === 'keep');
+      const isKept = hasKeep(drafted.rule);
       if (named.includes(key))
         return count > 0 || !key.isComplete || key.sketch.length === 0 || (!isKept && drafted.sketch.length === 0);
       if (!key.isComplete) return count >= 3;
       return count * 2 >= drafted.sketch.length && (count >= 2 || drafted.isComplete);
     };
-    for (const key of new Set([...named, ...hits.keys()].filter(isJoined))) {
-      const [theirs, own] = [groups.get(key) ?? [key], groups.get(drafted) ?? [drafted]];
-      if (theirs === own) continue;
-      theirs.push(...own);
-      for (const member of [key, ...own]) groups.set(member, theirs);
+    for (const key of new Set([...named, ...hits.keys()].filter(isJoined))) unite(key, drafted);
+  }
+  for (const drafted of all.filter(({ twin }) => twin !== undefined)) {
+    const original = all.find(({ table, column }) => table === drafted.table && column.name === drafted.twin!.name);
+    if (original !== undefined && [original, drafted].some(isOneToOne) && [original, drafted].every(mayFollow)) {
+      unite(original, drafted);
     }
   }
   const rank = (each: Drafted): number => (isIdentity(each) ? 2 : 0) + (each.column.isUnique ? 1 : 0);
@@ -141,7 +152,9 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
 
 function align(group: readonly Drafted[]): void {
   const key = group[0]!;
-  const isEqual = ({ column }: Drafted): boolean => {
+  const isEqual = ({ column, twin }: Drafted): boolean => {
+    // Apart from `hash`, only these masks commute with `lower()`.
+    if (twin !== undefined && !(twin.isLowerCase && ['email', 'username'].includes(key.rule.kind))) return false;
     if (ruleMisfit(key.rule, column, column) !== undefined) return false;
     const hasToken = ['email', 'username', 'url'].includes(key.rule.kind);
     if (!hasToken && column.isUnique !== key.column.isUnique && !['phone', 'ip'].includes(key.rule.kind)) return false;
@@ -174,6 +187,10 @@ function namesFor({ table, column }: Drafted): string[] {
   ];
 }
 
+function hasKeep(rule: MaskRule): boolean {
+  return alternativesOf(rule).some(({ kind }) => kind === 'keep');
+}
+
 function isOneToOne({ rule }: Drafted): boolean {
   return rule.kind === 'hash' || (PLAUSIBLE_KINDS as readonly string[]).includes(rule.kind);
 }
@@ -186,7 +203,7 @@ function isIdentity({ rule }: Drafted): boolean {
 function mayFollow(drafted: Drafted): boolean {
   const { rule, column } = drafted;
   if (familyOf(column) === undefined) return false;
-  if (rule.kind === 'cases') return rule.otherwise.kind === 'hash';
+  if (rule.kind === 'cases') return ['hash', 'constant'].includes(rule.otherwise.kind);
   return isOneToOne(drafted) || rule.kind === 'keep' || (rule.kind === 'scramble' && !/value$/.test(column.name));
 }
 

@@ -1,6 +1,7 @@
 /** The terms in which the draft reasons about a column, and the rules that it chooses from. */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import type { Risk } from '../../api/masks/suggestions.ts';
+import { NUMBER_TYPES, TEXT_TYPES } from '../values/scalar-mask.ts';
 import type { ColumnEvidence } from './evidence.ts';
 import type { TableRole } from './table-roles.ts';
 import type { Vocabulary } from './vocabulary.ts';
@@ -9,7 +10,7 @@ export interface Subject extends ColumnEvidence {
   /** The column's name, as `wordsOf` returns it. */
   readonly words: string;
   readonly role: TableRole;
-  /** True if the rows describe people, or are linked to such rows. A value then needs evidence to be kept. */
+  /** True if the rows describe people, are linked to such rows, or are opaque. Keeping a value needs evidence. */
   readonly isLinked: boolean;
   readonly rowCount: number;
   readonly vocabulary: Vocabulary;
@@ -17,7 +18,10 @@ export interface Subject extends ColumnEvidence {
   readonly hasReference: boolean;
 }
 
-/** No text of a guess may contain a sampled value, unless the vocabulary knows all of its words. */
+/**
+ * No text of a guess may contain a sampled value, except for a common digit or boolean, and for a code whose words the
+ * vocabulary knows, or that the schema quotes.
+ */
 export interface Guess {
   /** The first rule that fits the column is suggested. */
   readonly rules: readonly MaskRule[];
@@ -36,8 +40,8 @@ export const SCRAMBLE = { kind: 'scramble' } as const;
 export const SHIFT = { kind: 'shift', days: 180 } as const;
 export const KEPT: Guess = { rules: [KEEP] };
 
-export const TEXT_TYPE = /^(text|varchar|bpchar|citext|name)$/;
-export const NUMBER_TYPE = /^(int[248]|numeric|float[48]|money)$/;
+export const TEXT_TYPE = new RegExp(`^(${TEXT_TYPES.join('|')})$`);
+export const NUMBER_TYPE = new RegExp(`^(${NUMBER_TYPES.join('|')}|money)$`);
 export const TIME_TYPE = /^(date|timestamp|timestamptz)$/;
 
 export function constant(value: string): MaskRule {

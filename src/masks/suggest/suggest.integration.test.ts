@@ -113,7 +113,7 @@ test('the sample reaches the middle of a large table, and decisions are ordered 
   const rows = `; INSERT INTO log SELECT n, CASE WHEN n BETWEEN 9000 AND 11000 THEN 7391552846 END, 'bezahlt'
     FROM generate_series(1, 20000) AS n`;
   assert.deepEqual((await drafted(script + rows)).decisions, [
-    ...['log.status exposure', 'log.c1 application', 'roles.name application'],
+    ...['log.c1 application', 'log.status application', 'roles.name application'],
   ]);
   assert.deepEqual((await drafted(script, true)).decisions, []);
 });
@@ -137,14 +137,14 @@ test('in tables that are linked to people, only structural numbers, ranges and b
     CREATE TABLE orte (id int, breite float8, hoehe int, offen bool);
     INSERT INTO orte SELECT id, 52.52001 + id / 1e4, 100 + id, true FROM users`);
   await fill();
-  const structural = 'id user_id fasting stufe is_hidden position lock_version filesize status sent_at created_at';
+  const structural = 'id user_id is_hidden position lock_version filesize status sent_at created_at';
   assert.deepEqual(await unchanged('vitals'), structural.split(' '));
   assert.deepEqual(await unchanged('proben'), ['id', 'vital_id']);
   assert.deepEqual(await unchanged('kunden'), ['id']);
   assert.deepEqual(await unchanged('akten'), ['id']);
-  assert.deepEqual(await unchanged('orte'), ['id', 'hoehe', 'offen']);
+  assert.deepEqual(await unchanged('orte'), ['id']);
   const exposed = decisions.filter((each) => each.endsWith('exposure'));
-  assert.deepEqual(exposed, ['vitals.fasting exposure', 'vitals.stufe exposure']);
+  assert.deepEqual(exposed, []);
 });
 
 test('long numbers and UUIDs are kept only if they fit a key', async () => {
@@ -197,4 +197,70 @@ test('the draft leaves rows in their partitions, and does not keep a personal pa
   await fill();
   assert.deepEqual(await unchanged('visits'), ['id', 'patient_id']);
   assert.deepEqual(decisions, ['sales.region exposure', 'visits.day exposure', 'leads.email copy']);
+});
+
+test('unknown states in linked tables become values that the application can read', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TYPE art AS ENUM ('keine', 'krebs');
+    CREATE TABLE orders (id int PRIMARY KEY, user_id int REFERENCES users, koscher bool, aktiv bool DEFAULT true,
+      pflege smallint CHECK (pflege BETWEEN 1 AND 5), source text, status text DEFAULT 'neu', gruppe char(1),
+      befund art NOT NULL, termin timestamptz, extra jsonb, actions text[], is_paid bool, deleted smallint, level int);
+    CREATE INDEX ON orders (id) WHERE status = 'offen';
+    INSERT INTO orders SELECT id, id, id % 9 = 0, id % 2 = 0, greatest(id % 5, 3),
+      (ARRAY['web', 'web', 'api', 'zqxj'])[id % 4 + 1], (ARRAY['neu', 'offen', 'zqxj'])[id % 3 + 1], chr(65 + id % 2),
+      'krebs', now(), jsonb_build_object('zqxj', id % 2 = 0), '{edit,view,zqxj}', id % 2 = 0, id % 2, id % 3 FROM users`);
+  await fill();
+  assert.deepEqual(await unchanged('orders'), ['id', 'user_id', 'is_paid', 'deleted', 'level']);
+  const lists = ['koscher', 'aktiv', 'pflege', 'source', 'status'].map((name) => `array_agg(DISTINCT ${name})`);
+  assert.deepEqual(await copy.inCopy(`SELECT ${lists.join()}, bool_or(orders::text ~ 'zqxj') FROM orders`), [
+    [[false], [true], [3], ['api', 'web'], ['neu', 'offen'], false],
+  ]);
+  assert.deepEqual(
+    decisions.filter((each) => each.endsWith('exposure')),
+    ['orders.level exposure'],
+  );
+});
+
+test('a UUID that may be a token is masked, although it is a primary key', async () => {
+  const { copy, fill } = await drafted(`${USERS};
+    CREATE TABLE invitations (id uuid PRIMARY KEY, user_id int);
+    CREATE TABLE mails (id int, invitation_id uuid REFERENCES invitations);
+    CREATE TABLE downloads (id uuid PRIMARY KEY, user_id int, expires_at timestamptz);
+    CREATE TABLE sitzungen (id uuid PRIMARY KEY); CREATE TABLE posts (id uuid PRIMARY KEY, user_id int);
+    INSERT INTO invitations VALUES (md5('1')::uuid); INSERT INTO mails VALUES (1, md5('1')::uuid);
+    INSERT INTO downloads VALUES (md5('2')::uuid); INSERT INTO sitzungen VALUES (md5('3')::uuid);
+    INSERT INTO posts VALUES (md5('4')::uuid)`);
+  await fill();
+  const text = `SELECT i.id = md5('1')::uuid, d.id = md5('2')::uuid, s.id = md5('3')::uuid, p.id = md5('4')::uuid
+    FROM invitations AS i JOIN mails ON invitation_id = i.id, downloads AS d, sitzungen AS s, posts AS p`;
+  assert.deepEqual(await copy.inCopy(text), [[false, false, false, true]]);
+});
+
+test('the draft keeps the conventions of other frameworks working', async () => {
+  const { copy, fill, unchanged } = await drafted(`
+    CREATE TABLE accounts (id text PRIMARY KEY, name text, lower_name text UNIQUE, email text, normalized_email text,
+      created_unix bigint, lastviewedat bigint, num_followers int, isadmin bool);
+    INSERT INTO accounts SELECT md5(n::text)::uuid, 'Zqxj' || n, 'zqxj' || n, 'Zqxj' || n || '@shop.test',
+      'ZQXJ' || n || '@SHOP.TEST', 1700000000 + n, 1700000000000 + n, 10 + n, n = 1 FROM generate_series(1, 30) AS n;
+    CREATE TABLE pages (id int PRIMARY KEY, reviewer text, owner int);
+    INSERT INTO pages SELECT n, md5(n::text)::uuid, n FROM generate_series(1, 30) AS n;
+    CREATE TABLE revisions (rev_id int, rev_page int, rev_len int); INSERT INTO revisions VALUES (1, 17, 250);
+    CREATE TABLE oc_migrations (id text PRIMARY KEY); INSERT INTO oc_migrations VALUES ('0001_zebra.sql');
+    CREATE TABLE meta (id int, key text, value text); INSERT INTO meta VALUES (1, 'schema_version', '10.2.1')`);
+  await fill();
+  assert.deepEqual(await unchanged('accounts'), ['id', 'created_unix', 'lastviewedat', 'num_followers', 'isadmin']);
+  assert.deepEqual(await unchanged('pages'), ['id', 'reviewer', 'owner']);
+  assert.deepEqual(await unchanged('oc_migrations'), ['id']);
+  assert.deepEqual(await unchanged('meta'), ['id', 'key', 'value']);
+  const text = `SELECT bool_and(lower(name) = lower_name AND upper(email) = normalized_email),
+    (SELECT revisions::text FROM revisions) FROM accounts`;
+  assert.deepEqual(await copy.inCopy(text), [[true, '(1,17,250)']]);
+});
+
+test('the draft masks the values of hstore, and keeps its known keys', async () => {
+  const { copy, fill } = await drafted(`CREATE EXTENSION hstore; CREATE TABLE users (id int, details hstore);
+    INSERT INTO users VALUES (1, 'title => Zqxj, phone => 7391552846, note => NULL')`);
+  await fill();
+  const text = `SELECT ARRAY(SELECT skeys(details) ORDER BY 1), details::text ~* 'zqxj|7391552846' FROM users`;
+  assert.deepEqual(await copy.inCopy(text), [[['note', 'phone', 'title'], false]]);
 });

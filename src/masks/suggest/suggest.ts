@@ -1,6 +1,6 @@
 /**
  * Drafts the masking rules of a source. It runs in the mask worker, next to the source, and no result contains a
- * sampled value, except for codes and keys that consist only of known words.
+ * sampled value, except for those that `Guess` allows.
  */
 import type { Client } from 'pg';
 import type { MaskRules } from '../../api/masks/rules.ts';
@@ -75,7 +75,7 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
     const ifLinked = await draft(true);
     variants.push({
       ifLinked,
-      otherwise: role.isOfPeople || linkedByNames.has(table.oid) ? ifLinked : await draft(false),
+      otherwise: role.isOfPeople || role.isOpaque || linkedByNames.has(table.oid) ? ifLinked : await draft(false),
     });
     // One transaction cannot hold the locks of a large schema.
     await source.query('ROLLBACK TO unlocked');
@@ -98,7 +98,7 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
 }
 
 async function draftColumn(source: Client, { table, isComplete }: TableEvidence, subject: Subject): Promise<Drafted> {
-  const { column, isIndexed, isReferenced, checks, values } = subject;
+  const { column, isIndexed, isReferenced, checks, values, twin } = subject;
   const guessed = guess(subject);
   const fitting = await firstFitting(source, subject, guessed.rules);
   // If no mask fits, suggest the rule `null`. That does not fit either, so copying fails until the user chooses a rule.
@@ -116,7 +116,7 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
   }
   const sketch = sketchOf(subject, rule.kind === 'keep' || rule.kind === 'cases');
   return {
-    ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch },
+    ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch, twin },
     mayBeKey: guessed.mayBeKey === true,
     length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
     isChecked: checks.length > 0,

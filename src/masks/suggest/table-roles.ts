@@ -3,7 +3,7 @@ import type { Table } from '../plan/catalog.ts';
 import * as names from '../core/column-names.ts';
 import type { ColumnEvidence } from './evidence.ts';
 import { kindOfValues } from './sampled-values.ts';
-import type { Vocabulary } from './vocabulary.ts';
+import { isSoftwareName, type Vocabulary } from './vocabulary.ts';
 
 export interface TableRole {
   /** The names of the table and of its columns, as `wordsOf` returns them. */
@@ -15,6 +15,10 @@ export interface TableRole {
   readonly isOfPeople: boolean;
   /** True if the rows are about health or a similar matter, so that any attribute may reveal it. */
   readonly isSensitive: boolean;
+  /** True if the names are unknown, as in another language, so that nothing shows that the rows are not personal. */
+  readonly isOpaque: boolean;
+  /** The abbreviation with which all column names begin, such as `rev_`, or an empty string. */
+  readonly prefix: string;
   /** True if the table references no other, as a list of statuses or the settings of a site do. */
   readonly isStandalone: boolean;
 }
@@ -49,9 +53,17 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
     ),
     ...columnWords.filter((each) => each.endsWith('_id')),
   ];
+  const first = /^[a-z]{1,4}_/.exec(columnWords[0] ?? '')?.[0] ?? '';
+  const isShared = columnWords.length > 1 && columnWords.every((each) => each.startsWith(first));
+  const isTelling = [names.SENSITIVE, names.PERSONAL_NUMBER, names.PERSONAL_DATE, names.POSITION, names.BODILY];
+  const prefix = isShared && !isTelling.some((pattern) => pattern.test(first)) ? first : '';
+  const unknown = columnWords.filter((each) => !each.slice(prefix.length).split('_').some(isSoftwareName));
+  // An installation can give all tables a short prefix.
+  const unprefixed = words.replace(/^(?!user|lead)([a-z]{1,4}_|pg)(?=migrations?$)/, '');
   return {
-    ...{ words, columnWords, columns: table.columns },
-    isMigrations: names.isMigrationTable(table.name, table.columns),
+    ...{ words, columnWords, prefix, columns: table.columns },
+    isMigrations: [words, unprefixed].some((name) => names.isMigrationTable(name, table.columns)),
+    isOpaque: !isSoftwareName(words.split('_').at(-1)!) || unknown.length * 2 >= columnWords.length,
     isOfPeople:
       names.PEOPLE.test(words) || columnWords.some((each) => PERSONAL_COLUMN.test(each) || OWN_ADDRESS.test(each)),
     isSensitive: names.SENSITIVE_TABLE.test(words) || parents.some((each) => /(^|_)patients?(_id)?$/.test(each)),

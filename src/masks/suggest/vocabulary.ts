@@ -3,7 +3,7 @@
  * commonly uses, or that name the schema's tables and columns. A surname, a town or a diagnosis does not.
  */
 import type { Table } from '../plan/catalog.ts';
-import { CODE_WORDS, SENSITIVE_VALUE, wordsOf } from '../core/column-names.ts';
+import { CODE_WORDS, PERSONAL_NUMBER, SENSITIVE_VALUE, wordsOf } from '../core/column-names.ts';
 
 const SOFTWARE_WORDS = `a abort accept access account acknowledge action activate active activity actor add address
   admin administrator after agent alert all allow alpha amount an analytics and annual anonymous any api app
@@ -53,7 +53,13 @@ const SOFTWARE_WORDS = `a abort accept access account acknowledge action activat
   warehouse warn watch web webhook week weekly welcome wholesale widget wiki with withdrawal work worker workflow
   workspace write xml yaml year yearly yes
   agree as be builtin consent force keep mark marketing mfa must need newsletter passwd pattern seen should sticky
-  was`
+  was abbreviation algorithm alias anchor asset avatar bind blob callback canonical captcha
+  checksum cipher conflict cookie cursor dirty dns endpoint epoch etag execution expiration expiry fork hash heartbeat
+  interactive introspect keepalive latest len markup metadata mime namespace nonce num offset
+  override overwrite parse payload persist persistent plaintext prefix prohibit proxy purge rebase recursive
+  regex registration rev rewrite richtext rollback scan schema scrape secure serial shortcut snapshot squash ssh ssl
+  stale star suffix synchronize thumbnail timestamp tls toggle touch ttl ui unique unix until upstream utc validate
+  verification wildcard writable`
   .split(/\s+/)
   .concat(CODE_WORDS);
 
@@ -64,6 +70,8 @@ export class Vocabulary {
   /** The OIDs of the tables, by the stem of their last word. */
   readonly #tables: ReadonlyMap<string, readonly { readonly oid: number }[]>;
   readonly #names: ReadonlySet<string>;
+  /** True if a column can hold the UUID of a row in any table, so that no table is known to be unreferenced. */
+  readonly hasPolymorphicUuids: boolean;
 
   /** Enum labels and the constants of checks are left out, because they can list diagnoses. */
   constructor(tables: readonly Pick<Table, 'oid' | 'name' | 'columns'>[]) {
@@ -75,6 +83,12 @@ export class Vocabulary {
     const words = [...new Set([...SOFTWARE_WORDS, ...tableWords.flat(), ...columnWords, ...joined])];
     this.#tables = Map.groupBy(tables, (_, at) => stemOf(tableWords[at]!.at(-1)!));
     this.#stems = new Set(words.filter((word) => !SENSITIVE_VALUE.test(word)).map(stemOf));
+    this.hasPolymorphicUuids = tables.some(({ columns }) => {
+      const stems = columns.flatMap(({ name }) => /^(.+)_type$/.exec(wordsOf(name))?.[1] ?? []);
+      return columns.some(
+        ({ name, baseType }) => !baseType.startsWith('int') && stems.includes(withoutId(wordsOf(name))),
+      );
+    });
     this.#names = new Set([...tableWords.map((each) => each.join('_')), ...columnNames].map(withoutId));
   }
 
@@ -127,7 +141,7 @@ function withoutId(words: string): string {
 
 /** Returns true if a boolean with this name is a switch of a program, and not a fact about a person. */
 export function isSwitchName(words: string): boolean {
-  if (/(^|_)(child|dead|family|minor|single|student)(_|$)/.test(words)) return false;
+  if (/(^|_)(child|dead|family|minor|single|student)(_|$)/.test(separated(words))) return false;
   return (
     isSoftwareName(words.replace(/(?<=^|_)un|(?<=...)able(?=_|$)/g, '')) || isSoftwareName(words) || SWITCH.test(words)
   );
@@ -135,7 +149,29 @@ export function isSwitchName(words: string): boolean {
 
 /** Returns true if all words of a column's name are common in software, whatever the schema. */
 export function isSoftwareName(words: string): boolean {
-  return words.split('_').every((word) => SOFTWARE_STEMS.has(stemOf(word)));
+  return separated(words).split('_').every(isSoftwareWord);
+}
+
+/** Separates software words that a name joins, so that `lastviewedat` becomes `last_viewed_at`. */
+export function separated(words: string): string {
+  return words.replace(/[a-z]{5,30}/g, (word) =>
+    PERSONAL_NUMBER.test(word) ? word : (partsOf(word, true)?.join('_') ?? word),
+  );
+}
+
+/** Short words match by chance, so only `is` can begin a joined name, and only `at` and `id` can end one. */
+function partsOf(word: string, isFirst: boolean): string[] | undefined {
+  if ((word.length >= 3 && isSoftwareWord(word)) || /^(at|id)$/.test(word)) return [word];
+  for (let at = word.length - 2; at >= 2; at--) {
+    const head = word.slice(0, at);
+    const rest = (at > 2 ? isSoftwareWord(head) : isFirst && head === 'is') && partsOf(word.slice(at), false);
+    if (Array.isArray(rest)) return [head, ...rest];
+  }
+  return undefined;
+}
+
+function isSoftwareWord(word: string): boolean {
+  return SOFTWARE_STEMS.has(stemOf(word));
 }
 
 /** Removes English endings, so that `shipped`, `ships` and `shipping` are equal. */
