@@ -130,7 +130,9 @@ export function guessCode(subject: Subject): Guess | undefined {
   const others = values.filter((value) => /\D/.test(value) && !known.includes(value)).filter(matcher(pattern));
   const strangers = others.length;
   // A table that is not linked to people, and has each value once, is the application's list of its codes.
-  const isCatalog = !isLinked && (isSettingKey || column.isUnique || !isRepeated);
+  const isCatalog =
+    (isSettingKey ? role.isStandalone : !isLinked && (column.isUnique || !isRepeated)) ||
+    (!role.isOfPeople && PROGRAM_PART.test(isOwnName ? role.words : words));
   const keepWithStrangers = (reason: string): Guess =>
     isCatalog && !hasRareValue(subject, others, known)
       ? keep(pattern, reason, 'exposure')

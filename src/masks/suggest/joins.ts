@@ -140,9 +140,10 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
   }
   for (const drafted of all.filter(({ twin }) => twin !== undefined)) {
     const original = all.find(({ table, column }) => table === drafted.table && column.name === drafted.twin!.name);
-    if (original !== undefined && [original, drafted].some(isOneToOne) && [original, drafted].every(mayFollow)) {
-      unite(original, drafted);
-    }
+    const pair = original === undefined ? [] : [original, drafted];
+    // The code and the label of a lookup table can be twins by chance.
+    const isMeant = drafted.twin!.isNamed || pair.every(({ rule, risk }) => !hasKeep(rule) && risk === undefined);
+    if (isMeant && pair.some(isOneToOne) && pair.every(mayFollow)) unite(original!, drafted);
   }
   const rank = (each: Drafted): number => (isIdentity(each) ? 2 : 0) + (each.column.isUnique ? 1 : 0);
   return [...new Set(groups.values())].map((group) =>
