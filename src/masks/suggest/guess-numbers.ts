@@ -8,8 +8,8 @@ import { type Guess, HASH, KEPT, type Subject } from './subject.ts';
 import { isSoftwareName, isSwitchName, separated, stemOf } from './vocabulary.ts';
 
 /** The last words of the numbers that can have any number of digits. */
-const MAGNITUDES = `count counter size byte length len version seq sequence ms second duration mask bit flag crc checksum
-  offset limit quota total subtotal amount price cost fee cent`;
+const MAGNITUDES = `count counter size byte length len version seq sequence ms second duration mask bit flag crc
+  checksum offset limit quota total subtotal amount price cost fee cent`;
 const SMALL_NUMBERS = `position order rank index lft rgt depth revision step page port timeout delay attempt retry
   retrie quantity qty ratio percent percentage progress minute hour day ${names.CODE_WORDS.join(' ')}`;
 const MAGNITUDE = names.ending(MAGNITUDES);

@@ -208,7 +208,8 @@ test('unknown states in linked tables become values that the application can rea
     CREATE INDEX ON orders (id) WHERE status = 'offen';
     INSERT INTO orders SELECT id, id, id % 9 = 0, id % 2 = 0, greatest(id % 5, 3),
       (ARRAY['web', 'web', 'api', 'zqxj'])[id % 4 + 1], (ARRAY['neu', 'offen', 'zqxj'])[id % 3 + 1], chr(65 + id % 2),
-      'krebs', now(), jsonb_build_object('zqxj', id % 2 = 0), '{edit,view,zqxj}', id % 2 = 0, id % 2, id % 3 FROM users`);
+      'krebs', now(), jsonb_build_object('zqxj', id % 2 = 0), '{edit,view,zqxj}', id % 2 = 0, id % 2, id % 3
+      FROM users`);
   await fill();
   assert.deepEqual(await unchanged('orders'), ['id', 'user_id', 'is_paid', 'deleted', 'level']);
   const lists = ['koscher', 'aktiv', 'pflege', 'source', 'status'].map((name) => `array_agg(DISTINCT ${name})`);
