@@ -132,7 +132,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   ],
   follow: ['check', 'logical', 'physical', 'source'],
   library: ['.', 'broker'],
-  masks: ['suggest', 'check', '.', 'rows', 'schema', 'plan', 'core', 'values'],
+  masks: ['reference', 'suggest', 'check', '.', 'rows', 'schema', 'plan', 'core', 'values'],
   merge: ['.', 'shards', 'rowless', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
   'object-store': ['open-object-store.ts', 'encryption', 'overlay', '.'],
   orchestration: ['.', 'upload', 'admin', 'upgrade', 'storage', 'quorum', 'host'],

@@ -400,6 +400,8 @@ export interface ComputeSpec {
    * (compute/pgdata/warm-pages.ts).
    */
   readonly hasNoClients?: true;
+  /** Present if a copy is filling the databases, so that the start must create no extension in them. */
+  readonly isCopyTarget?: true;
   /** Present if Postgres must not connect to other servers (compute/shim/privileges/outgoing.c). */
   readonly isIsolated?: true;
   /**

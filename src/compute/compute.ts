@@ -240,7 +240,7 @@ export class Compute extends BaseCompute {
         compute.#startCatalog = await times.lap('catalog', applying);
       }
       await leaving;
-      if (spec.preloadLibraries?.includes(STATEMENT_STATISTICS)) {
+      if (spec.preloadLibraries?.includes(STATEMENT_STATISTICS) && spec.isCopyTarget === undefined) {
         await times.lap(
           'extensions',
           createStatementStatistics((database) => compute.openSession(database), log),

@@ -7,16 +7,17 @@ import type {
   MaskInspection,
   ReviewedTable,
 } from '../api/masker/masker.ts';
+import { NO_SUCH_OBJECT } from '../api/masks/problems.ts';
 import { type MaskProblem, type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
 import type { Cells } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
-import { ownRows, quoteName } from '../postgres/sql-text.ts';
+import { ownRows } from '../postgres/sql-text.ts';
 import { Sessions } from './core/sessions.ts';
 import type { Cluster } from './mask-cluster.ts';
 import type { Column, Relation, Table } from './plan/catalog.ts';
 import { readPlan, rulesFor } from './plan/check-rules.ts';
-import { type ColumnPlan, ruleMisfit } from './plan/mask-plan.ts';
+import { type ColumnPlan, type DatabasePlan, originalOf, ruleMisfit } from './plan/mask-plan.ts';
 import { reviewedTables } from './plan/reviewed-columns.ts';
 import { cellsOf, maskedRows } from './rows/masked-rows.ts';
 
@@ -40,27 +41,31 @@ const EXAMPLES: readonly MaskRule[] = [
 export async function inspectSource(
   { open, oids }: Cluster,
   rights: UserPrivileges,
-  { rules, secret, sampleRowCount, withOriginals = false }: MaskInspection,
-): Promise<InspectedSource> {
+  { rules, secret, sampleRowCount, withOriginals = false, maskVersion = NEWEST_MASK_VERSION, atMs }: MaskInspection,
+): Promise<InspectedSource & { readonly plans: readonly DatabasePlan[] }> {
   await using sessions = new Sessions(rights);
   const problems: MaskProblem[] = rules.databases
     .filter(({ name }) => !oids.has(name))
     .map(({ name }) => ({
       kind: 'unknown',
       database: name,
-      message: `database ${name} does not exist: remove its rules`,
+      message: `database ${name} ${NO_SUCH_OBJECT}s`,
     }));
   const tables: InspectedTable[] = [];
+  const plans: DatabasePlan[] = [];
   const reviewed: ReviewedTable[][] = [];
   for (const [database, databaseOid] of oids) {
     let source = await sessions.source(open, database);
-    const plan = await readPlan(source, rulesFor(rules, database), NEWEST_MASK_VERSION);
+    const plan = await readPlan(source, rulesFor(rules, database), maskVersion, atMs);
+    plans.push(plan);
     problems.push(...plan.problems);
     reviewed.push(reviewedTables(plan, databaseOid));
     const byOid = new Map(plan.tables.map(({ table }) => [table.oid, table]));
     for (const { table, isEmpty, columns } of plan.tables) {
       const { schema, name } = table;
-      const sampled = withOriginals ? table.columns.filter(({ isGenerated }) => !isGenerated).map(asOriginal) : columns;
+      const sampled = withOriginals
+        ? table.columns.filter(({ isGenerated }) => !isGenerated).map((each) => originalOf(each))
+        : columns;
       let rows: Cells[] = [];
       try {
         rows = await sampleOf(source, table, sampled, sampleRowCount, secret);
@@ -82,11 +87,7 @@ export async function inspectSource(
     }
     await sessions.close(source);
   }
-  return { problems, tables, reviewedTables: reviewed.flat() };
-}
-
-function asOriginal(column: Column): ColumnPlan {
-  return { column, rule: { kind: 'keep' }, line: undefined, shape: column, select: quoteName(column.name) };
+  return { problems, tables, reviewedTables: reviewed.flat(), plans };
 }
 
 /**

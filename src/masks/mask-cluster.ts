@@ -11,6 +11,7 @@ import {
   type MaskRefresh,
   type MaskWatcher,
 } from '../api/masker/masker.ts';
+import { rejectProblems } from '../api/masks/problems.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
 import { CopyJournal } from './core/copy-journal.ts';
@@ -18,7 +19,7 @@ import { RejectedWrite } from './core/rejected-write.ts';
 import { NeedsCopy, type Open, Sessions, type Target } from './core/sessions.ts';
 import { explainRejection } from './explain-rejection.ts';
 import { type Base, maskDatabase, type MaskResult, type MaskRun, Tally } from './mask-database.ts';
-import { changedRule, readPlan, readUncheckedPlan, rejectProblems, rulesFor } from './plan/check-rules.ts';
+import { changedRule, readPlan, readUncheckedPlan, rulesFor } from './plan/check-rules.ts';
 import { changedFilter, withStoredFilters } from './plan/filters.ts';
 import { type DatabasePlan, planDatabase } from './plan/mask-plan.ts';
 import { replacedColumns, reviewedTables } from './plan/reviewed-columns.ts';

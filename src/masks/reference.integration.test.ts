@@ -255,3 +255,64 @@ test("a person's seed row keeps only the cells that are known to be no credentia
   const kept = await Promise.all(['benutzer', 'konten', 'zugaenge', 'dienste'].map((table) => keptIn(copy, table)));
   assert.deepEqual(kept.flat(), ['1 chef * * Leitung', '1 admin *', '1 1 *', '1 post *']);
 });
+
+test('a plain word stays only with evidence that it is no password, also in a row without a person', async () => {
+  const rows = `INSERT INTO relays VALUES (1, 'Ausgang', 'changeme', 'sesame', 'guest', 'starttls', 'pending'),
+      (2, 'Eingang', 'hunter', 'sesame', 'guest', 'starttls', 'pending');
+    INSERT INTO settings VALUES (1, 'smtp_auth', 'changeme'), (2, 'mot_de_passe', 'open'), (3, 'ui_theme', 'solarized');
+    INSERT INTO tresor VALUES (1, 'geheim')`;
+  const [copy] = await masked(
+    `CREATE TABLE relays (id int PRIMARY KEY, titel text, auth text, losung text, zugang text, mode text, lage text);
+    CREATE TABLE settings (id int PRIMARY KEY, name text, value text); CREATE TABLE tresor (id int PRIMARY KEY, wort text);
+    CREATE TABLE leute (id int PRIMARY KEY, vorname text, nachname text)`,
+    `${rows}; INSERT INTO leute VALUES (1, 'Dana', 'Muster'), (2, 'Ada', 'Muster')`,
+    `${rows}; INSERT INTO leute VALUES (1, 'Dana', 'Echt')`,
+    {
+      relays: { id: 'keep', titel: 'hash', auth: 'hash', losung: 'hash', zugang: 'hash', mode: 'hash', lage: 'hash' },
+      settings: { id: 'keep', name: 'hash', value: 'hash' },
+      tresor: { id: 'keep', wort: 'hash' },
+      leute: { id: 'keep', vorname: 'first_name', nachname: 'last_name' },
+    },
+  );
+  assert.deepEqual(await keptIn(copy, 'relays'), [
+    '1 Ausgang * * * starttls pending',
+    '2 Eingang * * * starttls pending',
+  ]);
+  assert.deepEqual(await keptIn(copy, 'settings'), ['1 smtp_auth *', '2 mot_de_passe *', '3 ui_theme solarized']);
+  assert.deepEqual([await keptIn(copy, 'tresor'), await keptIn(copy, 'leute')], [['1 *'], ['1 * *']]);
+});
+
+test('a reference that shares many people with the source is rejected, but not one with people of its own', async () => {
+  const filled = (table: string, column: string, value: string, from: number, to: number) =>
+    servers.create(`CREATE TABLE ${table} AS SELECT id, ${value} AS ${column} FROM generate_series(${from}, ${to}) id`);
+  const [address, name] = [`'zqxj' || id || '@shop.test'`, `'Zqxj ' || id`];
+  for (const [table, column, value, sourceCount, from, to, shared] of [
+    ['kunden', 'post', address, 500, 481, 500, 20],
+    ['customers', 'name', name, 8, 1, 6, 6],
+    ['customers', 'name', name, 500, 1, 6, 0],
+    ['kunden', 'post', address, 500, 498, 600, 0],
+    ['accounts', 'name', name, 50, 1, 50, 0],
+  ] as const) {
+    const source = await filled(table, column, value, 1, sourceCount);
+    const taken = source.withReference(rulesOf({}), await filled(table, column, value, from, to));
+    if (shared === 0) assert.doesNotMatch(JSON.stringify(await taken), /"people"/);
+    else await assert.rejects(taken, new RegExp(`shares ${shared} people with the source in column public.${table}.`));
+  }
+});
+
+test('an interrupted copy resumes with its reference, and not with another one', async () => {
+  const schema =
+    'CREATE TABLE labels (id int PRIMARY KEY, name text UNIQUE); CREATE TABLE tags (LIKE labels INCLUDING ALL)';
+  const rowsOf = (values: string) => `${schema}; INSERT INTO labels VALUES ${values}; INSERT INTO tags TABLE labels`;
+  const copy = await servers.create(rowsOf(`(1, 'In work'), (2, 'Zqxj')`));
+  const short = rulesOf({ labels: { id: 'keep', name: 'hash' }, tags: { id: 'keep', name: 'hash' } });
+  const rules = await copy.withReference(short, await servers.create(rowsOf(`(1, 'In work')`)));
+  const other = await copy.withReference(short, await servers.create(rowsOf(`(2, 'Zqxj')`)));
+  assert.equal(await copy.fillUntil(rules, 3, false), undefined);
+  await assert.rejects(copy.fillUntil(other, Infinity, true), /cannot resume/);
+  // The control plane resumes with the rules that it has stored.
+  const stored = JSON.parse(JSON.stringify(rules)) as MaskRules;
+  for (let commitCount = 2; (await copy.fillUntil(stored, commitCount, true)) === undefined;) commitCount++;
+  for (const table of ['labels', 'tags']) assert.deepEqual(await keptIn(copy, table), ['1 In work', '2 *']);
+  await copy.assertFresh();
+});

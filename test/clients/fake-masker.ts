@@ -24,13 +24,15 @@ const COUNTS = {
   copiedTables: [],
   hasSchemaChanged: false,
   notes: [],
-  reviewedTables: [],
 };
 
 export class FakeMasker implements ComputeMasker {
   readonly jobs: MaskJob[] = [];
   /** Called at each step of a copy or refresh. A test can throw or wait in it. */
   onStep: (step: Step) => void | Promise<void> = () => {};
+  reviewedTables: MaskOutcome['reviewedTables'] = [];
+  /** The number of calls of `takeSeeds`. */
+  seedReadCount = 0;
   readonly #computes: MaskedComputes;
   readonly #commit: (timelineId: string) => void;
 
@@ -40,6 +42,7 @@ export class FakeMasker implements ComputeMasker {
   }
 
   async takeSeeds(): Promise<SeedsByDatabase> {
+    this.seedReadCount++;
     return [['stratadb', { salt: 'the salt of the seeds', tables: [] }]];
   }
 
@@ -59,7 +62,7 @@ export class FakeMasker implements ComputeMasker {
     const catalog = await this.#computes.copySchema(from, to);
     this.#commit(to.timelineId);
     await this.onStep('fill');
-    return { ...COUNTS, catalog };
+    return { ...COUNTS, reviewedTables: this.reviewedTables, catalog };
   }
 
   async refresh(endpointId: string, job: MaskRefresh): Promise<MaskOutcome | CopyNeeded> {
@@ -71,6 +74,6 @@ export class FakeMasker implements ComputeMasker {
     this.#commit(timelineId);
     await this.onStep('between commits');
     this.#commit(timelineId);
-    return { ...COUNTS, catalog: await this.#computes.catalog(endpointId) };
+    return { ...COUNTS, reviewedTables: this.reviewedTables, catalog: await this.#computes.catalog(endpointId) };
   }
 }

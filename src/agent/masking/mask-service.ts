@@ -12,7 +12,7 @@ import { ADMIN_DATABASE, NO_PASSWORD, OWNER_GROUP, readCatalog } from '../../com
 import { openAdminSession, withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import { checkSource } from '../../masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster } from '../../masks/mask-cluster.ts';
-import { takeSeeds } from '../../masks/take-seeds.ts';
+import { takeSeeds } from '../../masks/reference/take-seeds.ts';
 import { maySetCredential } from '../../masks/schema/credentials.ts';
 import { userPrivileges } from '../../merge/core/user-privileges.ts';
 import { received } from '../merging/sent-comparison.ts';

@@ -24,6 +24,14 @@ export interface SeedTable {
   readonly keys: readonly (readonly string[])[];
   /** For each column, a digest, `NULL_CELL` or `WITHHELD_CELL`. */
   readonly rows: readonly (readonly string[])[];
+  /** Present only until the seeds are fitted to a source. */
+  readonly people?: readonly NamedPeople[];
+}
+
+/** A column that names several people, with the digest of one cell for each of them. */
+export interface NamedPeople {
+  readonly column: string;
+  readonly digests: readonly string[];
 }
 
 export interface SeedColumn {

@@ -126,7 +126,7 @@ async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, co
   // In a cluster, the interrupted copy may have outlived the control plane.
   if (copy.job.isResumed === true) await stop();
   try {
-    const work = () => masker.fill(from, to, copy.job, copy.watcher);
+    const work = () => masker.fill(from, { ...to, isCopyTarget: true }, copy.job, copy.watcher);
     const outcome = await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, work)));
     await storage.endWrites(timelineId);
     // Start the masked branch's history at the end of the copy, so that no incomplete state can be read.

@@ -3,6 +3,7 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { InspectedSource, InspectedTable, MaskInspection, MaskJob } from '../../api/masker/masker.ts';
+import { rejectProblems } from '../../api/masks/problems.ts';
 import { joinName, parseRule, splitName } from '../../api/masks/rules-document.ts';
 import type { MaskProblem, MaskRules, MaskWarning } from '../../api/masks/rules.ts';
 import type { MaskedTable, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
@@ -19,7 +20,6 @@ import {
 
 export const NO_RULES: MaskRules = { databases: [] };
 
-const PROBLEMS_LISTED = 20;
 const SHOWN_ROW_COUNT = 3;
 const SHOWN_LENGTH_MAX = 200;
 const PREVIEW_ROW_COUNT = 10;
@@ -116,14 +116,6 @@ export async function tryCopy(parts: MaskParts, state: SourceState, job: MaskJob
       })
     ).problems,
   );
-}
-
-function rejectProblems(all: readonly MaskProblem[]): void {
-  const problems = all.filter(({ kind }) => kind !== 'unknown');
-  if (problems.length === 0) return;
-  const lines = problems.slice(0, PROBLEMS_LISTED).map(({ message }) => message);
-  const more = problems.length - lines.length;
-  throw new StrataError('conflict', [...lines, ...(more > 0 ? [`and ${more} more`] : [])].join('\n'));
 }
 
 /**

@@ -2,15 +2,13 @@
  * Keeps the temporary branches of a first copy across a stop or crash of the platform, so that the copy can resume.
  * They are named in the branch's stored review. The worker knows how far the copy got (masks/core/copy-journal.ts).
  */
+import { NEWER_RULES_CLUSTER_VERSION } from '../core/rules-gate.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { maskedBranches, type MaskParts, type SourceState, storedReview, updateRules } from './mask-records.ts';
 
 /** The stored error of a refresh that the platform's next start repeats. */
 export const INTERRUPTED = 'the platform stopped during the refresh, so nothing of it was applied';
-
-/** An older agent would not know that its target is partly filled. */
-const CLUSTER_VERSION = 15;
 
 /** The temporary branches of a full copy. */
 export interface CopyBranches {
@@ -20,8 +18,9 @@ export interface CopyBranches {
   readonly atMs: number;
 }
 
+/** An older agent would not know that its target is partly filled. */
 export function canResume(metadata: Metadata, branch: BranchRow): boolean {
-  return branch.state === 'init' && clusterVersionObstacle(metadata, CLUSTER_VERSION) === undefined;
+  return branch.state === 'init' && clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined;
 }
 
 /** Call this once both timelines exist. Storing the rules at the end of the copy removes the record. */

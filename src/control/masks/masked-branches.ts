@@ -298,7 +298,7 @@ export class MaskedBranches {
     };
     const onWritten = (outcome: MaskOutcome, fromLsn: number) => {
       record(outcome);
-      recordRuleVersion(metadata, metadata.byId('branches', branch.id)!, fromLsn, state, rules);
+      recordRuleVersion(metadata, metadata.byId('branches', branch.id)!, fromLsn, state, rules, outcome.reviewedTables);
       const isWritable = branch.state === 'init' && endpoints.records.writerOf(branch.id) !== undefined;
       if (isWritable) metadata.update('branches', branch.id, { init_source: 'anonymized' });
     };

@@ -34,7 +34,8 @@ export async function reviewProposedRules(parts: MaskParts, request: MergeReques
   const { metadata } = context;
   const document = proposalOf(metadata, request.id);
   if (document === undefined && request.script === null) return [];
-  const proposed = document === undefined ? [] : flatRules(parseRules(document));
+  const attached = document === undefined ? NO_RULES : parseRules(document);
+  const proposed = flatRules(attached);
   const masked = maskedBranches(metadata, request.project_id).filter(
     ({ mask }) => mask.source_branch_id === request.branch_id,
   );
@@ -55,6 +56,7 @@ export async function reviewProposedRules(parts: MaskParts, request: MergeReques
     const names = new Set(added.flatMap((each) => [nameOf(each), nameOf({ ...each, column: undefined })]));
     const problems = await problemsOf(parts, source, withRules(rules, [...added, ...queued]));
     const invalid = [
+      ...changedOptions(attached, rules),
       ...added.map(nameOf).flatMap((name) => (known.has(name) || existing.has(name) ? `${name} is not new` : [])),
       ...problems.flatMap((each) => {
         const isOwn = names.has(nameOf(each)) || !rules.databases.some(({ name }) => name === each.database);
@@ -86,6 +88,17 @@ export async function adoptProposedRules(parts: MaskParts, id: string, state: So
     updateRules(metadata, id, { proposed: JSON.stringify(left) });
   };
   return { rules: withRules(rules, due.toReversed()), dequeue };
+}
+
+/** A team's whole file repeats the options that are in force. A request cannot change them. */
+function changedOptions(attached: MaskRules, rules: MaskRules): string[] {
+  const isBlank = (name: string) => rules.databases.find((each) => each.name === name)?.newColumns === 'blank';
+  const keys = [
+    ...(attached.reference !== undefined && attached.reference !== rules.reference ? ['reference'] : []),
+    ...(attached.databases.some(({ name, newColumns }) => newColumns && !isBlank(name)) ? ['new_columns'] : []),
+  ];
+  const hint = 'remove the key, and ask a maintainer to run "strata branches refresh --rules"';
+  return keys.map((key) => `a merge request cannot change "${key}": ${hint}`);
 }
 
 /** Adds each rule unless its column or table already has one. */

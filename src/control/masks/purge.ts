@@ -13,7 +13,7 @@ import { labelOf } from '../metadata/branch-labels.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
-import { maskedBranches, type MaskParts, storedRules } from './mask-records.ts';
+import { maskedBranches, type MaskParts, storedReview, storedRules } from './mask-records.ts';
 import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
 import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
@@ -57,7 +57,8 @@ function findOrigins({ context: { metadata }, branches }: MaskParts, branch: Bra
   const rows = metadata.all(db.selectFrom('branches').selectAll().where('project_id', '=', branch.project_id));
   const ids = new Set([branch.id, ...predecessorsOf(metadata, branch, rows)]);
   const versions = ruleVersions(metadata, branch.project_id).filter((each) => ids.has(each.branch_id));
-  const corrected = versions.map((each) => correctedRules(each, rules));
+  const tables = storedReview(metadata, branch.id)?.tables ?? [];
+  const corrected = versions.map((each) => correctedRules(each, rules, tables));
   const origins = versions.filter((_, at) => isAll || corrected[at]!.length > 0).map(pointOf);
   // A release before 0.8.0 did not record its rules. Assume the worst of each such copy that has been replaced.
   const current = branches.points.schemaCopyOf(branch)?.timeline_id;

@@ -2,7 +2,7 @@
  * Reads the reference that masking rules name. It is read once, and its digests are stored with the rules, so later
  * writes to its branch, and its deletion, change nothing.
  */
-import type { MaskRules } from '../../api/masks/rules.ts';
+import type { MaskRules, MaskWarning } from '../../api/masks/rules.ts';
 import type { SeedRequest, SeedsByDatabase } from '../../api/masks/seeds.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';
@@ -38,6 +38,23 @@ export async function withReference(
     return own === undefined ? database : { ...database, seeds: own };
   });
   return { ...rules, databases };
+}
+
+/**
+ * Reads the reference as a new masked branch would. If it no longer exists, only an existing branch can use the rules,
+ * so its seeds apply, with a warning.
+ */
+export async function rulesForTrial(parts: MaskParts, access: Access, state: SourceState, given: MaskRules) {
+  const stored = rulesWithReference(parts.context.metadata, state.source, given.reference);
+  try {
+    return { rules: await withReference(parts, access, state, given), warnings: [] };
+  } catch (error) {
+    if (stored === undefined || !(error instanceof StrataError) || error.code !== 'not-found') throw error;
+    const problem = `the reference "${given.reference}" does not exist, so a new masked branch cannot use it`;
+    const message = `${problem}: the check used the seeds that an existing masked branch has read`;
+    const warning: MaskWarning = { kind: 'uncertain', database: given.databases[0]?.name ?? '', message };
+    return { rules: await withReference(parts, access, state, given, stored), warnings: [warning] };
+  }
 }
 
 /** Returns rules that have only the seeds of a reference, for drafting the others. */

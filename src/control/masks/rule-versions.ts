@@ -5,13 +5,24 @@
  */
 import { hash } from 'node:crypto';
 import type { BranchPoint } from '../../api/control.ts';
+import type { ReviewedTable } from '../../api/masker/masker.ts';
 import { canReveal, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
+import { NEWER_RULES_CLUSTER_VERSION } from '../core/rules-gate.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { readsOnly } from './shown-columns.ts';
 
 export type RuleVersion = Row<'rule_versions'>;
 
+/**
+ * An element of a version's stored list. Each copied table has one, with its filter and with the columns that have no
+ * rule of their own. Release 0.14.0 recorded only the tables that had a filter, and without `derived`.
+ */
+type Entry = [name: string, rule: string, derived?: string[]];
+
+const NO_FILTER = '';
 const KEEP = JSON.stringify({ kind: 'keep' });
 const FILTER_OF = 'filter of ';
 
@@ -29,12 +40,15 @@ export function recordRuleVersion(
   lsn: number,
   source: BranchPoint,
   rules: MaskRules,
+  tables: readonly ReviewedTable[],
 ): void {
+  // Release 0.13 would take the entry of a table for a removed rule.
+  const hasTables = clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined;
   const version = {
     ...{ project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, lsn },
     ...{
       source_timeline_id: source.timelineId,
-      rules: JSON.stringify([...revealingRules(rules), ...filtersOf(rules)]),
+      rules: JSON.stringify([...revealingRules(rules), ...(hasTables ? copiedTables(rules, tables) : [])]),
     },
   };
   const same = db.selectFrom('rule_versions').select('sequence').where('timeline_id', '=', branch.timeline_id);
@@ -51,21 +65,46 @@ export function recordRuleVersion(
   );
 }
 
-/** Names the rules of a version that may have revealed more than `rules` do. */
-export function correctedRules(version: RuleVersion, rules: MaskRules): string[] {
+/** Names the rules of a version that may have revealed more than `rules` do. `tables` are the current ones. */
+export function correctedRules(version: RuleVersion, rules: MaskRules, tables: readonly ReviewedTable[]): string[] {
   const current = new Map(revealingRules(rules));
-  const recorded = new Map(JSON.parse(version.rules) as [name: string, rule: string][]);
-  const earlier = [...recorded].filter(([name]) => !name.startsWith(FILTER_OF));
-  const earlierNames = new Set(earlier.map(([name]) => name));
-  // Any new or changed filter may be stricter, unless the version had nothing of the table.
-  const filters = filtersOf(rules)
-    .filter(([name, condition]) => recorded.get(name) !== condition)
-    .filter(([name]) => earlier.some(([column]) => column.startsWith(`${name.slice(FILTER_OF.length)}.`)));
-  return earlier
-    .filter(([name, rule]) => current.get(name) !== rule && current.get(name) !== KEEP)
+  const entries = JSON.parse(version.rules) as Entry[];
+  const earlier = new Map(entries.flatMap(([name, rule]) => (name.startsWith(FILTER_OF) ? [] : [[name, rule]])));
+  const isRelaxed = (name: string, rule: string): boolean => {
+    if (current.get(name) !== KEEP) return false;
+    const table = /^(?:(?:\w+|"(?:[^"]|"")*")\.){3}/.exec(name)?.[0] ?? '';
+    return readsOnly(JSON.parse(rule) as MaskRule, (column) => current.get(table + nameOf(column)) === KEEP);
+  };
+  const earlierNames = new Set(earlier.keys());
+  const changed = [...earlier]
+    .filter(([name, rule]) => current.get(name) !== rule && !isRelaxed(name, rule))
     .filter(([name, rule]) => !isRenamed(name, rule, earlierNames, rules))
-    .concat(filters)
     .map(([name]) => name);
+  return [...changed, ...stricterFilters(entries, rules), ...hiddenDerived(entries, rules, tables)];
+}
+
+/** Any new or changed filter may be stricter, unless the version is known to have had no rows of the table. */
+function stricterFilters(entries: readonly Entry[], rules: MaskRules): string[] {
+  const recorded = new Map(entries.map(([name, rule]) => [name, rule]));
+  const hasAllTables = entries.some(([, , derived]) => derived !== undefined);
+  return filtersOf(rules)
+    .filter(([name, condition]) => (recorded.has(name) ? recorded.get(name) !== condition : !hasAllTables))
+    .map(([name]) => name);
+}
+
+/** Names the columns that took their values from other columns, and are now gone or have another rule. */
+function hiddenDerived(entries: readonly Entry[], rules: MaskRules, tables: readonly ReviewedTable[]): string[] {
+  const [current, ruled] = [new Map(revealingRules(rules)), ruledColumns(rules)];
+  const derivedNow = new Map(copiedTables(rules, tables).map(([name, , derived]) => [name, derived]));
+  // A foreign key can also state the rule that it took from its target.
+  const inheritable = new Set([KEEP, ...entries.map(([, rule]) => rule)]);
+  return entries.flatMap(([table, , derived = []]) => {
+    const now = derivedNow.get(table) ?? [];
+    const mayBeRenamed = now.some((name) => !derived.includes(name));
+    return derived.filter((name) =>
+      ruled.has(name) ? !inheritable.has(current.get(name) ?? 'null') : !now.includes(name) && !mayBeRenamed,
+    );
+  });
 }
 
 /**
@@ -102,6 +141,37 @@ function* revealingRules({ databases }: MaskRules): Generator<[name: string, rul
       }
     }
   }
+}
+
+/** Lists the tables whose rows are copied. A table needs no rules if all of its columns are masked foreign keys. */
+function copiedTables(rules: MaskRules, tables: readonly ReviewedTable[]): Entry[] {
+  const [ruled, filters] = [ruledColumns(rules), new Map(filtersOf(rules))];
+  const copied = new Map<string, string[]>();
+  for (const { database, schema, name, columns } of tables) {
+    const names = columns.flatMap((each) => (each.isBlank ? [] : nameOf(database, schema, name, each.name)));
+    const derived = names.filter((each) => !ruled.has(each));
+    if (names.length > 0) copied.set(nameOf(database, schema, name), derived);
+  }
+  for (const { name: database, tables: own } of rules.databases) {
+    for (const { schema, name, isEmpty } of own) {
+      const table = nameOf(database, schema, name);
+      if (isEmpty === true) copied.delete(table);
+      else if (!copied.has(table)) copied.set(table, []);
+    }
+  }
+  return [...copied].map(([table, derived]) => [
+    FILTER_OF + table,
+    filters.get(FILTER_OF + table) ?? NO_FILTER,
+    derived,
+  ]);
+}
+
+function ruledColumns({ databases }: MaskRules): Set<string> {
+  return new Set(
+    databases.flatMap(({ name: database, tables }) =>
+      tables.flatMap(({ schema, name, columns }) => columns.map((each) => nameOf(database, schema, name, each.name))),
+    ),
+  );
 }
 
 function filtersOf({ databases }: MaskRules): [name: string, condition: string][] {

@@ -6,7 +6,7 @@
  */
 import { DatabaseError } from 'pg';
 import type { InspectedSource, MaskInspection } from '../../api/masker/masker.ts';
-import { type MaskProblem, type MaskWarning, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
+import type { MaskProblem, MaskWarning } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
 import { rejectUnguardedFunctions } from '../../merge/core/dump-privileges.ts';
@@ -15,7 +15,6 @@ import { type Open, Sessions } from '../core/sessions.ts';
 import { inspectSource } from '../inspect-source.ts';
 import type { Cluster } from '../mask-cluster.ts';
 import { nameOf } from '../plan/catalog.ts';
-import { readPlan, rulesFor } from '../plan/check-rules.ts';
 import { type ColumnPlan, type DatabasePlan, isMask, problemOf, type TablePlan } from '../plan/mask-plan.ts';
 import { readSchema } from '../schema/dump-entries.ts';
 import { rejectQuotedValues } from '../schema/quoted-values.ts';
@@ -44,7 +43,7 @@ export async function checkSource(
   rights: UserPrivileges,
   request: MaskInspection,
 ): Promise<InspectedSource> {
-  const { rules, secret, trial, preview, maskVersion = NEWEST_MASK_VERSION, atMs } = request;
+  const { secret, trial, preview } = request;
   if (preview !== undefined) {
     return {
       problems: [],
@@ -53,14 +52,9 @@ export async function checkSource(
       preview: await previewRules(cluster, rights, request, preview),
     };
   }
-  const inspected = await inspectSource(cluster, rights, request);
+  const { plans, ...inspected } = await inspectSource(cluster, rights, request);
   if (trial === undefined) return inspected;
   const { open } = cluster;
-  const plans: DatabasePlan[] = [];
-  for (const database of cluster.oids.keys()) {
-    await using sessions = new Sessions(rights);
-    plans.push(await readPlan(await sessions.source(open, database), rulesFor(rules, database), maskVersion, atMs));
-  }
   const [problems, warnings] = [[...inspected.problems], [] as MaskWarning[]];
   const steps = [
     [tryTables, 'the trial of the constraints'],

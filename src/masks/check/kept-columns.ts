@@ -4,9 +4,16 @@ import type { Cells } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
 import { type Column, nameOf } from '../plan/catalog.ts';
-import { type ColumnPlan, type DatabasePlan, isMask, problemOf, type TablePlan } from '../plan/mask-plan.ts';
+import {
+  type ColumnPlan,
+  type DatabasePlan,
+  isMask,
+  originalOf,
+  problemOf,
+  type TablePlan,
+} from '../plan/mask-plan.ts';
 import { MaskedValues } from './exposed-values.ts';
-import { originalOf, type Sampler } from './sampler.ts';
+import type { Sampler } from './sampler.ts';
 
 interface Place {
   readonly plan: TablePlan;

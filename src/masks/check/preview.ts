@@ -8,7 +8,8 @@ import { Sessions } from '../core/sessions.ts';
 import type { Cluster } from '../mask-cluster.ts';
 import { keyOf, nameOf, readTables, type Table } from '../plan/catalog.ts';
 import { readPlan, rulesFor } from '../plan/check-rules.ts';
-import { originalOf, Sampler, spread } from './sampler.ts';
+import { originalOf } from '../plan/mask-plan.ts';
+import { Sampler, spread } from './sampler.ts';
 
 interface Subject {
   readonly database: string;

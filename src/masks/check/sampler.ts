@@ -4,10 +4,10 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
-import { arrayLiteral, quoteName } from '../../postgres/sql-text.ts';
+import { arrayLiteral } from '../../postgres/sql-text.ts';
 import { type Open, type Sessions, withoutValues } from '../core/sessions.ts';
-import { type Column, nameOf, type Table } from '../plan/catalog.ts';
-import type { ColumnPlan, TablePlan } from '../plan/mask-plan.ts';
+import { nameOf, type Table } from '../plan/catalog.ts';
+import { type ColumnPlan, originalOf, type TablePlan } from '../plan/mask-plan.ts';
 import { cellsOf, maskedRows, type RowSet } from '../rows/masked-rows.ts';
 
 export const STATEMENT_TIMEOUT = `SET statement_timeout = '5s'`;
@@ -92,12 +92,6 @@ export class Sampler {
       throw withoutValues(error, `table ${nameOf(table)}`, 'check its privileges');
     }
   }
-}
-
-/** Plans to read the original values of a column, cut to `lengthMax` characters. */
-export function originalOf(column: Column, lengthMax: number): ColumnPlan {
-  const select = `pg_catalog.left(${quoteName(column.name)}::pg_catalog.text, ${lengthMax})`;
-  return { column, rule: { kind: 'keep' }, line: undefined, shape: column, select };
 }
 
 /** Returns up to `count` items, at even distances. */

@@ -1,14 +1,7 @@
 /** The checks of a plan that need Postgres, or the plan of the last refresh. None of them reads a row. */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, QueryConfig } from 'pg';
-import {
-  alternativesOf,
-  type DatabaseRules,
-  type MaskProblem,
-  type MaskRules,
-  type MaskVersion,
-} from '../../api/masks/rules.ts';
-import { StrataError } from '../../base/errors.ts';
+import { alternativesOf, type DatabaseRules, type MaskRules, type MaskVersion } from '../../api/masks/rules.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
@@ -20,8 +13,6 @@ import { type ColumnPlan, type DatabasePlan, problemOf, type TablePlan } from '.
 import { finderOf, isSameColumn, withOrigins } from './origins.ts';
 import { isRelaxed } from './rule-changes.ts';
 import { withSeeds } from './seed-plan.ts';
-
-const LISTED_PROBLEMS_MAX = 20;
 
 export function rulesFor({ databases }: MaskRules, database: string): DatabaseRules {
   return databases.find(({ name }) => name === database) ?? { name: database, tables: [] };
@@ -66,22 +57,6 @@ export async function readPlan(
   }));
   // Add the seeds last. They read all masked columns of a row, and must not run the SQL that was rejected.
   return withSeeds({ ...plan, tables, problems });
-}
-
-/**
- * Throws if the masking rules have problems. A rule for a missing column is harmless, so it is only listed as a hint
- * beside other problems.
- */
-export function rejectProblems(all: readonly MaskProblem[]): void {
-  // List missing rules last. If only they are listed, the status can tell developers that nothing else is wrong.
-  const problems = all
-    .filter(({ kind }) => kind !== 'unknown')
-    .toSorted((a, b) => Number(a.kind === 'missing') - Number(b.kind === 'missing'));
-  if (problems.length === 0) return;
-  const listed = [...problems, ...all.filter(({ kind }) => kind === 'unknown')].slice(0, LISTED_PROBLEMS_MAX);
-  const lines = listed.map(({ message }) => message);
-  if (problems.length > listed.length) lines.push(`and ${problems.length - listed.length} more`);
-  throw new StrataError('conflict', lines.join('\n'));
 }
 
 /**

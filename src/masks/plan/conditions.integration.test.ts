@@ -186,5 +186,13 @@ test('a filter that could break a foreign key or miss its rows is rejected by na
     assert.match(await problemsOf(filters), pattern);
   }
   assert.equal(await problemsOf('events: id > 0, posts: id > 0, log: id > 0, old_log: true', 'empty', 'null'), '');
+  await copy.inSource('CREATE TABLE older_log () INHERITS (old_log)');
+  for (const log of ['{id: keep}', 'empty']) {
+    const { document } = fileOf(`
+    tables: {log: ${log}, old_log: empty, older_log: {id: keep}}
+    filters: {log: id > 0}`);
+    const { problems } = await copy.inspect(parseRules(document));
+    assert.match(problems.map(({ message }) => message).join(), /table public.older_log .* inherits from public.log/);
+  }
   await assert.rejects(copy.fill(rules('    filters: {event: id > 0}')), /has a filter, but does not exist/);
 });

@@ -21,7 +21,8 @@ const FOREIGN_KEYS = `SELECT conname AS name, conrelid AS "from", confmatchtype 
     ARRAY(SELECT attname::text FROM pg_catalog.pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey))
       AS columns
   FROM pg_catalog.pg_constraint WHERE contype = 'f' AND conparentid = 0 AND confrelid = ANY ($1) ORDER BY conname`;
-const CHILDREN = 'SELECT inhrelid AS oid FROM pg_catalog.pg_inherits WHERE inhparent = $1';
+const DESCENDANTS = `WITH RECURSIVE tree (oid) AS (SELECT $1::pg_catalog.oid
+  UNION SELECT inhrelid FROM pg_catalog.pg_inherits, tree WHERE inhparent = tree.oid) TABLE tree`;
 /** Matches the calls that return the current time, and the tokens in which such a text is not a call. */
 const CLOCK = new RegExp(
   [
@@ -45,7 +46,8 @@ export async function withFilters(source: Client, plan: DatabasePlan, atMs: numb
     const found = plan.tables.find(({ table }) => table.tree.some((each) => keyOf(each) === keyOf(filter)));
     if (found === undefined) report('has a filter, but does not exist: correct the name, or remove the filter');
     else if (keyOf(found.table) !== keyOf(filter)) report(`is a partition: move its filter to ${nameOf(found.table)}`);
-    else if (!found.isEmpty) {
+    else if (found.isEmpty) problems.push(...(await unfilteredChildren(source, plan, found)));
+    else {
       const condition = atTime(filter.condition, atMs);
       const result = await analyzeCondition(source, found.table, condition);
       if ('problem' in result) report(`has a filter that ${result.problem}`);
@@ -112,9 +114,9 @@ async function brokenKeys(source: Client, plan: DatabasePlan, { table }: TablePl
   });
 }
 
-/** A table that inherits from another has its own rules, but a query of its parent shows its rows. */
+/** A table that inherits from another has its own rules, but a query of any ancestor shows its rows. */
 async function unfilteredChildren(source: Client, plan: DatabasePlan, parent: TablePlan): Promise<MaskProblem[]> {
-  const { rows } = await source.query<{ oid: number }>(CHILDREN, [parent.table.oid]);
+  const { rows } = await source.query<{ oid: number }>(DESCENDANTS, [parent.table.oid]);
   const problem = `inherits from ${nameOf(parent.table)}, which has a filter: give it one too ("true" copies all rows)`;
   return plan.tables
     .filter(({ table, isEmpty }) => !isEmpty && rows.some(({ oid }) => oid === table.oid) && !filterOf(plan, table))

@@ -3,6 +3,7 @@
  * copied unmasked by default.
  */
 import { isDeepStrictEqual } from 'node:util';
+import { NO_RULE, NO_SUCH_OBJECT } from '../../api/masks/problems.ts';
 import {
   alternativesOf,
   type DatabaseRules,
@@ -101,7 +102,7 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       if (!isMask(rule) || column.inputs.some(isMasked)) return [];
       return report('invalid', 'is generated from columns that are kept, so it cannot be masked: mask those columns');
     }
-    if (rule === undefined) return report('missing', 'has no rule: add one, or "keep" to copy its values');
+    if (rule === undefined) return report('missing', NO_RULE);
     const conflict = referenceConflict(rule, origins, targetsOf(each));
     if (conflict !== undefined) return report('invalid', conflict);
     const lengthMax = lengths.get(origin)!;
@@ -130,6 +131,13 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
     return { table, isEmpty, columns, isRerouted };
   });
   return { rules, tables: plans, problems };
+}
+
+/** Plans to read the original values of a column, optionally cut to `lengthMax` characters. */
+export function originalOf(column: Column, lengthMax?: number): ColumnPlan {
+  const name = quoteName(column.name);
+  const select = lengthMax === undefined ? name : `pg_catalog.left(${name}::pg_catalog.text, ${lengthMax})`;
+  return { column, rule: { kind: 'keep' }, line: undefined, shape: column, select };
 }
 
 export function isMask(rule: MaskRule | undefined): rule is MaskRule {
@@ -235,7 +243,7 @@ function unknownRules(tables: readonly Table[], { name: database, tables: rules 
   return rules.flatMap((each) => {
     const table = roots.get(keyOf(each));
     if (table === undefined) {
-      return problemOf('unknown', database, each, undefined, 'does not exist: remove its rules', each.line);
+      return problemOf('unknown', database, each, undefined, `${NO_SUCH_OBJECT}s`, each.line);
     }
     if (keyOf(table) !== keyOf(each)) {
       const problem = `is a partition, and takes the rules of ${nameOf(table)}: remove its own rules`;
@@ -243,6 +251,6 @@ function unknownRules(tables: readonly Table[], { name: database, tables: rules 
     }
     return each.columns
       .filter(({ name }) => !table.columns.some((column) => column.name === name))
-      .map(({ name, line }) => problemOf('unknown', database, each, name, 'does not exist: remove its rule', line));
+      .map(({ name, line }) => problemOf('unknown', database, each, name, NO_SUCH_OBJECT, line));
   });
 }

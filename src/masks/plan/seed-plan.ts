@@ -6,8 +6,7 @@
  */
 import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
 import type { SeedTable } from '../../api/masks/seeds.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
-import { type Column, keyOf } from './catalog.ts';
+import { keyOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, SeedValues, TablePlan, TableSeeds } from './mask-plan.ts';
 import { isComputed } from '../values/value-mask.ts';
 import * as names from '../core/column-names.ts';
@@ -102,10 +101,6 @@ function keepableColumns({ table, columns }: TablePlan, seed: SeedTable): readon
   if (!isNamed && !names.PEOPLE.test(names.wordsOf(table.name))) return columns;
   const isKey = ({ column }: ColumnPlan): boolean => seed.keys.some((key) => key.join() === column.name);
   return columns.filter((each) => isNoCredential(each) || (!isNamed && isKey(each)));
-}
-
-export function originalOf(column: Column): ColumnPlan {
-  return { column, rule: { kind: 'keep' }, line: undefined, shape: column, select: quoteName(column.name) };
 }
 
 export function valuesOf(seed: SeedTable, { column }: { readonly column: { readonly name: string } }): SeedValues {

@@ -6,11 +6,11 @@
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
 import { WITHHELD_CELL } from '../../api/masks/seeds.ts';
-import type { ColumnPlan, TableSeeds } from '../plan/mask-plan.ts';
+import { type ColumnPlan, originalOf, type TableSeeds } from '../plan/mask-plan.ts';
 import { isComputed, valueMask } from '../values/value-mask.ts';
 import { accountRows, credentialCells } from './credential-cells.ts';
 import { digestWith, isDigest, isNatural, positionsOf, rowsByKey, snakeCase } from '../core/seed-digests.ts';
-import { isNoCredential, isPersonal, originalOf, yields } from '../plan/seed-plan.ts';
+import { isNoCredential, isPersonal, yields } from '../plan/seed-plan.ts';
 
 /** Reads masked rows with these columns, in batches of whole lines in COPY's text format. */
 type Read = (columns: readonly ColumnPlan[]) => AsyncGenerator<Buffer>;

@@ -146,17 +146,21 @@ void describe('an interrupted first copy resumes', () => {
   before(async () => {
     shop = await MaskedShop.start();
     await shop.platform.psql(EVENTS);
+    await shop.cli(`projects update ${(await shop.branch('main')).project_id} --preload pg_stat_statements`);
   });
   after(() => shop?.destroy());
 
-  test('a copy that is cancelled after a kill leaves no branch', async () => {
+  test('a copy that is cancelled after a kill leaves no branch, and resuming creates no extension', async () => {
     const created = assert.rejects(shop.mask(RULES));
     await untilAtGate();
     const used = [STAGED, ORIGINAL].map(endpointOf);
+    // An earlier kill would leave the database without the extension, which the source can have in any schema.
+    await query(STAGED, 'DROP EXTENSION pg_stat_statements');
     await shop.platform.killEverything();
     await created;
     await shop.platform.start();
     await untilAtGate();
+    assert.deepEqual(await query(STAGED, 'SELECT extname FROM pg_extension'), ['plpgsql']);
     await shop.cli(`operations cancel ${storedIds('SELECT operation_id AS id FROM masked_branches')[0]}`);
     await waitUntil(async () => (await shop.status()) === undefined, 'the branch is removed');
     assertRemoved(used);

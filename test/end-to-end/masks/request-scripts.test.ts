@@ -61,6 +61,9 @@ test('a backfill runs on the real rows, and refreshes and requests continue afte
   const rules = (people: object) => ['--masking-rules', file('new.json', rulesOf('stratadb', people))];
   await cli('merge-requests', 'create', 'dev', '--title', 'Labels', '--script', script, ...rules({ name: 'keep' }));
   await assert.rejects(cli('merge-requests', 'review', '1'), /people.name is not new/);
+  const seeded = file('seeded.json', { reference: 'seeds', databases: {} });
+  await cli('merge-requests', 'update', '1', '--masking-rules', seeded);
+  await assert.rejects(cli('merge-requests', 'review', '1'), /a merge request cannot change "reference"/);
   await cli('merge-requests', 'update', '1', ...rules({ id: 'keep', label: { constant: 'x' } }));
   const output = await approve('1');
   assert.match(

@@ -20,7 +20,7 @@ import { checkSource } from '../../../src/masks/check/check-source.ts';
 import { type Cluster, fillCluster, refreshCluster, type RefreshJob } from '../../../src/masks/mask-cluster.ts';
 import type { MaskResult } from '../../../src/masks/mask-database.ts';
 import { suggestRules } from '../../../src/masks/suggest/suggest.ts';
-import { takeSeeds } from '../../../src/masks/take-seeds.ts';
+import { takeSeeds } from '../../../src/masks/reference/take-seeds.ts';
 import { userPrivileges } from '../../../src/merge/core/user-privileges.ts';
 import { runPgDump } from '../../../src/pg-tools/pg-dump/pg-dump.ts';
 import { BUNDLED } from '../../../src/pg-tools/pg-dump/programs.ts';

@@ -514,6 +514,52 @@ test('a new or changed filter counts as a corrected rule, and a removed one does
   assert.deepEqual(await correctedBy({}), []);
 });
 
+test('a rule that became keep counts as corrected, unless it has read only columns that are now kept', async () => {
+  const casesOf = (when: string): unknown => JSON.parse(`[{"when": ${JSON.stringify(when)}, "then": "keep"}, "hash"]`);
+  const shown = {
+    other: { sql: 'left(ssn, 4)' },
+    dropped: { sql: '"Pin"', mask: 'hash' },
+    whole: { sql: 'users::text' },
+    looked_up: { sql: 'ssn_of(id)' },
+    escaped: { sql: String.raw`E'\'' || ssn || ''''` },
+    told: casesOf("ssn LIKE '1%'"),
+  };
+  const own = { rounded: { sql: 'round(rounded, -4)::int + ID' }, code: casesOf("code ~ '^ssn$'"), plain: 'hash' };
+  const rulesOf = (users: Json) => ({
+    rules: { databases: { stratadb: { tables: { users: { id: 'keep', ssn: null, ...users } } } } },
+  });
+  await using api = new Api();
+  const { safe, refresh } = await maskedTeam(api, rulesOf({ ...shown, ...own }));
+  await refresh(rulesOf(Object.fromEntries(Object.keys({ ...shown, ...own }).map((name) => [name, 'keep']))));
+  assert.deepEqual(
+    (await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true }))['changed_rules'],
+    Object.keys(shown).map((name) => `stratadb.public.users.${name}`),
+  );
+});
+
+test('a purge notices stricter rules for a table whose columns all inherit their masks', async () => {
+  await using api = new Api();
+  const columns = [{ name: 'email', number: 1, isHidden: true }];
+  const links = { databaseOid: 1, database: 'stratadb', oid: 1, schema: 'public', name: 'links', partitionOids: [] };
+  api.world.masker.reviewedTables = [{ ...links, columns }];
+  const { project, id, safe, refresh } = await maskedTeam(api);
+  await addBranch(api, project, { name: 'old', parent_id: id });
+  const correctedBy = async (tables: Json, filters: Json = {}) => {
+    await refresh({
+      rules: { databases: { stratadb: { tables: { users: { email: 'email' }, ...tables }, filters } } },
+    });
+    return (await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true }))['changed_rules'];
+  };
+  assert.deepEqual(await correctedBy({}), []);
+  assert.deepEqual(await correctedBy({}, { links: 'false' }), ['filter of stratadb.public.links']);
+  for (const rules of ['empty', { email: null }]) {
+    assert.deepEqual(await correctedBy({ links: rules }), ['stratadb.public.links.email']);
+  }
+  assert.deepEqual(await correctedBy({ links: { email: 'email' } }), []);
+  api.world.metadata.run(db.updateTable('rule_versions').set({ rules: '[]' }));
+  assert.deepEqual(await correctedBy({}, { links: 'false' }), ['filter of stratadb.public.links']);
+});
+
 test('after a crash at any step, a purge has destroyed all or nothing, and can be repeated', async () => {
   const outcomes = new Set<number>();
   for (let crashAt = 1, isComplete = false; !isComplete; crashAt++) {

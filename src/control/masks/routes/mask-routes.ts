@@ -12,7 +12,7 @@ import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules, updateMask } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
-import { requireReference, rulesForDraft, rulesWithReference, withReference } from '../reference.ts';
+import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
 import { suggestions } from '../suggestions.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -34,23 +34,27 @@ export function registerMasks(api: ApiScope): void {
     control.masks.requireSupported(source);
     return headOfSource(control, source);
   };
-  const rulesToTry = async (request: OfBranch, document: unknown) => {
-    const { metadata } = control.context;
-    const given = acceptRules(metadata, document);
-    const state = await headOf(request);
-    const stored = rulesWithReference(metadata, state.source, given.reference);
-    return { state, rules: await withReference(control, request.access, state, given, stored) };
-  };
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
-    const { state, rules } = await rulesToTry(request, request.body.rules);
-    if (request.query.sample === 'true') return tryRules(control, state, rules);
+    const { metadata } = control.context;
+    const given = acceptRules(metadata, request.body.rules);
+    const state = await headOf(request);
+    if (request.query.sample === 'true') {
+      const { rules, warnings } = await rulesForTrial(control, request.access, state, given);
+      const tried = await tryRules(control, state, rules);
+      return { ...tried, warnings: [...warnings, ...tried.warnings] };
+    }
+    // This check precedes each refresh with rules. It reads no rows, so the seeds do not change its result.
+    const stored = rulesWithReference(metadata, state.source, given.reference);
+    const rules = await withReference(control, request.access, state, given, stored);
     return { problems: await problemsOf(control, state, rules), warnings: [] };
   });
 
   serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
     request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
-    const { state, rules } = await rulesToTry(request, request.body.rules);
+    const given = acceptRules(control.context.metadata, request.body.rules);
+    const state = await headOf(request);
+    const { rules } = await rulesForTrial(control, request.access, state, given);
     return previewOf(control, state, rules, request.body);
   });
 

@@ -50,3 +50,19 @@ test("a reference in the source's project must have started without rows, and ha
   new Settings(metadata).set('cluster-version', '14');
   assert.match(String((await check(409, 'empty'))['message']), /cannot use "reference" in masking rules yet/);
 });
+
+test('a check and a preview read the reference as a new branch does, and use stored seeds once it is gone', async () => {
+  await using api = new Api();
+  const { project, main } = await team(api);
+  const seeds = (await api.ok(201, 'POST', '/projects', { project: { name: 'seeds' } }))['project'] as { id: string };
+  const [rules, at] = [rulesWith('seeds'), `/projects/${project}/branches/${main.branch}/masks`];
+  await api.ok(201, 'POST', `/projects/${project}/masked_branches`, { rules });
+  const { masker } = api.world;
+  const readCount = masker.seedReadCount;
+  const warnings = async () => (await api.ok(200, 'POST', `${at}/check?sample=true`, { rules }))['warnings'];
+  assert.deepEqual(await warnings(), []);
+  await api.ok(200, 'POST', `${at}/preview`, { rules, name: 'users' });
+  assert.equal(masker.seedReadCount, 3 * readCount);
+  await api.ok(200, 'DELETE', `/projects/${seeds.id}`);
+  assert.match(JSON.stringify(await warnings()), /a new masked branch cannot use it/);
+});

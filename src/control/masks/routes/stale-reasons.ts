@@ -2,6 +2,7 @@
  * Explains why a masked branch lacks recent data, to callers who may not see the error of a refresh. A reason has only
  * fixed texts and counts. Names of columns are added for a caller who may read the source's schema.
  */
+import { missingRulesIn } from '../../../api/masks/problems.ts';
 import type { Masking, StaleReason } from '../../../api/v2/masks/masks.ts';
 import { formatCount, formatDuration } from '../../../base/format.ts';
 import type { Access } from '../../access/access.ts';
@@ -13,10 +14,6 @@ import { maskingOf } from '../mask-status.ts';
 
 const LAG_SECONDS_MAX = 60;
 const NAMES_SHOWN = 20;
-/** The lines of the error for missing rules (masks/plan/check-rules.ts). Unknown rules are listed only as a hint. */
-const MISSING = /^column (.+) of database (.+) has no rule: add one, or "keep" to copy its values$/;
-const MORE = /^and (\d+) more$/;
-const UNKNOWN = / does not exist: remove its rules?$/;
 
 export function explainedMasking(parts: StatusParts, access: Access, masked: Masked): Masking {
   return { ...maskingOf(parts.context.metadata, access, masked), stale_reasons: staleReasons(parts, access, masked) };
@@ -35,17 +32,13 @@ function staleReasons(parts: StatusParts, access: Access, { branch, mask }: Mask
     return seesNames ? { kind, message: `${text}: ${listed}`, columns } : { kind, message: text };
   };
   const reasons: StaleReason[] = [];
-  if (mask.error !== null) {
-    const lines = mask.error.split('\n').filter((line) => !UNKNOWN.test(line));
-    const names = lines.flatMap((line) => (MISSING.test(line) ? line.replace(MISSING, '$2.$1') : []));
-    const isAll = names.length > 0 && lines.every((line) => MISSING.test(line) || MORE.test(line));
-    const count = names.length + Number(MORE.exec(lines.at(-1) ?? '')?.[1] ?? 0);
-    const waiting = `refreshes wait until a maintainer adds rules for ${formatCount(count, 'column')}`;
-    reasons.push(
-      isAll
-        ? naming('waiting_for_rules', waiting, names, count)
-        : { kind: 'refresh_failed', message: 'the last refresh failed: ask a maintainer to run "strata masks status"' },
-    );
+  const missing = missingRulesIn(mask.error ?? '');
+  if (missing !== undefined) {
+    const waiting = `refreshes wait until a maintainer adds rules for ${formatCount(missing.count, 'column')}`;
+    reasons.push(naming('waiting_for_rules', waiting, missing.names, missing.count));
+  } else if (mask.error !== null) {
+    const message = 'the last refresh failed: ask a maintainer to run "strata masks status"';
+    reasons.push({ kind: 'refresh_failed', message });
   }
   const blanks = (storedReview(metadata, branch.id)?.tables ?? []).flatMap(({ database, schema, name, ...table }) => {
     const prefix = `${database}.${schema}.${name}`;

@@ -7,19 +7,36 @@ import {
   type SeedsByDatabase,
   type SeedTable,
   WITHHELD_CELL,
-} from '../api/masks/seeds.ts';
-import type { Cells } from '../api/row-comparison.ts';
-import { StrataError } from '../base/errors.ts';
-import type { UserPrivileges } from '../merge/core/user-privileges.ts';
-import { Sessions } from './core/sessions.ts';
-import type { Cluster } from './mask-cluster.ts';
-import { type Column, keyOf, nameOf, readTables, type Table } from './plan/catalog.ts';
-import { cellsOf, maskedRows } from './rows/masked-rows.ts';
-import { credentialCells, LABEL, VALUE } from './rows/credential-cells.ts';
-import { digestWith, isDigest, isNatural, positionsOf, rowsByKey, snakeCase } from './core/seed-digests.ts';
-import { originalOf } from './plan/seed-plan.ts';
+} from '../../api/masks/seeds.ts';
+import type { Cells } from '../../api/row-comparison.ts';
+import { StrataError } from '../../base/errors.ts';
+import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
+import { Sessions } from '../core/sessions.ts';
+import type { Cluster } from '../mask-cluster.ts';
+import { type Column, keyOf, nameOf, readTables, type Table } from '../plan/catalog.ts';
+import { cellsOf, maskedRows } from '../rows/masked-rows.ts';
+import { credentialCells, LABEL, VALUE } from '../rows/credential-cells.ts';
+import {
+  type Digest,
+  digestWith,
+  isDigest,
+  isNatural,
+  positionsOf,
+  rowsByKey,
+  snakeCase,
+} from '../core/seed-digests.ts';
+import { originalOf } from '../plan/mask-plan.ts';
+import { Vocabulary } from '../suggest/vocabulary.ts';
+import { plainPasswords } from './plain-passwords.ts';
+import { namedPeople, rejectRealPeople } from './real-people.ts';
 
 export const SEED_CELLS_MAX = 200_000;
+
+/**
+ * Stands for a word that may be a password. Postgres has no such text, so the cell always differs from the source's. A
+ * withheld cell would not, and another person's row could then pass for a seed.
+ */
+const NO_VALUE = '\0';
 
 /** Selects the columns of each unique index that covers all rows. It includes those that an expression uses. */
 const KEYS = `SELECT indrelid AS "table", indexprs IS NOT NULL AS "hasExpression",
@@ -65,6 +82,7 @@ export async function takeSeeds(
 async function readSeeds(client: Client, tables: readonly Table[], salt: string, room: { cellCount: number }) {
   const indexes = (await client.query<UniqueIndex>(KEYS, [tables.map(({ oid }) => oid)])).rows;
   const digest = digestWith(salt);
+  const vocabulary = new Vocabulary(tables);
   const seeded: SeedTable[] = [];
   for (const table of tables.filter(({ columns }) => columns.length > 0)) {
     const values: Cells[] = [];
@@ -81,13 +99,17 @@ async function readSeeds(client: Client, tables: readonly Table[], salt: string,
     const keys = [...own.map((index) => index.columns), ...settingKeys(columns, own)];
     const described = { schema: table.schema, name: table.name, columns, keys };
     const findCredentials = credentialCells(described);
-    const rows = values.map((row) =>
-      findCredentials(row).map((isSecret, at) => (isSecret ? WITHHELD_CELL : digest(columns[at]!, row[at]!))),
+    const isPassword = plainPasswords(described, values, vocabulary);
+    const rows = values.map((row, position) =>
+      findCredentials(row).map((isSecret, at) =>
+        isSecret ? WITHHELD_CELL : digest(columns[at]!, isPassword[position]![at]! ? NO_VALUE : row[at]!),
+      ),
     );
+    const people = namedPeople(described, values, digest);
     // Without any key, a row is identified by all that two installations have in common.
     const stable = columns.filter(({ kind }, at) => kind !== 'time' && rows.every((row) => row[at] !== WITHHELD_CELL));
     const allKeys = keys.length > 0 || stable.length === 0 ? keys : [stable.map(({ name }) => name)];
-    seeded.push({ ...described, keys: allKeys, rows: rows.sort((a, b) => (a.join() < b.join() ? -1 : 1)) });
+    seeded.push({ ...described, keys: allKeys, people, rows: rows.sort((a, b) => (a.join() < b.join() ? -1 : 1)) });
   }
   return { salt, tables: seeded };
 }
@@ -167,8 +189,25 @@ async function fitSeeds(client: Client, tables: readonly Table[], seeds: Seeds |
     return fitted.set(seed, { ...seed, rows }).get(seed)!;
   };
   const result: SeedTable[] = [];
-  for (const seed of seeds.tables) result.push(await fit(seed));
+  for (const seed of seeds.tables) {
+    await checkPeople(
+      client,
+      tables.find((each) => keyOf(each) === keyOf(seed)),
+      seed,
+      digest,
+    );
+    const { people: _, ...stored } = await fit(seed);
+    result.push(stored);
+  }
   return { ...seeds, tables: result };
+}
+
+async function checkPeople(client: Client, table: Table | undefined, seed: SeedTable, digest: Digest): Promise<void> {
+  for (const people of seed.people ?? []) {
+    const column = table?.columns.find(({ name }) => name === people.column);
+    if (column === undefined) continue;
+    await rejectRealPeople(seed, people, digest, (limit) => rowsOf(client, table!, [column], limit));
+  }
 }
 
 /** `limit` applies to each partition. No further one is read once it is reached. */
@@ -182,7 +221,13 @@ async function* rowsOf(
   for (const relation of table.parts) {
     if (count >= (limit ?? Infinity)) return;
     const rows = { relation, ...(limit !== undefined && { limit }) };
-    for await (const batch of maskedRows(client, table, columns.map(originalOf), rows, '')) {
+    for await (const batch of maskedRows(
+      client,
+      table,
+      columns.map((each) => originalOf(each)),
+      rows,
+      '',
+    )) {
       const cells = cellsOf(batch);
       count += cells.length;
       yield* cells;

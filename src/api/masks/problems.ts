@@ -1,0 +1,35 @@
+/** The error for rules that cannot be applied. A failed refresh stores only its text, so this file also reads it. */
+import { StrataError } from '../../base/errors.ts';
+import type { MaskProblem } from './rules.ts';
+
+export const NO_RULE = 'has no rule: add one, or "keep" to copy its values';
+export const NO_SUCH_OBJECT = 'does not exist: remove its rule';
+
+const LISTED_MAX = 20;
+const MISSING = new RegExp(`^column (.+) of database (.+) ${NO_RULE}$`);
+const UNKNOWN = new RegExp(` ${NO_SUCH_OBJECT}s?$`);
+const MORE = /^and (\d+) more$/;
+
+/**
+ * Throws if the masking rules have problems. A rule for a missing column is harmless, so it is only listed as a hint
+ * beside other problems.
+ */
+export function rejectProblems(all: readonly MaskProblem[]): void {
+  // List missing rules last. If only they are listed, nothing else is wrong.
+  const problems = all
+    .filter(({ kind }) => kind !== 'unknown')
+    .toSorted((a, b) => Number(a.kind === 'missing') - Number(b.kind === 'missing'));
+  if (problems.length === 0) return;
+  const listed = [...problems, ...all.filter(({ kind }) => kind === 'unknown')].slice(0, LISTED_MAX);
+  const lines = listed.map(({ message }) => message);
+  if (problems.length > listed.length) lines.push(`and ${problems.length - listed.length} more`);
+  throw new StrataError('conflict', lines.join('\n'));
+}
+
+/** Returns the listed columns and the number of all, if missing rules are the only cause of an error. */
+export function missingRulesIn(error: string): { readonly names: string[]; readonly count: number } | undefined {
+  const lines = error.split('\n').filter((line) => !UNKNOWN.test(line));
+  const names = lines.flatMap((line) => (MISSING.test(line) ? line.replace(MISSING, '$2.$1') : []));
+  if (names.length === 0 || !lines.every((line) => MISSING.test(line) || MORE.test(line))) return undefined;
+  return { names, count: names.length + Number(MORE.exec(lines.at(-1)!)?.[1] ?? 0) };
+}
