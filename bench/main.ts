@@ -30,6 +30,7 @@ import { follow, followBranch } from './branches/follow.ts';
 import { forwardedWrites } from './proxy/forwarded-writes.ts';
 import { getPage } from './storage/get-page.ts';
 import { growth } from './storage/growth.ts';
+import { heavyWrites } from './storage/heavy-writes.ts';
 import { idleMemory } from './compute/idle-memory.ts';
 import { ingest } from './storage/ingest.ts';
 import { leaseCosts, leases } from './leases/leases.ts';
@@ -114,6 +115,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'follow-load': followLoad,
   scale: sizes,
   growth,
+  'heavy-writes': heavyWrites,
   space,
   'proxy-overhead': proxyOverhead,
   'forwarded-writes': forwardedWrites,
@@ -167,7 +169,7 @@ const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
   names.some((name) => name.startsWith('shard-')) ||
-  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster', 'sandbox', 'confinement'].some((name) =>
+  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster', 'sandbox', 'confinement', 'heavy-writes'].some((name) =>
     names.includes(name),
   )
 )

@@ -64,19 +64,35 @@ export function cpuSeconds(work: () => void): number {
 
 /** Returns the total CPU seconds of a process and its descendants, including those that have exited. */
 export function processTreeCpuSeconds(pid: number): number {
-  let stat: string;
+  return sumOverTree(pid, 'stat', (stat) => {
+    const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+    // utime, stime, cutime and cstime are fields 14 to 17 in proc(5). `fields` starts at field 3.
+    return fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0) / TICKS_PER_SECOND;
+  });
+}
+
+/**
+ * Returns the bytes that a process and its descendants have caused to be written to disk. A page counts each time that
+ * it becomes dirty, unless its file is deleted before writeback.
+ */
+export function processTreeWrittenBytes(pid: number): number {
+  return sumOverTree(pid, 'io', (io) => {
+    const field = (name: string): number => Number(new RegExp(`^${name}: (\\d+)`, 'm').exec(io)?.[1]);
+    return field('write_bytes') - field('cancelled_write_bytes');
+  });
+}
+
+function sumOverTree(pid: number, file: string, valueOf: (text: string) => number): number {
+  let text: string;
   let children: string;
   try {
-    stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
+    text = readFileSync(`/proc/${pid}/${file}`, 'latin1');
     children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'latin1');
   } catch {
-    return 0; // The process has just exited. Its CPU time is now included in its parent's total for exited children.
+    return 0; // The process has just exited. Its figures are now included in those of its parent.
   }
-  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
-  // utime, stime, cutime and cstime are fields 14 to 17 in proc(5). `fields` starts at field 3.
-  const ticks = fields.slice(11, 15).reduce((sum, field) => sum + Number(field), 0);
   const below = children.split(' ').filter((child) => child !== '');
-  return below.reduce((sum, child) => sum + processTreeCpuSeconds(Number(child)), ticks / TICKS_PER_SECOND);
+  return below.reduce((sum, child) => sum + sumOverTree(Number(child), file, valueOf), valueOf(text));
 }
 
 export function formatTable(rows: readonly Row[]): string {

@@ -3,11 +3,11 @@
  * full-page writes on.
  */
 import { chownSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
+import { tmpdir, totalmem } from 'node:os';
 import { join } from 'node:path';
 import type { Certificate } from '../../src/base/trust/certificate.ts';
 import { freePort } from '../../src/base/net/free-port.ts';
-import { ADMIN_ROLE, encodeSettings } from '../../src/compute/process/settings.ts';
+import { ADMIN_ROLE, encodeSettings, type Settings } from '../../src/compute/process/settings.ts';
 import { findInstallation, makeDirectoryFor, unprivilegedUser } from '../../src/compute/process/installation.ts';
 import { PostgresProcess } from '../../src/compute/process/postgres-process.ts';
 import { openClientAuthority } from '../../src/orchestration/host/client-authority.ts';
@@ -29,10 +29,22 @@ export interface Vanilla {
 const PASSWORD = 'vanilla';
 const STOP_TIMEOUT_MS = 120_000;
 
+/** Like `withVanilla`, with the memory settings that a managed service would choose for this machine. */
+export function withSizedVanilla<T>(use: (vanilla: Vanilla) => Promise<T>): Promise<T> {
+  const share = (fraction: number): string => `${Math.floor((totalmem() * fraction) / 2 ** 20)}MB`;
+  return withVanilla(use, {}, findInstallation({}), {
+    shared_buffers: share(1 / 4),
+    effective_cache_size: share(3 / 4),
+    maintenance_work_mem: share(1 / 16),
+    max_wal_size: '16GB',
+  });
+}
+
 export async function withVanilla<T>(
   use: (vanilla: Vanilla) => Promise<T>,
   env: Readonly<Record<string, string>> = {},
   installation = findInstallation({}),
+  extraSettings: Settings = {},
 ): Promise<T> {
   const user = unprivilegedUser();
   const runDir = mkdtempSync(join(tmpdir(), 'strata-bench-'));
@@ -57,6 +69,7 @@ export async function withVanilla<T>(
       ssl: 'on',
       ssl_cert_file: 'server.pem',
       ssl_key_file: 'server.pem',
+      ...extraSettings,
     };
     write('postgresql.conf', encodeSettings(settings));
     write('pg_hba.conf', 'local all all scram-sha-256\nhost all all 127.0.0.1/32 scram-sha-256\n');
