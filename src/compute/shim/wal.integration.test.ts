@@ -1,9 +1,9 @@
-/** Tests a real Postgres with a low WAL limit, while one transaction writes a lot of WAL. */
+/** Tests how a real Postgres writes WAL through the shim: under a low WAL limit, and into new segments. */
 import assert from 'node:assert/strict';
-import { appendFileSync, chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { appendFileSync, chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { test } from 'node:test';
+import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { type Lsn, parseLsn, segmentStart, WAL_SEGMENT_SIZE, writeLsn } from '../../postgres/lsn.ts';
@@ -24,7 +24,7 @@ async function writtenLsn(client: Client): Promise<Lsn> {
   return parseLsn(rows[0]!.lsn);
 }
 
-test('the unreplicated WAL limit blocks a large write, but not readers or an immediate stop', async (context) => {
+async function startWith(context: TestContext, settings: string) {
   const root = mkdtempSync(join(tmpdir(), 'strata-wal-room-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);
@@ -34,12 +34,48 @@ test('the unreplicated WAL limit blocks a large write, but not readers or an imm
   context.after(() => server.stop());
   const cold = makeColdCluster(full, join(root, 'cold'));
   const { dataDir, pageMap, user } = cold;
-  // Use the same shared_buffers as computes. With fewer buffers, a reading session would have to evict dirty pages, and
-  // would block because the WAL limit prevents flushing their WAL.
-  appendFileSync(join(dataDir, 'postgresql.conf'), `shared_buffers = '128MB'\n`);
+  appendFileSync(join(dataDir, 'postgresql.conf'), settings);
   const env = shimEnvironment({ shim: await buildShim(root), dataDir, pageMap, port: server.port, user });
   const postgres = await startCluster(cold, env);
   context.after(() => postgres.kill());
+  return { root, cold, postgres };
+}
+
+test('a new WAL segment is filled with zeros only if WAL has been flushed often', async (context) => {
+  const { cold } = await startWith(context, `fsync = on\nsynchronous_commit = on\nwal_init_zero = on\n`);
+  const client = await connectTo(cold);
+  await client.query('CREATE TABLE t (n int)');
+  const processes = await client.query<{ pid: number }>(
+    `SELECT pid FROM pg_stat_activity WHERE pid = pg_backend_pid() OR backend_type = 'walwriter'`,
+  );
+  const writtenBytes = (): number =>
+    processes.rows.reduce(
+      (sum, { pid }) => sum + Number(/^wchar: (\d+)/m.exec(readFileSync(`/proc/${pid}/io`, 'latin1'))![1]),
+      0,
+    );
+  const isFilledAfter = async (commitCount: number): Promise<boolean> => {
+    for (let i = 0; i < commitCount; i++) await client.query('INSERT INTO t VALUES (1)');
+    await client.query('SELECT pg_switch_wal()');
+    const before = writtenBytes();
+    await client.query('INSERT INTO t VALUES (1)');
+    const { rows } = await client.query<{ name: string }>('SELECT pg_walfile_name(pg_current_wal_lsn()) AS name');
+    const { size, blocks } = statSync(join(cold.dataDir, 'pg_wal', rows[0]!.name));
+    assert.equal(size, WAL_SEGMENT_SIZE);
+    assert(blocks * 512 >= size, 'the space of the segment is reserved');
+    return writtenBytes() - before >= size;
+  };
+  assert.equal(await isFilledAfter(1), true, 'the first new segment');
+  assert.equal(await isFilledAfter(1), false);
+  assert.deepEqual((await client.query('SHOW wal_init_zero')).rows, [{ wal_init_zero: 'on' }]);
+  assert.equal(await isFilledAfter(200), true);
+  assert.equal(await isFilledAfter(1), false);
+  await client.end();
+});
+
+test('the unreplicated WAL limit blocks a large write, but not readers or an immediate stop', async (context) => {
+  // Use the same shared_buffers as computes. With fewer buffers, a reading session would have to evict dirty pages, and
+  // would block because the WAL limit prevents flushing their WAL.
+  const { root, cold, postgres } = await startWith(context, `shared_buffers = '128MB'\n`);
   const [writer, reader] = [await connectTo(cold), await connectTo(cold)];
   await writer.query('CREATE TABLE t (s text); ALTER TABLE t ALTER s SET STORAGE PLAIN');
 

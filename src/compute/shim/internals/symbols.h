@@ -387,6 +387,7 @@ FUNCTION(uint64_t, GetFlushRecPtr, (uint32_t *timeline))
 FUNCTION(uint64_t, GetXLogReplayRecPtr, (uint32_t *timeline))
 VARIABLE(uint64_t, XactLastCommitEnd)
 VARIABLE(WalUsage, pgWalUsage)
+VARIABLE(bool, wal_init_zero)
 
 VARIABLE(bool, am_walsender)
 VARIABLE(bool, am_db_walsender)

@@ -751,6 +751,7 @@ __attribute__((constructor)) static void load(void)
 	handoff_load();
 	owner_load();
 	disk_load();
+	flush_load();
 	stamps_hook();
 	lease_load();
 	memory_limit_load();

@@ -166,8 +166,10 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 	int fd = directory == AT_FDCWD ? real.open(path, flags, mode) : real.openat(directory, path, flags, mode);
 	if (fd >= 0)
 		forget(fd);
-	if (config.active && path != NULL && directory == AT_FDCWD)
+	if (config.active && path != NULL && directory == AT_FDCWD) {
+		flush_opened(path, fd);
 		fd = decoding_opened(path, flags, fd);
+	}
 	if (fd < 0 || !is_relation || (flags & O_PATH) != 0)
 		return fd;
 	if (entry == NULL)

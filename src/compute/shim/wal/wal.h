@@ -32,6 +32,9 @@ void disk_on_report(ErrorData *error);
 
 /* --- flush.c --- */
 
+void flush_load(void);
+/* Call after `open`, with its result in `fd`. Decides whether Postgres fills a new WAL segment with zeros. */
+void flush_opened(const char *path, int fd);
 /* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
