@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
+import { randomBytes } from 'node:crypto';
 import fs from 'node:fs';
-import { mkdtemp, open, readdir, readFile, rm } from 'node:fs/promises';
+import { mkdtemp, open, readdir, readFile, rm, stat } from 'node:fs/promises';
 import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -9,7 +10,7 @@ import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { pageStart, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { checkPageHeader, pageHeaderRemaining } from '../postgres/wal/page-header.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from './synthetic-wal.test-data.ts';
-import { segmentPath, WalFileReader, WalStore } from './wal-store.ts';
+import { segmentPath, SMALL_WRITES_MIN, WalFileReader, WalStore } from './wal-store.ts';
 
 async function newStore(
   context: TestContext,
@@ -58,6 +59,20 @@ test('WAL chunks are written consecutively, across segment boundaries', async (c
   assert((await readBack(directory, wal.startLsn, wal.endLsn)).equals(wal.bytes));
   assert.equal((await readdir(directory)).length, 2);
   assert.equal(await store.recover(MID_SEGMENT_LSN), wal.endLsn);
+});
+
+test('zeros are written ahead of a series of small writes, but not between large ones', async (context) => {
+  const { directory, store } = await newStore(context, WAL_SEGMENT_SIZE);
+  let lsn = WAL_SEGMENT_SIZE;
+  const allocatedAheadAfter = async (sizes: readonly number[]): Promise<number> => {
+    for (const size of sizes) {
+      await store.write(lsn, [randomBytes(size)]);
+      lsn += size;
+    }
+    return (await stat(segmentPath(directory, lsn))).blocks * 512 - segmentOffset(lsn);
+  };
+  assert((await allocatedAheadAfter([300_000, 100, 100])) < 128 * 1024);
+  assert((await allocatedAheadAfter(Array.from({ length: SMALL_WRITES_MIN }, () => 100))) > 128 * 1024);
 });
 
 test('a short write, as on a nearly full disk, is continued with the remaining bytes', async (context) => {

@@ -8,7 +8,7 @@
  *
  * Invariants:
  * - When `write` resolves, the bytes are durable. Files are opened with O_DSYNC, so no separate fdatasync is needed.
- *   Zeros are written ahead of small writes, so that most of them do not change the file's block map.
+ *   Zeros are written ahead of a series of small writes, so that most of them do not change the file's block map.
  * - After `recover` and `truncate`, only zeros follow the end of the WAL, durably. Otherwise a stale record could start
  *   exactly where newer WAL ends, and be mistaken for its continuation.
  * - After an error, the caller must not write to the store again.
@@ -49,6 +49,11 @@ const CUT_SUFFIX = '.cut';
  * blocks.
  */
 const LARGE_WRITE_BYTES = 64 * 1024;
+/**
+ * Zeros are written only after this many small writes since the last large one. Bulk WAL arrives in bursts that begin
+ * and end with a small write, and would overwrite the zeros at once.
+ */
+export const SMALL_WRITES_MIN = 8;
 const ZERO_AHEAD = Buffer.alloc(256 * 1024);
 /** The most buffers in one writev call (IOV_MAX is 1024). */
 const MAX_BUFFERS = 512;
@@ -90,6 +95,8 @@ export class WalStore {
   #file: number | undefined;
   #fileStart: Lsn = 0;
   #zeroedLsn: Lsn = 0;
+  /** The number of small writes that remain before zeros are written again. */
+  #unzeroedCount = 0;
   #isDiskSlow = false;
 
   /**
@@ -290,7 +297,8 @@ export class WalStore {
   /** Returns the buffers of a small write, followed by zeros if the space after them has not been preallocated yet. */
   #withZeroes(lsn: Lsn, buffers: readonly Buffer[], bytes: number): readonly Buffer[] {
     const endLsn = lsn + bytes;
-    if (endLsn <= this.#zeroedLsn || bytes >= LARGE_WRITE_BYTES) return buffers;
+    this.#unzeroedCount = bytes >= LARGE_WRITE_BYTES ? SMALL_WRITES_MIN : Math.max(0, this.#unzeroedCount - 1);
+    if (endLsn <= this.#zeroedLsn || this.#unzeroedCount > 0) return buffers;
     const zeroes = ZERO_AHEAD.subarray(0, Math.min(ZERO_AHEAD.length, this.#fileStart + WAL_SEGMENT_SIZE - endLsn));
     this.#zeroedLsn = endLsn + zeroes.length;
     return zeroes.length > 0 ? [...buffers, zeroes] : buffers;
