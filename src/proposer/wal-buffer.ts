@@ -21,15 +21,17 @@ import assert from 'node:assert/strict';
 import type { Lsn } from '../postgres/lsn.ts';
 
 const BLOCK_BYTES = 256 * 1024;
-const MAX_SPARE_BLOCKS = 16;
 
 export class WalBuffer {
   /**
    * The memory blocks that hold the buffered WAL, each of `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`.
    */
   #blocks: Buffer[] = [];
-  /** Memory blocks whose WAL has been dropped from the buffer, and that are available for reuse. */
-  readonly #spare: Buffer[] = [];
+  /**
+   * Memory blocks whose WAL has been dropped from the buffer, and that are available for reuse. Bulk WAL arrives in
+   * bursts that fill the whole buffer, so all blocks are kept, but only until the next full garbage collection.
+   */
+  #spare = new WeakRef<Buffer[]>([]);
   #baseLsn: Lsn;
   #startLsn: Lsn;
   #endLsn: Lsn;
@@ -54,7 +56,8 @@ export class WalBuffer {
     while (from < bytes.length) {
       const filled = this.#endLsn - this.#baseLsn;
       const index = Math.floor(filled / BLOCK_BYTES);
-      if (index === this.#blocks.length) this.#blocks.push(this.#spare.pop() ?? Buffer.allocUnsafeSlow(BLOCK_BYTES));
+      if (index === this.#blocks.length)
+        this.#blocks.push(this.#spare.deref()?.pop() ?? Buffer.allocUnsafeSlow(BLOCK_BYTES));
       const copied = bytes.copy(this.#blocks[index]!, filled % BLOCK_BYTES, from);
       from += copied;
       this.#endLsn += copied;
@@ -84,7 +87,7 @@ export class WalBuffer {
     const count = Math.floor((lsn - this.#baseLsn) / BLOCK_BYTES);
     if (count === 0) return;
     const unusedCount = Math.min(count, Math.max(0, Math.floor((unusedLsn - this.#baseLsn) / BLOCK_BYTES)));
-    this.#spare.push(...this.#blocks.slice(0, Math.min(unusedCount, MAX_SPARE_BLOCKS - this.#spare.length)));
+    this.#spare = new WeakRef([...(this.#spare.deref() ?? []), ...this.#blocks.slice(0, unusedCount)]);
     this.#blocks = this.#blocks.slice(count);
     this.#baseLsn += count * BLOCK_BYTES;
   }
