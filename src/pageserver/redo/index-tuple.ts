@@ -8,7 +8,7 @@
  *   8           null bitmap, values
  */
 
-import { itemOffset, pageAddItem, pageIndexMultiDelete, pageMaxOffset } from '../../postgres/page.ts';
+import { itemOffset, pageIndexMultiDelete, pageMaxOffset, pageReserveItem, pageUpper } from '../../postgres/page.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { RM_BRIN, rmgrName } from '../../postgres/rmgr.ts';
 import { findBlock } from '../../postgres/wal/record.ts';
@@ -26,6 +26,8 @@ export const INVALID_BLOCK = 0xffffffff;
 /** The offset of the contents on a page without line pointers: the MAXALIGNed header size. */
 export const PAGE_CONTENTS = 24;
 
+/** Items up to this size are copied in a byte loop, which is faster than creating a view for a native copy. */
+const BYTES_LOOP_MAX = 64;
 const MAIN_INFO_MASK = 0xf0;
 const BRIN_OP_MASK = 0x70;
 
@@ -66,9 +68,14 @@ export function addItem(
   length: number,
   offsetNumber: number,
 ): void {
-  if (pageAddItem(page, bytes.subarray(start, start + length), offsetNumber, 0) !== offsetNumber) {
+  if (start < 0 || length < 0 || start + length > bytes.length)
+    throw misfit(record, `item ${offsetNumber} of ${length} bytes extends beyond its source`);
+  if (offsetNumber === 0 || pageReserveItem(page, length, offsetNumber, 0) !== offsetNumber) {
     throw misfit(record, `item ${offsetNumber} of ${length} bytes does not fit the page`);
   }
+  const upper = pageUpper(page);
+  if (length > BYTES_LOOP_MAX) page.set(bytes.subarray(start, start + length), upper);
+  else for (let i = 0; i < length; i++) page[upper + i] = bytes[start + i]!;
 }
 
 /** Deletes the items whose offset numbers are the `count` ascending u16 values at `start` in `bytes`. */
