@@ -42,6 +42,8 @@ export interface History {
   readonly layerMap: LayerMap;
   /** Called when a descendant has replayed a long chain of `count` records to read a page of this history at `lsn`. */
   noteInheritedReplay?(count: number, lsn: Lsn): void;
+  /** Called when a page of this history has needed a long chain of `count` of its own records. */
+  noteOwnReplay?(count: number): void;
 }
 
 /**
@@ -253,8 +255,9 @@ export class HistoryReader {
 
   /** Call after a search that collected `length` values. */
   #noteChain(lineage: Lineage, length: number): void {
-    if (length <= LONG_CHAIN_RECORDS || this.#owner === lineage[0]!.history) return;
-    this.#owner?.noteInheritedReplay?.(length, this.#ownerLsn);
+    if (length <= LONG_CHAIN_RECORDS) return;
+    if (this.#owner === lineage[0]!.history) this.#owner.noteOwnReplay?.(length);
+    else this.#owner?.noteInheritedReplay?.(length, this.#ownerLsn);
   }
 
   /** Searches as `readPages` does, but passes each page's values to `collector` instead of building the page. */

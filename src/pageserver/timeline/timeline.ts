@@ -82,6 +82,8 @@ export interface TimelineOptions {
    * call comes from within a read, which is at `lsn`.
    */
   readonly onInheritedReplay?: (timeline: Timeline, lsn: Lsn) => void;
+  /** Like `onInheritedReplay`, for reads of the timeline itself. */
+  readonly onOwnReplay?: (timeline: Timeline) => void;
   readonly onStep?: OnStep;
 }
 
@@ -129,6 +131,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #lineage: Lineage | undefined;
   #areAncestorsVisible = false;
   #inheritedReplayCount = 0;
+  #ownReplayCount = 0;
   /** The requests that are waiting for ingest to reach an LSN. */
   readonly waiters: LsnWaiters;
   #indexWritten: Promise<void> = Promise.resolve();
@@ -483,6 +486,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     if ((this.#inheritedReplayCount += count) < this.#options.limits.inheritedReplayMax) return;
     this.#inheritedReplayCount = 0;
     this.#options.onInheritedReplay?.(this, lsn);
+  }
+
+  noteOwnReplay(count: number): void {
+    if ((this.#ownReplayCount += count) < this.#options.limits.inheritedReplayMax) return;
+    this.#ownReplayCount = 0;
+    this.#options.onOwnReplay?.(this);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {

@@ -20,6 +20,8 @@ import type { LayerDescription, LayerKind } from '../layers/layer-format.ts';
 export const RUNS_TO_MERGE = 4;
 /** A compaction of this many sorted runs of layers starts without waiting for a pause in ingest. */
 export const RUNS_TO_HURRY = 12;
+/** From this many sorted runs of layers on, a compaction no longer yields the CPU to other processes. */
+export const RUNS_TO_INSIST = 24;
 /** If the newest sorted run of layers covers at least this much WAL, ingest counts as heavy. */
 export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
 /** When a compaction is planned, a sorted run of layers that is smaller than this counts as having this size. */

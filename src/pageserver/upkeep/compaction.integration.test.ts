@@ -15,6 +15,7 @@ import {
   RUN_BYTES_MIN,
   runCountMax,
   RUNS_TO_HURRY,
+  RUNS_TO_INSIST,
   RUNS_TO_MERGE,
 } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
@@ -158,6 +159,51 @@ describe('compaction bounds the cost of reads and does not change their results'
     await open(undefined, { mergePauseMs: 20 });
     await writeRuns(RUNS_TO_MERGE - 1);
     while (runCount() > 1) await sleep(5);
+  });
+
+  test('a compaction becomes urgent when layers pile up, reads are slow, or a task waits for it', async () => {
+    const inline = inlineCompactor(replayPoke);
+    let begun = Promise.withResolvers<{ urgency: Int32Array; finish: () => void }>();
+    const merge: Compactor['merge'] = async (job) => {
+      await new Promise<void>((finish) => begun.resolve({ urgency: job.urgency, finish }));
+      return inline.merge(job);
+    };
+    await open({ merge, close: () => inline.close() }, { inheritedReplayMax: 1 });
+    const root = await importRoot();
+    root.put(relationSizeKey(1663, 5, 100, 0), LSN + 8, encodeCountImage(1));
+    const writeRuns = async (count: number): Promise<void> => {
+      for (let i = 0; i < count; i++) {
+        const lsn = root.lastRecordLsn + 8;
+        root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
+        root.advance(lsn, lsn - 8);
+        await root.flush();
+      }
+    };
+    await writeRuns(RUNS_TO_INSIST - 1);
+    const first = await begun.promise;
+    assert.equal(first.urgency[0], 0);
+    await writeRuns(1);
+    assert.notEqual(first.urgency[0], 0);
+    begun = Promise.withResolvers();
+    first.finish();
+
+    const second = await begun.promise;
+    assert.equal(second.urgency[0], 0);
+    root.getPages({ spc: 1663, db: 5, rel: 100, fork: 0 }, 0, 1, root.lastRecordLsn);
+    assert.notEqual(second.urgency[0], 0);
+    begun = Promise.withResolvers();
+    second.finish();
+    await timelines.compaction.settled();
+
+    await writeRuns(RUNS_TO_MERGE - 1);
+    const third = await begun.promise;
+    assert.equal(third.urgency[0], 0);
+    const task = timelines.compaction.exclusively(() => Promise.resolve());
+    assert.notEqual(third.urgency[0], 0);
+    third.finish();
+    await task;
+    await timelines.compaction.settled();
+    assert.equal(third.urgency[0], 0);
   });
 
   test('compaction adds images of a frequently changed page, so that reads replay few records', async () => {

@@ -6,6 +6,10 @@
  * merge is retried after the timeline's next flush. It does no harm, because its layers take effect only once the index
  * lists them.
  *
+ * A long merge yields the CPU to other processes (merge-pace.ts), unless merges are *urgent*. They are urgent while a
+ * timeline has RUNS_TO_INSIST runs to merge or slow reads, and while a caller waits for a merge or is queued behind
+ * one.
+ *
  * A crash can occur between any of these steps:
  * - 'compaction begins'
  * - 'compacted layers written': the new layers are durable.
@@ -18,7 +22,7 @@
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { deltaRuns, mayWait, planImages, planMerge } from './compaction-plan.ts';
+import { deltaRuns, mayWait, planImages, planMerge, RUNS_TO_INSIST } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
@@ -52,12 +56,16 @@ export interface CompactionOptions {
   readonly pauseMs: number;
 }
 
+type ChooseRuns = (runs: readonly LayerRun[]) => readonly LayerRun[] | undefined;
+
 const PAUSE_WAL_BYTES = 1024 * 1024;
 
 export class Compaction {
   readonly #options: CompactionOptions;
   readonly #largeBytes: number;
   readonly #waiting = new Set<Timeline>();
+  /** The timelines that have left `#waiting`, until their compaction ends. */
+  readonly #merging = new Set<Timeline>();
   /** The timelines whose compaction is deferred until their ingest next pauses. */
   readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
   /** The unfinished work of `requestImages`, by timeline. */
@@ -77,6 +85,10 @@ export class Compaction {
   #last: Promise<unknown> = Promise.resolve();
   /** For each timeline, the highest revision number that a compaction has used in layer file names. */
   readonly #revisions = new WeakMap<Timeline, number>();
+  /** The timelines whose compaction is urgent, and the promises that callers wait for. */
+  readonly #urgent = new Set<Timeline | Promise<unknown>>();
+  /** The size of `#urgent`, for the thread that merges. */
+  readonly #urgency = new Int32Array(new SharedArrayBuffer(4));
   #isClosed = false;
 
   constructor(options: CompactionOptions) {
@@ -93,6 +105,12 @@ export class Compaction {
     if (runs === undefined) return;
     if (!mayWait(runs)) this.#hurry(timeline);
     else if (!this.#putOff.has(timeline)) this.#awaitPause(timeline);
+    if (runs.length >= RUNS_TO_INSIST) this.insist(timeline);
+  }
+
+  /** Makes the timeline's queued or running compaction urgent, if it has one. It is safe to call during a read. */
+  insist(timeline: Timeline): void {
+    if (this.#waiting.has(timeline) || this.#merging.has(timeline)) this.#setUrgent(timeline, true);
   }
 
   /**
@@ -131,7 +149,11 @@ export class Compaction {
   }
 
   /** Resolves when no compaction is running or pending. Starts deferred compactions immediately. */
-  async settled(): Promise<void> {
+  settled(): Promise<void> {
+    return this.#urgently(this.#settled());
+  }
+
+  async #settled(): Promise<void> {
     do {
       await Promise.all(this.#imaging.values());
       for (const timeline of this.#putOff.keys()) this.#hurry(timeline);
@@ -153,8 +175,12 @@ export class Compaction {
    * Queues a compaction of the sorted runs of layers that `choose` selects when its turn comes. `choose` gets all runs,
    * oldest first. Resolves to false if it selects none.
    */
-  merge(timeline: Timeline, choose: (runs: readonly LayerRun[]) => readonly LayerRun[] | undefined): Promise<boolean> {
-    return this.exclusively(async () => {
+  merge(timeline: Timeline, choose: ChooseRuns): Promise<boolean> {
+    return this.#urgently(this.#queueMerge(timeline, choose));
+  }
+
+  #queueMerge(timeline: Timeline, choose: ChooseRuns): Promise<boolean> {
+    return this.#queue(async () => {
       const runs = timeline.isStopped || this.#isClosed ? undefined : choose(deltaRuns(timeline.index.layers));
       if (runs === undefined || runs.length === 0) return false;
       try {
@@ -173,6 +199,22 @@ export class Compaction {
    * finished.
    */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
+    return this.#urgently(this.#queue(work));
+  }
+
+  /** Makes all merges urgent until `work` has finished. */
+  #urgently<T>(work: Promise<T>): Promise<T> {
+    this.#setUrgent(work, true);
+    return work.finally(() => this.#setUrgent(work, false));
+  }
+
+  #setUrgent(reason: Timeline | Promise<unknown>, isUrgent: boolean): void {
+    if (isUrgent) this.#urgent.add(reason);
+    else this.#urgent.delete(reason);
+    Atomics.store(this.#urgency, 0, this.#urgent.size);
+  }
+
+  #queue<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#last.then(() => this.#small).then(work);
     this.#last = done.catch(() => {});
     return done;
@@ -180,11 +222,21 @@ export class Compaction {
 
   async #run(): Promise<void> {
     for (const timeline of this.#waiting) {
-      this.#waiting.delete(timeline);
       // After a compaction, check whether the timeline needs another one. If so, it goes to the back of the queue.
-      await this.merge(timeline, planMerge)
+      await this.#takeTurn(timeline, () => this.#queueMerge(timeline, planMerge))
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
+    }
+  }
+
+  async #takeTurn<T>(timeline: Timeline, merge: () => Promise<T>): Promise<T> {
+    this.#waiting.delete(timeline);
+    this.#merging.add(timeline);
+    try {
+      return await merge();
+    } finally {
+      this.#merging.delete(timeline);
+      this.#setUrgent(timeline, false);
     }
   }
 
@@ -197,8 +249,7 @@ export class Compaction {
   async #runSmall(): Promise<void> {
     for (let next = this.#nextSmall(); next !== undefined; next = this.#nextSmall()) {
       const { timeline, runs } = next;
-      this.#waiting.delete(timeline);
-      await this.#mergeRuns(timeline, runs)
+      await this.#takeTurn(timeline, () => this.#mergeRuns(timeline, runs))
         .then(() => this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
     }
@@ -270,6 +321,7 @@ export class Compaction {
       retention: retentionOf(timeline),
       revision: this.#nextRevision(timeline, runs),
       cancel,
+      urgency: this.#urgency,
     };
     const merged = await this.#mergeWhole(timeline, job);
     onStep?.('compacted layers written');

@@ -19,7 +19,7 @@
 
 import assert from 'node:assert/strict';
 import { rm } from 'node:fs/promises';
-import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import { setImmediate as yieldToOthers, setTimeout as sleep } from 'node:timers/promises';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { WalVersions } from '../timeline/wal-versions.ts';
@@ -39,6 +39,7 @@ import { PageCache } from '../timeline/page-cache.ts';
 import { HistoryReader } from '../timeline/read.ts';
 import type { LineageStep, Replay } from '../timeline/read.ts';
 import { encodeImage, IMAGE_HEADER_BYTES, needsNoPrior, VALUE_KIND } from '../value.ts';
+import { MergePace } from './merge-pace.ts';
 
 export const CHAIN_RECORDS_MAX = 200;
 export const TAIL_RECORDS_MAX = 20;
@@ -68,6 +69,8 @@ export interface MergeJob {
   readonly revision: number;
   /** Shared memory whose first element is set to 1 to cancel the compaction. */
   readonly cancel: Int32Array;
+  /** Shared memory whose first element is not 0 while the compaction must not yield the CPU. */
+  readonly urgency: Int32Array;
 }
 
 export interface MergeLineageStep {
@@ -141,8 +144,9 @@ class Merge {
   }
 
   async run(): Promise<LayerDescription[]> {
-    const { runs, directory, cancel } = this.#job;
+    const { runs, directory, cancel, urgency } = this.#job;
     const sources = runs.map((run) => new RunCursor(run.map((layer) => this.#file(directory, layer))));
+    const pace = new MergePace();
     let sliceStartMs = performance.now();
     try {
       for (;;) {
@@ -158,7 +162,8 @@ class Merge {
         for (const source of sources) source.recycle();
         if (performance.now() - sliceStartMs > SLICE_MS) {
           if (Atomics.load(cancel, 0) !== 0) throw new MergeCancelled('compaction was cancelled');
-          await yieldToOthers();
+          const pauseMs = Atomics.load(urgency, 0) === 0 ? pace.pauseMs() : 0;
+          await (pauseMs > 0 ? sleep(pauseMs) : yieldToOthers());
           sliceStartMs = performance.now();
         }
       }
