@@ -1,7 +1,4 @@
-/**
- * Reads masked rows from the source, in COPY's text format. This is the only way by which rows reach the target.
- * Batches are handled as Latin-1 strings, so that the bytes of kept columns are never decoded.
- */
+/** Reads masked rows from the source, in COPY's text format. This is the only way by which rows reach the target. */
 import type { Client } from 'pg';
 import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
 import type { Cells } from '../../api/row-comparison.ts';
@@ -13,7 +10,9 @@ import { USERS_PATH, withoutValues } from '../core/sessions.ts';
 import { readsRow } from '../plan/cases.ts';
 import { nameOf, type Relation, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
+import { byteMask } from '../values/byte-masks.ts';
 import { isComputed, isNested, type ValueMask, valueMask, type ValueShape } from '../values/value-mask.ts';
+import { type FieldMask, maskLines } from './masked-lines.ts';
 import { withSeedValues } from './seed-rows.ts';
 
 /** Some rows of a table or partition. */
@@ -26,12 +25,16 @@ export interface RowSet {
   readonly filter?: string;
 }
 
-const SLICE_BYTES = 16 * 1024;
+type Masks = readonly (FieldMask | undefined)[];
+
 const NULL = '\\N';
 const IS_ENCODED = /[\\\x80-\xff]/;
 const NEEDS_ENCODING = /[^ -[\]-~]/;
 const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r: '\r', t: '\t', v: '\v', '\\': '\\' };
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
+
+/** The masks of each session's last read. Masks cache their results, and the next range of a table reuses them. */
+const lastMasks = new WeakMap<Client, { columns: readonly ColumnPlan[]; secret: string; masks: Masks }>();
 
 /** Yields batches of whole lines. `table` is the table of the plan, with its filter. */
 export function maskedRows(
@@ -51,10 +54,7 @@ async function* rowsByRules(
   { relation, conditions, limit, filter = table.filter?.condition }: RowSet,
   secret: string,
 ): AsyncGenerator<Buffer> {
-  const masks = columns.map(({ rule, shape, column }) =>
-    ruleMask(rule, shape, `${nameOf(table)}.${column.name}`, secret),
-  );
-  while (masks.length > 0 && masks.at(-1) === undefined) masks.pop();
+  const masks = masksOf(source, table, columns, secret);
   const cells = columns.map(({ select }) => select).join(', ');
   const select = `SELECT ${cells} FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
   // IS TRUE keeps the planner from using an index for the filter instead of the rows' positions.
@@ -67,7 +67,7 @@ async function* rowsByRules(
     // table.
     await source.query(`${USERS_PATH}; SET enable_seqscan = ${conditions === undefined}`);
     for await (const batch of copyLines(source, limit === undefined ? query : `${query} LIMIT ${limit}`)) {
-      yield masks.length === 0 ? batch : maskInSlices(batch, masks, masks.length === columns.length);
+      yield masks.length === 0 ? batch : maskLines(batch, masks, masks.length === columns.length);
     }
     await source.query(`${OWN_PATH}; RESET enable_seqscan`);
   } catch (error) {
@@ -89,49 +89,33 @@ export function lineCountOf(batch: Buffer): number {
   return count;
 }
 
-/** Returns the function that turns a field from the source into the masked one, or undefined if they are the same. */
-function ruleMask(rule: MaskRule, shape: ValueShape, column: string, secret: string): ValueMask | undefined {
+/** Returns the masks up to that of the last masked column. */
+function masksOf(source: Client, table: Table, columns: readonly ColumnPlan[], secret: string): Masks {
+  const last = lastMasks.get(source);
+  if (last?.columns === columns && last.secret === secret) return last.masks;
+  const masks = columns.map(({ rule, shape, column }) =>
+    ruleMask(rule, shape, `${nameOf(table)}.${column.name}`, secret),
+  );
+  while (masks.length > 0 && masks.at(-1) === undefined) masks.pop();
+  lastMasks.set(source, { columns, secret, masks });
+  return masks;
+}
+
+/** Returns what turns a field from the source into the masked one, or undefined if they are the same. */
+function ruleMask(rule: MaskRule, shape: ValueShape, column: string, secret: string): FieldMask | undefined {
   if (rule.kind === 'sql') return rule.mask && ruleMask(rule.mask, shape, column, secret);
-  if (isComputed(rule)) return fieldMask(valueMask(rule, shape, secret), column, isNested(rule, shape));
+  if (isComputed(rule)) {
+    const mask = fieldMask(valueMask(rule, shape, secret), column, isNested(rule, shape));
+    return { mask, shortcut: byteMask(rule, shape, secret) };
+  }
   if (rule.kind !== 'cases') return undefined;
-  const masks = alternativesOf(rule).map((each) => ruleMask(each, shape, column, secret) ?? String);
-  return (field) => {
+  const masks = alternativesOf(rule).map((each) => ruleMask(each, shape, column, secret)?.mask ?? String);
+  const mask: ValueMask = (field) => {
     if (field === NULL) return field;
     const end = field.indexOf(':');
     return masks[Number(field.slice(0, end))]!(field.slice(end + 1));
   };
-}
-
-/** The many small strings of a slice die young, which makes them cheap for the garbage collector. */
-function maskInSlices(batch: Buffer, masks: readonly (ValueMask | undefined)[], isLastMasked: boolean): Buffer {
-  const slices: Buffer[] = [];
-  for (let start = 0; start < batch.length;) {
-    const end = batch.indexOf(0x0a, start + SLICE_BYTES) + 1 || batch.length;
-    slices.push(maskBatch(batch.subarray(start, end), masks, isLastMasked));
-    start = end;
-  }
-  return Buffer.concat(slices);
-}
-
-/** `masks` ends with the last masked column, which is the last of the row if `isLastMasked` is true. */
-function maskBatch(batch: Buffer, masks: readonly (ValueMask | undefined)[], isLastMasked: boolean): Buffer {
-  const text = batch.toString('latin1');
-  let masked = '';
-  let copiedTo = 0;
-  for (let start = 0; start < text.length;) {
-    for (let at = 0; at < masks.length; at++) {
-      const end = text.indexOf(isLastMasked && at === masks.length - 1 ? '\n' : '\t', start);
-      if (end < 0) throw new StrataError('conflict', 'the source returned too few columns: check the SQL expressions');
-      const mask = masks[at];
-      if (mask !== undefined) {
-        masked += text.slice(copiedTo, start) + mask(text.slice(start, end));
-        copiedTo = end;
-      }
-      start = end + 1;
-    }
-    if (!isLastMasked) start = text.indexOf('\n', start) + 1;
-  }
-  return Buffer.from(masked + text.slice(copiedTo), 'latin1');
+  return { mask, shortcut: undefined };
 }
 
 /**

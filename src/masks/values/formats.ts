@@ -14,18 +14,18 @@ const DATE_LENGTH = 'YYYY-MM-DD'.length;
  * The largest values of smallint, integer and bigint. A masked number stays on the same side of each limit as the
  * original, whatever the column's type.
  */
-const LIMITS = ['32767', '2147483647', '9223372036854775807'];
-const NEGATIVE_LIMITS = ['32768', '2147483648', '9223372036854775808'];
+export const LIMITS = ['32767', '2147483647', '9223372036854775807'];
+export const NEGATIVE_LIMITS = ['32768', '2147483648', '9223372036854775808'];
 /** The number of random letters among which a collision is improbable. */
 const DISTINCT_LETTERS = 16;
 const DAY_MS = 86_400_000;
 /** The Gregorian calendar repeats after 400 years. */
 const [ERA_YEARS, ERA_DAYS] = [400, 146_097];
-const SHIFTED_DAYS_MAX = 100_000;
+export const SHIFTED_DAYS_MAX = 100_000;
 
 /** For each ASCII code, the first character and the size of its class: digits, upper case or lower case. */
-const FIRST_OF_CLASS = Uint8Array.from({ length: 128 }, (_, code) => code);
-const SIZE_OF_CLASS = new Uint8Array(128).fill(1);
+export const FIRST_OF_CLASS = Uint8Array.from({ length: 128 }, (_, code) => code);
+export const SIZE_OF_CLASS = new Uint8Array(128).fill(1);
 for (const [first, size] of [
   [ZERO, 10],
   [0x41, 26],

@@ -1,31 +1,29 @@
 /** Keyed permutations of finite sets, as Feistel networks. They make masks one to one even where few values exist. */
-import { Draws, hashNumber, type Key } from './keyed-hash.ts';
+import { Draws, type Key, permuteHalves } from './keyed-hash.ts';
 
-const ROUNDS = 8;
 /** Up to this size, a permutation is made to move every value. In larger sets, a fixed point is improbable. */
 const SMALL_SIZE = 2 ** 16;
 /** Above this size, a hash replaces the permutation, because a collision is improbable. */
 const PERMUTED_SIZE_MAX = 2 ** 80;
 
-/** The two halves of the value that `feistel` permutes, and their sizes. */
-const halves = new Float64Array(2);
-const sizes = new Float64Array(2);
+/** The two halves of the value that is permuted, and their sizes. */
+const halves = new Float64Array(4);
 
 /** Permutes the integers below `size`. No integer maps to itself, unless `size` is 1. */
 export function permuteBelow(key: Key, tweak: number, value: number, size: number): number {
   const width = Math.ceil(Math.sqrt(size));
   const height = Math.ceil(size / width);
-  sizes[0] = height;
-  sizes[1] = width;
-  const permute = (number: number, direction: 1 | -1): number => {
+  halves[2] = height;
+  halves[3] = width;
+  const permute = (number: number, isInverse: boolean): number => {
     halves[0] = Math.floor(number / width);
     halves[1] = number - halves[0] * width;
-    feistel(key, tweak, direction);
+    permuteHalves(key, tweak, halves, isInverse);
     return halves[0] * width + halves[1];
   };
   // Step to the next value in the shuffled order, and skip those that are out of range. This gives a single cycle.
-  for (let position = permute(value, 1) + 1; ; position++) {
-    const next = permute(position % (height * width), -1);
+  for (let position = permute(value, false) + 1; ; position++) {
+    const next = permute(position % (height * width), true);
     if (next < size) return next;
   }
 }
@@ -67,9 +65,9 @@ export function permuteSymbols(
   else {
     halves[0] = left;
     halves[1] = right;
-    sizes[0] = leftSize;
-    sizes[1] = rightSize;
-    feistel(key, tweak, 1);
+    halves[2] = leftSize;
+    halves[3] = rightSize;
+    permuteHalves(key, tweak, halves, false);
     left = halves[0];
     right = halves[1];
   }
@@ -79,16 +77,5 @@ export function permuteSymbols(
     const higher = Math.floor(rest / radix);
     symbols[at] = rest - higher * radix;
     rest = higher;
-  }
-}
-
-/** Permutes `halves`. A `direction` of -1 inverts the permutation. */
-function feistel(key: Key, tweak: number, direction: 1 | -1): void {
-  for (let step = 0; step < ROUNDS; step++) {
-    const round = direction === 1 ? step : ROUNDS - 1 - step;
-    const side = round & 1;
-    const size = sizes[side]!;
-    const sum = halves[side]! + direction * Math.floor(hashNumber(key, halves[1 - side]!, tweak, round) * size);
-    halves[side] = sum < 0 ? sum + size : sum >= size ? sum - size : sum;
   }
 }

@@ -19,27 +19,27 @@ import {
 } from './words.ts';
 
 const TOKEN_LENGTH = 12;
-const TOKEN_CHARACTERS = '0123456789abcdefghjkmnpqrstvwxyz';
+export const TOKEN_CHARACTERS = '0123456789abcdefghjkmnpqrstvwxyz';
 const TOKEN_PAIRS = Array.from({ length: 1024 }, (_, n) => TOKEN_CHARACTERS[n >> 5]! + TOKEN_CHARACTERS[n & 31]!);
 /** RFC 2606 reserves this domain, and it accepts no mail. */
-const MAIL_DOMAIN = '@example.com';
+export const MAIL_DOMAIN = '@example.com';
 const URL_START = 'https://example.com/';
 const LOWER_FIRST_NAMES = FIRST_NAMES.map((name) => name.toLowerCase());
 const LOWER_LAST_NAMES = LAST_NAMES.map((name) => name.toLowerCase());
 
 const pick = (words: readonly string[], bits: number): string => words[(bits >>> 1) % words.length]!;
 
-/** Each function builds a value from two random 32-bit integers. */
-const WORDS = {
-  email: (a, b) => `${pick(LOWER_FIRST_NAMES, a)}.${pick(LOWER_LAST_NAMES, b)}.`,
-  username: (a) => `${pick(LOWER_FIRST_NAMES, a)}_`,
-  name: (a, b) => `${pick(FIRST_NAMES, a)} ${pick(LAST_NAMES, b)}`,
-  first_name: (a) => pick(FIRST_NAMES, a),
-  last_name: (a) => pick(LAST_NAMES, a),
-  address: (a, b) => `${((a >>> 1) % 999) + 1} ${pick(PLACE_WORDS, b)} ${pick(STREET_KINDS, b >> 16)}`,
-  city: (a, b) => pick(PLACE_WORDS, a) + pick(CITY_ENDINGS, b),
-  company: (a, b) => `${pick(PLACE_WORDS, a)} ${pick(LAST_NAMES, b)} ${pick(COMPANY_KINDS, a >> 16)}`,
-} satisfies Record<string, (a: number, b: number) => string>;
+/** Each function builds the parts of a value from two random 32-bit integers. */
+export const WORDS = {
+  email: (a, b) => [pick(LOWER_FIRST_NAMES, a), '.', pick(LOWER_LAST_NAMES, b), '.'],
+  username: (a) => [pick(LOWER_FIRST_NAMES, a), '_'],
+  name: (a, b) => [pick(FIRST_NAMES, a), ' ', pick(LAST_NAMES, b)],
+  first_name: (a) => [pick(FIRST_NAMES, a)],
+  last_name: (a) => [pick(LAST_NAMES, a)],
+  address: (a, b) => [`${((a >>> 1) % 999) + 1} `, pick(PLACE_WORDS, b), ' ', pick(STREET_KINDS, b >> 16)],
+  city: (a, b) => [pick(PLACE_WORDS, a), pick(CITY_ENDINGS, b)],
+  company: (a, b) => [pick(PLACE_WORDS, a), ' ', pick(LAST_NAMES, b), ' ', pick(COMPANY_KINDS, a >> 16)],
+} satisfies Record<string, (a: number, b: number) => string[]>;
 
 /** Returns the number of characters that a column needs for a mask. */
 export function lengthNeeded(kind: PlausibleKind, isUnique: boolean): number {
@@ -76,11 +76,11 @@ export function plausibleMask(
     hashText(key, text, hash);
     if (kind === 'url') return URL_START + withToken('', '', lengthMax - URL_START.length);
     if (kind === 'email') {
-      return withToken(WORDS.email(hash[0]!, hash[1]!), '', lengthMax - MAIL_DOMAIN.length) + MAIL_DOMAIN;
+      return withToken(WORDS.email(hash[0]!, hash[1]!).join(''), '', lengthMax - MAIL_DOMAIN.length) + MAIL_DOMAIN;
     }
-    if (kind === 'username') return withToken(WORDS.username(hash[0]!), '', lengthMax);
+    if (kind === 'username') return withToken(WORDS.username(hash[0]!).join(''), '', lengthMax);
     for (let step = 0; ; step += 2) {
-      const words = kind === 'text' ? filler(key, text, step) : WORDS[kind](hash[0]! + step, hash[1]! + step);
+      const words = kind === 'text' ? filler(key, text, step) : WORDS[kind](hash[0]! + step, hash[1]! + step).join('');
       if (isUnique) return withToken(words, ' ', lengthMax);
       const masked = words.length > lengthMax ? words.slice(0, lengthMax).trimEnd() : words;
       if (masked.length !== text.length || masked.toLowerCase() !== text.toLowerCase()) return masked;
