@@ -37,7 +37,7 @@ import { leaseCosts, leases } from './leases/leases.ts';
 import { majorUpgrade } from './branches/major-upgrade.ts';
 import { formatTable, type Row } from './harness/measure.ts';
 import { manyProjects } from './branches/many-projects.ts';
-import { masks } from './branches/masks.ts';
+import { masks, masksLargeRefresh } from './branches/masks.ts';
 import { mergeSchema } from './branches/merge-schema.ts';
 import { merging } from './branches/merging.ts';
 import { metadataLatency } from './cluster/metadata-latency.ts';
@@ -105,6 +105,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'new-branch': newBranch,
   changes,
   masks,
+  'masks-large-refresh': masksLargeRefresh,
   'many-projects': manyProjects,
   merging,
   'merge-schema': mergeSchema,

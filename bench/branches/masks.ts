@@ -1,7 +1,7 @@
 /**
- * Measures masked branches: the first copy against an import of the same database, a small refresh, and a refresh of
- * more rows than a merge can hold. STRATA_BENCH_GB sets the size; 1 GB is 10 million rows. A tenth of that size is
- * measured first. The timed import is also the only load, and each figure is printed as soon as it is known.
+ * Measures masked branches. `masks` compares the first copy with an import of the same database, and times a small
+ * refresh and a relaxed rule, first at a tenth of the size. `masks-large-refresh` refreshes more rows than a merge can
+ * hold. STRATA_BENCH_GB sets the size; 1 GB is 10 million rows. Each figure is printed as soon as it is known.
  */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -24,14 +24,31 @@ const INGEST_MS_MAX = 600_000;
 const COLUMNS = { id: 'keep', email: 'email', name: 'name', phone: 'phone', born: 'shift', code: 'hash', n: 'keep' };
 
 type Report = (what: string, figure: number, unit: string, note?: string) => void;
+type Options = { readonly quick: boolean };
 
-export async function masks({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  const fullCount = Math.round(Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.02 : 1)) * ROWS_PER_GB);
+export function masks(options: Options): Promise<Row[]> {
+  return withMaskedBranches(options, [0.1, 1], async (project) => {
+    await project.refreshFew();
+    await project.relax();
+  });
+}
+
+export function masksLargeRefresh(options: Options): Promise<Row[]> {
+  return withMaskedBranches(options, [1], (project) => project.refreshMany());
+}
+
+/** Imports and copies a database for each fraction of the size, and then calls `measure`. */
+async function withMaskedBranches(
+  { quick }: Options,
+  fractions: readonly number[],
+  measure: (project: MeasuredProject) => Promise<void>,
+): Promise<Row[]> {
+  const fullCount = Number(process.env['STRATA_BENCH_GB'] ?? (quick ? 0.02 : 1)) * ROWS_PER_GB;
   const platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
   const rows: Row[] = [];
   try {
     await withVanilla(async (vanilla) => {
-      for (const rowCount of [Math.round(fullCount / 10), fullCount]) {
+      for (const rowCount of fractions.map((fraction) => Math.round(fullCount * fraction))) {
         const report: Report = (what, strata, unit, note = '') => {
           const question = `masks, ${rowCount.toLocaleString('en')} rows: ${what}`;
           rows.push({ question, unit, vanilla: undefined, strata, isRate: false, note });
@@ -39,9 +56,7 @@ export async function masks({ quick }: { readonly quick: boolean }): Promise<Row
         };
         const project = new MeasuredProject(platform, rowCount, report);
         await project.copy(await project.importFrom(vanilla));
-        await project.refreshFew();
-        await project.relax();
-        if (rowCount === fullCount) await project.refreshMany();
+        await measure(project);
       }
     });
     return rows;
@@ -74,7 +89,8 @@ class MeasuredProject {
     );
     const importMs = await elapsedMs(() => this.#platform.cli(['import', '--from', url, '--name', this.#name]));
     this.#report('import', importMs / 1000, 's');
-    // Autovacuum would otherwise write every page during a later measurement.
+    // Autovacuum would otherwise write every page during a later measurement, on both servers.
+    await this.#platform.psql(`DROP DATABASE ${this.#name} WITH (FORCE)`, connectionString);
     await this.#write('VACUUM people');
     return importMs;
   }
