@@ -62,6 +62,8 @@ test('the shortcut of dates gives the same results, also for a day that it has s
   const years = ['0001', '0999', '1000', '1900', '2024', '9999', '10000'];
   const days = years.flatMap((year) => ['01-01', '02-28', '10-10', '12-31'].map((day) => `${year}-${day}`));
   const values = days.flatMap((day) => [day, `${day} 23:59:59.5+00`, `${day} BC`, 'infinity']);
+  // These two days share a slot of the cache.
+  values.push('2000-01-01', '2176-03-03', '2000-01-01');
   for (const keepsOrder of [false, true]) {
     for (const days of [1, 30, 3650]) {
       assert(compare({ kind: 'shift', days, keepsOrder }, { ...PLAIN, baseType: 'timestamptz' }, values) >= 16);

@@ -3,7 +3,7 @@
  *
  * Invariant: a shortcut either writes exactly the result of `valueMask`, or declines the value.
  */
-import { FIRST_OF_CLASS, LIMITS, NEGATIVE_LIMITS, SHIFTED_DAYS_MAX, SIZE_OF_CLASS } from './formats.ts';
+import { FIRST_OF_CLASS, LIMITS, NEGATIVE_LIMITS, SIZE_OF_CLASS } from './formats.ts';
 import { hashBytes, type Key, keyFor } from './keyed-hash.ts';
 import { permuteSymbols } from './permutation.ts';
 import { MAIL_DOMAIN, TOKEN_CHARACTERS, WORDS } from './plausible.ts';
@@ -23,6 +23,8 @@ const [SPACE, PARENTHESIS, PLUS, HYPHEN, ZERO, CAPITAL_A, CAPITAL_C] = [0x20, 0x
 const [PERMUTED_LENGTH_MAX, DIGITS_MAX] = [17, 24];
 const PHONE_DIGITS_MIN = 6;
 const DATE_LENGTH = 'YYYY-MM-DD'.length;
+/** Enough for 176 years. */
+const DAY_SLOTS = 2 ** 16;
 
 const symbols = new Uint8Array(DIGITS_MAX);
 const radixes = new Uint16Array(DIGITS_MAX);
@@ -126,17 +128,19 @@ function putToken(bits: number, output: Uint8Array, at: number): number {
 
 /** Remembers what `mask` does to each day, as numbers of the form YYYYMMDD. The time of day is kept. */
 function dateMask(mask: ValueMask): ByteMask {
-  const shifted = new Map<number, number>();
+  /** Pairs of a day and its mask. The first date allocates them. */
+  let shifted: Int32Array | undefined;
   return (input, start, end, output, at) => {
     const day = end - start < DATE_LENGTH || input[end - 1] === CAPITAL_C ? DECLINED : dayAt(input, start);
     if (day === DECLINED) return DECLINED;
-    let masked = shifted.get(day);
-    if (masked === undefined) {
-      if (shifted.size === SHIFTED_DAYS_MAX) shifted.clear();
+    shifted ??= new Int32Array(2 * DAY_SLOTS);
+    const slot = 2 * ((((day / 10_000) | 0) * 372 + (((day / 100) | 0) % 100) * 31 + (day % 100)) % DAY_SLOTS);
+    if (shifted[slot] !== day) {
       const text = mask(String.fromCharCode(...input.subarray(start, start + DATE_LENGTH)));
-      masked = text.length === DATE_LENGTH ? dayAt(output, put(text, output, at) - DATE_LENGTH) : DECLINED;
-      shifted.set(day, masked);
+      shifted[slot + 1] = text.length === DATE_LENGTH ? dayAt(output, put(text, output, at) - DATE_LENGTH) : DECLINED;
+      shifted[slot] = day;
     }
+    let masked = shifted[slot + 1]!;
     if (masked === DECLINED) return DECLINED;
     for (let i = DATE_LENGTH - 1; i >= 0; i--) {
       output[at + i] = i === 4 || i === 7 ? HYPHEN : ZERO + (masked % 10);

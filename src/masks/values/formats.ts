@@ -21,7 +21,7 @@ const DISTINCT_LETTERS = 16;
 const DAY_MS = 86_400_000;
 /** The Gregorian calendar repeats after 400 years. */
 const [ERA_YEARS, ERA_DAYS] = [400, 146_097];
-export const SHIFTED_DAYS_MAX = 100_000;
+const SHIFTED_DAYS_MAX = 100_000;
 
 /** For each ASCII code, the first character and the size of its class: digits, upper case or lower case. */
 export const FIRST_OF_CLASS = Uint8Array.from({ length: 128 }, (_, code) => code);
