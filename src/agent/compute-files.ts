@@ -70,7 +70,7 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   moveCache(fromEndpointId: string, toEndpointId: string): void {
-    const { directory, ownWal, isInUse, log } = this.#options;
+    const { directory, ownWal, bases, isInUse, log } = this.#options;
     const [from, to] = [join(directory.computesDir, fromEndpointId), join(directory.computesDir, toEndpointId)];
     const mark = readCacheMark(from);
     if (mark === undefined || isInUse(fromEndpointId) || isInUse(toEndpointId) || ownWal.isAheadIn(from)) return;
@@ -78,6 +78,7 @@ export class LocalComputeFiles implements ComputeFiles {
       mkdirSync(to, { recursive: true, mode: 0o700 });
       // Move the marker file last. Without it, the data directory is unused, and a cleanup removes it.
       for (const name of [mark.instance, CACHE_FILE]) renameSync(join(from, name), join(to, name));
+      bases.noteMovedCache(join(from, mark.instance), join(to, mark.instance));
     } catch (error) {
       log.warn({ endpoint: toEndpointId, err: error }, 'could not take over the cache of another endpoint');
     }
@@ -125,7 +126,7 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   async #removeUnusedOf(endpointId: string, ownerOf: (endpointId: string) => FileOwner): Promise<void> {
-    const { directory, ownWal, budget, disk, isInUse, log } = this.#options;
+    const { directory, ownWal, bases, budget, disk, isInUse, log } = this.#options;
     const cacheDir = join(directory.computesDir, endpointId);
     const owner = ownerOf(endpointId);
     const names = listIfExists(cacheDir);
@@ -145,6 +146,7 @@ export class LocalComputeFiles implements ComputeFiles {
       });
       return;
     }
+    if (owner.kind === 'deleted' && mark !== undefined) bases.supersedeAllOf(mark.timelineId);
     if (!isKept) rmSync(join(cacheDir, CACHE_FILE), { force: true });
     for (const path of unused.map((name) => putAside(join(cacheDir, name)))) {
       await rm(path, { recursive: true, force: true, maxRetries: 3 });

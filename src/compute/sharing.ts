@@ -28,6 +28,7 @@ export async function writeSharedInstance(
     const shared = (await attaching) ?? { base: undefined, relations };
     await ownTurn();
     writePageMap(target, basebackup.lsn, shared);
+    shared.base?.keepFor(target.instanceDir);
     return shared.base;
   } catch (error) {
     (await attaching)?.base?.release();

@@ -99,6 +99,7 @@ export class DiskBudget {
 
   async #enforce(): Promise<void> {
     const { computesDir, computes, disk } = this.#options;
+    await computes.bases.removeSuperseded(Date.now());
     await this.sizes.refresh(this.#closing.signal);
     const space = readDiskSpace(computesDir);
     const budgetBytes = this.#limitOf(space.totalBytes);

@@ -1,5 +1,15 @@
 import assert from 'node:assert/strict';
-import { cpSync, existsSync, mkdtempSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
@@ -9,7 +19,7 @@ import { StrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
 import { BLOCKS_PER_SEGMENT } from '../../postgres/relation.ts';
 import { isBaseOpen } from './base-files.ts';
-import { Bases, type BaseUser } from './bases.ts';
+import { Bases, type BaseUse, type BaseUser } from './bases.ts';
 import { createPageMap, readPageMap, type RelationFork, reusePageMap } from './page-map.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'strata-bases-'));
@@ -194,4 +204,73 @@ test('a compute starts without a shared page cache (base) if the pageserver cann
   const bases = open('failing');
   const user = userWith([], { chooseBase: () => Promise.reject(new StrataError('unavailable', 'down')) });
   assert.deepEqual(await bases.attach(user, 100, [fork(1, 10)], signal), { base: undefined, relations: [fork(1, 10)] });
+});
+
+/** Starts a compute that gets the base at exactly this point. */
+async function attachAt(bases: Bases, lsn: number, changes: Partial<BaseUser> = {}): Promise<BaseUse> {
+  const user = userWith([], {
+    chooseBase: async ({ timelineId }) => ({
+      point: { timelineId, lsn, stamp: '' },
+      obsolete: [],
+      changed: new Uint32Array(),
+    }),
+  });
+  return (await bases.attach({ ...user, ...changes }, lsn, [fork(1, 10)], signal)).base!;
+}
+
+async function survivors(bases: Bases, all: Record<string, BaseUse>, laterMs = 0): Promise<string[]> {
+  await bases.removeSuperseded(Date.now() + laterMs);
+  return Object.keys(all).filter((name) => existsSync(all[name]!.directory));
+}
+
+test('a base is removed when a later one of its timeline and group exists, and nothing refers to it', async () => {
+  const bases = open('superseded');
+  const all = {
+    otherTimeline: await attachAt(bases, 50, { timelineId: 'b'.repeat(32) }),
+    otherGroup: await attachAt(bases, 50, { group: 'restricted' }),
+    running: await attachAt(bases, 100),
+    suspended: await attachAt(bases, 200),
+    unused: await attachAt(bases, 300),
+    newest: await attachAt(bases, 400),
+  };
+  const [cache, moved] = [join(root, 'cache'), join(root, 'moved')];
+  mkdirSync(cache);
+  all.suspended.keepFor(cache);
+  for (let n = 0; n < 5; n++) all.suspended.keepFor(join(root, `removed-${n}`));
+  for (const base of Object.values(all)) if (base !== all.running) base.release();
+  assert.deepEqual(await survivors(bases, all), ['otherTimeline', 'otherGroup', 'running', 'suspended', 'newest']);
+
+  all.running.release();
+  renameSync(cache, moved);
+  bases.noteMovedCache(cache, moved);
+  assert.deepEqual(await survivors(bases, all), ['otherTimeline', 'otherGroup', 'suspended', 'newest']);
+
+  rmSync(moved, { recursive: true });
+  bases.supersedeAllOf('b'.repeat(32));
+  assert.deepEqual(await survivors(bases, all), ['otherGroup', 'newest']);
+});
+
+test('a base at an earlier point to which computes return is kept for an hour after its last use', async () => {
+  const bases = open('revisited');
+  const all = { head: await attachAt(bases, 200), snapshot: await attachAt(bases, 100) };
+  for (const base of Object.values(all)) base.release();
+  assert.deepEqual(await survivors(bases, all, 59 * 60_000), ['head', 'snapshot']);
+  assert.deepEqual(await survivors(bases, all, 61 * 60_000), ['head']);
+});
+
+test('a base from before an agent restart is kept, because unknown caches may refer to it', async () => {
+  const earlier = await attachAt(open('inherited'), 100);
+  earlier.release();
+  const bases = open('inherited');
+  assert.deepEqual(await survivors(bases, { earlier, later: await attachAt(bases, 200) }), ['earlier', 'later']);
+});
+
+test('many superseded bases that are still needed do not keep another from being removed', async () => {
+  const bases = open('many');
+  for (let lsn = 1; lsn <= 110; lsn++) await attachAt(bases, lsn);
+  const unused = await attachAt(bases, 200);
+  unused.release();
+  await attachAt(bases, 300);
+  await bases.removeSuperseded(Date.now());
+  assert.deepEqual(await survivors(bases, { unused }), []);
 });

@@ -5,6 +5,10 @@
  *
  * A base is a cache. A compute that has none, or whose base is gone, fetches all pages into its own files.
  *
+ * A base is *superseded* once a compute gets a later base of the same timeline, or that timeline's branch is deleted.
+ * New branches then no longer choose it, so it is removed when the last data directory that refers to it is gone. The
+ * directories that refer to a base from before this process are unknown, and only the disk budget removes that base.
+ *
  * Computes write their bases, so each group of computes that may share pages has a directory of its own, and a base is
  * at `<project ID>.<group>/<base ID>`. A confined compute has that directory mounted, so it is never removed while a
  * compute holds it.
@@ -32,6 +36,7 @@ import {
   readBaseDescription,
   shareForks,
 } from './base-files.ts';
+import { BaseReferrers } from './base-referrers.ts';
 import { type LeaseClient, LsnLease } from './lsn-lease.ts';
 import type { FileOwner, RelationFork } from './page-map.ts';
 
@@ -60,6 +65,8 @@ export interface BaseUse {
   readonly point: BasePoint;
   /** True if the base was created for this compute. */
   readonly isNew: boolean;
+  /** Keeps a superseded base for as long as this directory exists, because its page map refers to the base. */
+  keepFor(instanceDir: string): void;
   release(): void;
 }
 
@@ -92,6 +99,10 @@ interface Base extends BaseDescription {
   bytes: number;
   /** If true, the base is given to no new compute, and is deleted once no compute uses it. */
   isObsolete: boolean;
+  /** The directories whose page maps refer to the base. Undefined if an earlier process created the base. */
+  readonly referrers: BaseReferrers | undefined;
+  /** True if a compute got the base although a later one existed, as the branches of an old snapshot do. */
+  isRevisited: boolean;
 }
 
 interface GroupDirectory {
@@ -113,6 +124,10 @@ const LIMIT_PAGES_MIN = 1024;
  * is optional, so a wake does not wait long.
  */
 const CHOICE_TIMEOUT_MS = 10_000;
+/** How long a superseded base is kept after its last use, if computes have come back to its point before. */
+const REVISITED_KEEP_MS = 3600_000;
+/** The most superseded bases that one pass checks. Thousands of suspended branches can each keep one. */
+const CHECKS_PER_PASS = 100;
 const BASE_ID = /^[0-9a-f]{32}$/;
 const GROUP_DIRECTORY = /^([^.]+)\.[^.]+$/;
 
@@ -122,6 +137,8 @@ export class Bases {
   /** The directories of the groups, by path. */
   readonly #groups = new Map<string, GroupDirectory>();
   readonly #inUse = new Set<Base>();
+  /** The superseded bases, in the order of their next check. */
+  readonly #superseded = new Set<Base>();
   /** The sum of the `bytes` of all bases. */
   #bytes = 0;
   #defaultLimitBytes: number | undefined;
@@ -275,6 +292,7 @@ export class Bases {
     if (base === undefined) return true;
     if (base.userCount > 0) return false;
     this.#bases.delete(id);
+    this.#superseded.delete(base);
     this.#bytes -= base.bytes;
     await this.#delete(base.directory);
     return true;
@@ -286,6 +304,29 @@ export class Bases {
    */
   retireWhere(isUnwanted: (base: { readonly projectId: string; readonly point: BasePoint }) => boolean): void {
     for (const base of this.#bases.values()) if (!base.isObsolete && isUnwanted(base)) this.#retire(base);
+  }
+
+  /** Supersedes the bases of a deleted branch. Its children keep those that they use. */
+  supersedeAllOf(timelineId: string): void {
+    for (const base of this.#bases.values()) if (base.point.timelineId === timelineId) this.#superseded.add(base);
+  }
+
+  /** Removes superseded bases that no compute and no kept cache needs. Call it regularly. */
+  async removeSuperseded(nowMs: number): Promise<void> {
+    const checked = [...this.#superseded].slice(0, CHECKS_PER_PASS);
+    const unneeded = checked.filter((base) => {
+      this.#superseded.delete(base);
+      if (base.referrers === undefined) return false;
+      this.#superseded.add(base);
+      const isAwaited = base.isRevisited && nowMs - base.usedAtMs < REVISITED_KEEP_MS;
+      return base.userCount === 0 && !isAwaited && base.referrers.areGone();
+    });
+    await Promise.all(unneeded.map(({ id }) => this.remove(id)));
+  }
+
+  /** Moves the references of a kept cache that has been renamed. */
+  noteMovedCache(fromInstanceDir: string, toInstanceDir: string): void {
+    for (const { referrers } of this.#bases.values()) referrers?.move(fromInstanceDir, toInstanceDir);
   }
 
   /**
@@ -324,6 +365,13 @@ export class Bases {
     if (existing === undefined && usable.some((base) => !offered.includes(base))) return undefined;
     if (existing !== undefined && !this.#isIntact(existing)) return undefined;
     const base = existing ?? this.#create(user, point, relations);
+    for (const other of usable) {
+      if (other.point.timelineId !== point.timelineId) continue;
+      if (other.point.lsn < point.lsn) this.#superseded.add(other);
+      if (other.point.lsn <= point.lsn) continue;
+      base.isRevisited = true;
+      this.#superseded.add(base);
+    }
     try {
       return {
         relations: shareForks(base.directory, base, relations, changed),
@@ -340,14 +388,20 @@ export class Bases {
     const { path, projectId } = this.#groupOf(user);
     const directory = join(path, id);
     try {
-      return this.#add(id, directory, createBaseFiles(directory, { projectId, point }, relations, this.#options.user));
+      const description = createBaseFiles(directory, { projectId, point }, relations, this.#options.user);
+      return this.#add(id, directory, description, new BaseReferrers());
     } catch (error) {
       void this.#delete(directory);
       throw error;
     }
   }
 
-  #add(id: string, directory: string, { projectId, point, forksCrc }: BaseDescription): Base {
+  #add(
+    id: string,
+    directory: string,
+    { projectId, point, forksCrc }: BaseDescription,
+    referrers?: BaseReferrers,
+  ): Base {
     const base = {
       id,
       directory,
@@ -359,6 +413,8 @@ export class Bases {
       userCount: 0,
       bytes: 0,
       isObsolete: false,
+      referrers,
+      isRevisited: false,
     };
     this.#bases.set(id, base);
     this.#tolerate(() => this.#measure(base));
@@ -398,6 +454,7 @@ export class Bases {
       directory: base.directory,
       point: base.point,
       isNew,
+      keepFor: (instanceDir) => base.referrers?.add(instanceDir),
       release: () => {
         if (isReleased) return;
         isReleased = true;
