@@ -171,7 +171,9 @@ export class LocalComputes implements ComputeLifecycle {
     // A compute with a cgroup is left out, because the cgroup's weight decides its share of the CPUs.
     const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
     const postmasters = () =>
-      withoutCgroup().flatMap(({ processId: pid, isProduction }) => (pid === undefined ? [] : { pid, isProduction }));
+      withoutCgroup().flatMap(({ processId: pid, isProduction, pageMap }) =>
+        pid === undefined ? [] : { pid, isProduction, pageMap },
+      );
     this.#limitsWal = adjustQueryPriority(postmasters, options.log, this.#closing.signal);
     options.certificates.watch(() => {
       for (const compute of this.#computes.values()) void this.#renewCertificate(compute);

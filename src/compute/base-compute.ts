@@ -181,7 +181,12 @@ export abstract class BaseCompute {
    * release.
    */
   cacheUse(): CacheUse | undefined {
-    return readCacheUse(join(this.instanceDir, 'pages.map'));
+    return readCacheUse(this.pageMap);
+  }
+
+  /** The path of the compute's page map. */
+  get pageMap(): string {
+    return join(this.instanceDir, 'pages.map');
   }
 
   /**
@@ -319,7 +324,7 @@ export abstract class BaseCompute {
   protected cleanPages(changesEnd: PageCleaningOptions['changesEnd']): void {
     const { cacheLimit } = this;
     const cleaning: PageCleaningOptions = {
-      pageMap: join(this.instanceDir, 'pages.map'),
+      pageMap: this.pageMap,
       get cacheBytes() {
         return cacheLimit.bytes ?? Infinity;
       },

@@ -342,12 +342,8 @@ export class Compute extends BaseCompute {
 
   /** Starts borrowing pages from the compute with this page map. Returns false if this compute is stopping. */
   borrowFrom(lendersMap: string): boolean {
-    if (!this.isStopping) beginBorrowing(this.#pageMap, lendersMap, this.options.environment.user);
+    if (!this.isStopping) beginBorrowing(this.pageMap, lendersMap, this.options.environment.user);
     return !this.isStopping;
-  }
-
-  get #pageMap(): string {
-    return join(this.instanceDir, PAGE_MAP_FILE);
   }
 
   async applyCatalog(catalog: CatalogSpec): Promise<ClusterCatalog> {
@@ -480,7 +476,7 @@ export class Compute extends BaseCompute {
       isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
         if (keptLsn !== undefined && !isTooLarge) {
-          sealStamps(this.#pageMap);
+          sealStamps(this.pageMap);
           keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, await writeManifest(this.instanceDir));
           this.#hasKeptCache = true;
         }
@@ -537,7 +533,7 @@ export class Compute extends BaseCompute {
 
   protected override async close(): Promise<void> {
     try {
-      if (!this.#hasKeptCache) endStamps(this.#pageMap);
+      if (!this.#hasKeptCache) endStamps(this.pageMap);
     } catch {
       // The page map is gone or unwritable. Borrowers stay correct, because the shim stamps a page before writing it.
     }

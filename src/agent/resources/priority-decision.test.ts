@@ -1,12 +1,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
+  GRACE_MS,
   isBusy,
   niceIncrements,
   NO_LOAD,
   type QueryLoad,
   SAMPLE_MS,
   shouldLimitWal,
+  spendGrace,
   withSample,
   yieldingIncrements,
 } from './priority-decision.ts';
@@ -27,6 +29,35 @@ test('a busy branch yields to production only while production is in use', () =>
   assert.deepEqual(beside({ runnableCount: 0.2, busyShare: 0.2 }), [0, 15, 0]);
   assert.deepEqual(beside(busy(4)), [0, 15, 0]);
   assert.deepEqual(beside(NO_LOAD), [0, 0, 0]);
+});
+
+/** Returns for how long a busy branch that fills its cache keeps its priority, and the host's allowance afterwards. */
+function graceBeside(production: QueryLoad, allowanceMs: number, limitMs = 60_000): [number, number] {
+  const branch = { load: busy(1), isProduction: false, graceMs: GRACE_MS, isFillingCache: true };
+  const computes = [{ load: production, isProduction: true }, branch];
+  let keptMs = 0;
+  for (; keptMs < limitMs && yieldingIncrements(computes)[1] === 0; keptMs += SAMPLE_MS) {
+    const spent = spendGrace(computes, allowanceMs, SAMPLE_MS);
+    [allowanceMs, branch.graceMs] = [spent.allowanceMs, spent.gracesMs[1]!];
+  }
+  return [keptMs, allowanceMs];
+}
+
+test('a branch yields to production after its grace period, or as soon as it has filled its cache', () => {
+  const filled = { load: busy(1), isProduction: false, graceMs: GRACE_MS, isFillingCache: false };
+  assert.deepEqual(yieldingIncrements([{ load: busy(4), isProduction: true }, filled]), [0, 15]);
+  assert.equal(graceBeside(busy(4), GRACE_MS)[0], GRACE_MS);
+  assert.deepEqual(graceBeside(NO_LOAD, 0), [60_000, GRACE_MS]);
+});
+
+test('branches that start one after another compete with production for a small part of the time', () => {
+  let [allowanceMs, competingMs] = [GRACE_MS, 0];
+  for (let start = 0; start < 100; start++) {
+    const [keptMs, leftMs] = graceBeside(busy(4), allowanceMs);
+    competingMs += keptMs;
+    allowanceMs = spendGrace([], leftMs, 12_000 - keptMs).allowanceMs;
+  }
+  assert(competingMs < 0.25 * 100 * 12_000, `${competingMs} ms`);
 });
 
 test('the only compute of a host keeps its CPU priority under any load', () => {

@@ -16,11 +16,25 @@ export interface QueryLoad {
 interface SampledCompute {
   readonly load: QueryLoad;
   readonly isProduction: boolean;
+  /** What is left of the compute's grace period. */
+  readonly graceMs?: number;
+  /** True if the compute's queries have just fetched or borrowed pages. */
+  readonly isFillingCache?: boolean;
 }
 
 export const NO_LOAD: QueryLoad = { runnableCount: 0, busyShare: 0 };
 export const NICE_MAX = 19;
 export const SAMPLE_MS = 250;
+/**
+ * The *grace period*: how long a compute may compete with production, in total, while it fills its cache. The first
+ * queries of a new branch would take many times as long at the priority that yields to production.
+ */
+export const GRACE_MS = 10_000;
+/**
+ * All grace periods draw on one allowance of the host. It holds up to GRACE_MS, and gains this fraction of the elapsed
+ * time. However many branches start, they therefore compete with production for only about this part of the time.
+ */
+const GRACE_SHARE = 0.2;
 
 /** With this weight, a compute counts as busy after four samples in a row, so its first queries keep their priority. */
 const SAMPLE_WEIGHT = 0.2;
@@ -82,9 +96,35 @@ export function niceIncrements(loads: readonly QueryLoad[], cpuCount: number, is
  */
 export function yieldingIncrements(computes: readonly SampledCompute[]): number[] {
   const isInUse = isProductionInUse(computes);
-  return computes.map(({ load, isProduction }) =>
-    isInUse && !isProduction && load.busyShare >= YIELDING_SHARE ? YIELDING_INCREMENT : 0,
-  );
+  return computes.map((compute) => (isInUse && competes(compute) && !hasGrace(compute) ? YIELDING_INCREMENT : 0));
+}
+
+/**
+ * Charges `elapsedMs` to the grace period of each compute that competes with production, and to the host's allowance.
+ * Returns what is left of both. A grace period ends permanently when the allowance runs out during it.
+ */
+export function spendGrace(
+  computes: readonly SampledCompute[],
+  allowanceMs: number,
+  elapsedMs: number,
+): { allowanceMs: number; gracesMs: number[] } {
+  const isInUse = isProductionInUse(computes);
+  const isSpending = (compute: SampledCompute): boolean => isInUse && competes(compute) && hasGrace(compute);
+  const leftMs = allowanceMs + elapsedMs * (GRACE_SHARE - computes.filter(isSpending).length);
+  const gracesMs = computes.map((compute) => {
+    const { graceMs = 0 } = compute;
+    if (!isSpending(compute)) return graceMs;
+    return leftMs > 0 ? Math.max(0, graceMs - elapsedMs) : 0;
+  });
+  return { allowanceMs: Math.max(0, Math.min(GRACE_MS, leftMs)), gracesMs };
+}
+
+function hasGrace({ graceMs = 0, isFillingCache = false }: SampledCompute): boolean {
+  return graceMs > 0 && isFillingCache;
+}
+
+function competes({ load, isProduction }: SampledCompute): boolean {
+  return !isProduction && load.busyShare >= YIELDING_SHARE;
 }
 
 /**

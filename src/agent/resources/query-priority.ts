@@ -16,8 +16,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Worker } from 'node:worker_threads';
 import { childrenOf, readProcessTitle } from '../../base/busy-process.ts';
 import type { Logger } from '../../base/log.ts';
+import { readCacheUse } from '../../compute/pgdata/page-map.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import {
+  GRACE_MS,
   isBusy,
   NICE_MAX,
   niceIncrements,
@@ -25,6 +27,7 @@ import {
   overloadCount,
   SAMPLE_MS,
   shouldLimitWal,
+  spendGrace,
   withSample,
   yieldingIncrements,
 } from './priority-decision.ts';
@@ -43,6 +46,8 @@ const AUTOGROUP_RETRY_MS = 105;
 const RANKS = { idle: 1, runnable: 20, postmaster: 40 };
 /** The nice increment of a process whose priority cannot be restored. It leaves a ninth of the normal weight. */
 const PERMANENT_INCREMENT = 10;
+/** A compute has filled its cache once it has neither fetched nor borrowed a page for this long. */
+const FILLING_PAUSE_MS = 1_000;
 const CAP_SYS_NICE = 1n << 23n;
 
 /** The titles of the processes that keep their priority: Strata's own sessions, and Postgres' server processes. */
@@ -64,6 +69,8 @@ interface QueryProcess extends Scheduling {
 export interface Postmaster {
   readonly pid: number;
   readonly isProduction: boolean;
+  /** The path of the compute's page map. */
+  readonly pageMap: string;
 }
 
 interface AutogroupChange {
@@ -129,6 +136,7 @@ export class HostPriority {
   /** Whether any priority is lowered because of an overload, or still has to be restored. */
   #isAdjusting = false;
   #excess = NO_LOAD;
+  #graceAllowanceMs = GRACE_MS;
 
   get limitsWal(): boolean {
     return shouldLimitWal([...this.#computes.values()], this.#excess);
@@ -136,13 +144,18 @@ export class HostPriority {
 
   /** Samples the computes and changes their priorities. Resolves when the next sample is due. */
   async update(postmasters: readonly Postmaster[]): Promise<void> {
-    this.#computes = new Map(postmasters.map(({ pid }) => [pid, this.#computes.get(pid) ?? new ComputePriority(pid)]));
+    this.#computes = new Map(
+      postmasters.map(({ pid, pageMap }) => [pid, this.#computes.get(pid) ?? new ComputePriority(pid, pageMap)]),
+    );
     for (const { pid, isProduction } of postmasters) this.#computes.get(pid)!.isProduction = isProduction;
     const computes = [...this.#computes.values()];
     const elapsedMs = performance.now() - this.#sampledAtMs;
     this.#sampledAtMs += elapsedMs;
     const runnableCount = computes.length > 1 ? machineRunnableCount() : 0;
     this.#excess = withSample(this.#excess, Math.max(0, runnableCount - CPU_COUNT), elapsedMs);
+    const { allowanceMs, gracesMs } = spendGrace(computes, this.#graceAllowanceMs, elapsedMs);
+    this.#graceAllowanceMs = allowanceMs;
+    computes.forEach((compute, index) => (compute.graceMs = gracesMs[index]!));
     if (this.#isAdjusting || this.#mayBeOverloaded(computes, runnableCount)) await this.#adjust(computes, elapsedMs);
     else for (const compute of computes) compute.load = withSample(compute.load, 0, elapsedMs);
     await sleep(SAMPLE_MS);
@@ -184,6 +197,7 @@ export class HostPriority {
 class ComputePriority {
   load = NO_LOAD;
   isProduction = true;
+  graceMs = GRACE_MS;
   /** True if no overload is the reason for a lowered priority. */
   isOnlyYielding = false;
   readonly #postmaster: number;
@@ -194,9 +208,17 @@ class ComputePriority {
   /** The nice values of the lowered autogroups, by session ID. */
   readonly #autogroups = new Map<number, number>();
   #processes: readonly QueryProcess[] = [];
+  readonly #pageMap: string;
+  /** The number of pages that the compute has fetched or borrowed, and when it last grew. */
+  #coldReads = { count: 0, atMs: -Infinity };
 
-  constructor(postmaster: number) {
+  constructor(postmaster: number, pageMap: string) {
     this.#postmaster = postmaster;
+    this.#pageMap = pageMap;
+  }
+
+  get isFillingCache(): boolean {
+    return performance.now() - this.#coldReads.atMs < FILLING_PAUSE_MS;
   }
 
   get isLowered(): boolean {
@@ -204,6 +226,8 @@ class ComputePriority {
   }
 
   sample(elapsedMs: number): void {
+    const count = this.isProduction || this.graceMs === 0 ? 0 : coldReadsOf(this.#pageMap);
+    if (count > this.#coldReads.count) this.#coldReads = { count, atMs: performance.now() };
     const children = new Set(childrenOf(this.#postmaster));
     for (const byPid of [this.#kinds, this.#increments, this.#autogroups]) {
       for (const pid of byPid.keys()) if (pid !== this.#postmaster && !children.has(pid)) byPid.delete(pid);
@@ -268,6 +292,15 @@ export function kindOf(pid: number): ProcessKind | undefined {
   if (!title.startsWith('postgres: ')) return undefined;
   if (ADMIN_TITLE.test(title) || (SERVER_TITLE.test(title) && !CLIENT_ADDRESS.test(title))) return 'platform';
   return title.startsWith('postgres: parallel worker') ? 'parallel worker' : 'backend';
+}
+
+function coldReadsOf(pageMap: string): number {
+  try {
+    const { misses = 0, borrowed = 0 } = readCacheUse(pageMap) ?? {};
+    return misses + borrowed;
+  } catch {
+    return 0; // The compute can write its page map, and must not be able to end the sampling.
+  }
 }
 
 function remember(byPid: Map<number, number>, pid: number, nice: number): void {
