@@ -28,6 +28,7 @@ const TABLES = `
   CREATE INDEX ON scattered (part);
   CREATE TABLE scanned WITH (parallel_workers = 2) AS TABLE scattered;
   CREATE TABLE small WITH (parallel_workers = 2) AS TABLE scattered LIMIT 1;
+  CREATE EXTENSION pg_buffercache;
   CREATE TABLE large (id int)`;
 
 const root = mkdtempSync(join(tmpdir(), 'strata-read-ahead-'));
@@ -91,6 +92,21 @@ for (const pgVersion of PG_VERSIONS.filter((version) => version >= 17)) {
       // Read in descending order, so that the shim does not detect a scan. The chunk has blocks 1280 to 1407.
       for (let i = 0; i < 24; i++) assert.equal(await pagesFetchedFor(1400 - i * 4), 1);
       assert.equal(await pagesFetchedFor(1290), 128 - 24);
+    });
+
+    await context.test('a scan requests the few scattered pages that a chunk lacks at once', async () => {
+      await client.query('SET max_parallel_workers_per_gather = 0');
+      // Read all but every twelfth page of the chunk of blocks 2560 to 2687, in descending order. A chunk of this table
+      // is not dense for random reads with so few separate runs.
+      for (let block = 2687; block >= 2560; block--) {
+        if (block % 12 !== 0) await count(`large WHERE ctid = '(${block},1)'`);
+      }
+      await client.query(`SELECT pg_buffercache_evict(bufferid) FROM pg_buffercache
+        WHERE relfilenode = pg_relation_filenode('large')`);
+      [fault, server.inFlightMax] = ['slow', 0];
+      await count(`large WHERE ctid >= '(2560,0)' AND ctid < '(2688,0)'`);
+      fault = 'none';
+      assert(server.inFlightMax >= 6, `${server.inFlightMax} requests in flight`);
     });
 
     await context.test('a bitmap scan requests many pages at once', async () => {

@@ -47,6 +47,8 @@
  */
 #define DENSE_RUNS 6
 #define DENSE_RUNS_LARGE 24
+/* After this many consecutive blocks, reads count as a scan, which needs the other gaps of a dense chunk too. */
+#define SCAN_STREAK 8
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 /* How long a process stops reading ahead after other processes have fetched the pages that it requested. */
 #define SHARED_SCAN_MS 1000
@@ -570,12 +572,12 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
  * Decides whether to fetch the whole aligned chunk of MAX_RUN blocks around `block`. Returns true if the chunk has many
  * separate ranges of cached pages, which suggests random reads that will reach its other pages too. A sequential scan
  * leaves only one or two ranges. Pages that any backend has cached count, and so do those that other computes have put
- * in the base.
+ * in the base. A scan takes the chunk however few pages are missing, such as those that a busy lender has changed.
  *
  * Returns false for small files, such as catalogs, so that a wake fetches no extra pages. Also returns false if the
  * cache is nearly full, because the chunk would evict other pages.
  */
-static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing)
+static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing, bool is_scan)
 {
 	bool has_room = missing == MISSING_FROM_BASE ? base_has_spare_room(MAX_RUN) : evict_has_spare_room(MAX_RUN);
 	if (fetches_exactly || entry->blocks < 2 * MAX_RUN || !has_room)
@@ -588,6 +590,8 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 		gained += place == missing;
 		was_missing = is_missing(place);
 	}
+	if (is_scan)
+		return runs >= DENSE_RUNS;
 	bool is_large = entry->segment > 0 || entry->blocks >= map->blocks_per_segment;
 	return runs >= (is_large ? DENSE_RUNS_LARGE : DENSE_RUNS) && gained >= MAX_RUN / 4;
 }
@@ -653,7 +657,7 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		 * pages long. A sequential scan meets these conditions too if earlier reads have cached scattered pages.
 		 */
 		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
-		    is_chunk_dense(entry, block, missing)) {
+		    is_chunk_dense(entry, block, missing, continues_read && file->streak >= SCAN_STREAK)) {
 			/*
 			 * Fetch the aligned chunk of blocks that contains the wanted block. If that block is still missing
 			 * afterwards, the ordinary fetch below tries again and reports any error.
