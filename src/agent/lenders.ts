@@ -40,7 +40,7 @@ export class Lenders {
 
   /** Returns the directories of the endpoints on this host from which a compute that is about to start may borrow. */
   directoriesFor({ sharing, hasNoClients, readOnly }: ComputeSpec): string[] {
-    // A compute without clients serves a diff or merge, which reads too few pages to justify a checkpoint.
+    // A compute without clients serves a diff or merge, which reads too few pages to need a lender.
     if (!this.#isOn || hasNoClients || readOnly || sharing === undefined) return [];
     return sharing.lenderEndpointIds
       .map((id) => join(this.#options.computesDir, id))

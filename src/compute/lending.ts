@@ -1,7 +1,8 @@
 /**
  * Decides whether a compute can lend the pages in its files to a branch whose base is at a given LSN. The lender must
  * have written that part of the branch's history itself, its stamps must reach back to the LSN (pgdata/stamps.ts), and
- * its files must have every change up to the LSN. docs/internals/compute.md has the full argument.
+ * each page whose file lacks a change up to the LSN must have a later stamp. docs/internals/compute.md has the full
+ * argument.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -27,6 +28,8 @@ export interface RunningLenderOptions {
   readonly signal: AbortSignal;
 }
 
+/** A command of the shim (shim/lending/stamps.c). It waits for running truncations, so it needs a session of its own. */
+const STAMP_DIRTY_BUFFERS = "LOAD 'strata: stamp dirty buffers'";
 const DISCARD_POLL_MS = 100;
 /**
  * Returns true if DROP DATABASE, COMMIT PREPARED or ROLLBACK PREPARED may have discarded dirty buffers without having
@@ -41,19 +44,23 @@ const IS_DISCARDING = `SELECT EXISTS (SELECT FROM pg_locks WHERE granted AND (
 /** A running primary in its role as a lender. */
 export class RunningLender {
   readonly #options: RunningLenderOptions;
-  /** Lets branches that start together share one checkpoint. */
+  /** Lets branches that start together share one pass over the shared buffers. */
   readonly #mutex = new Semaphore(1);
+  /** Every change up to this LSN is in the primary's files, or its page has a later stamp. */
+  #stampedLsn: Lsn;
 
   constructor(options: RunningLenderOptions) {
     this.#options = options;
+    // A primary that started from a kept cache has every change before that start in its files.
+    this.#stampedLsn = options.startLsn;
   }
 
   /**
-   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Runs a
-   * checkpoint, unless one has begun after the base's LSN and is complete. Rejects if the primary stops meanwhile.
+   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Stamps
+   * the pages of dirty buffers, and writes none of them. Rejects if the primary stops meanwhile.
    */
   async lendTo(base: BorrowersBase): Promise<string | undefined> {
-    const { instanceDir, startLsn, commitLsn, sessions, signal } = this.#options;
+    const { instanceDir, commitLsn, sessions, signal } = this.#options;
     const { lsn } = base.point;
     const pageMap = join(instanceDir, PAGE_MAP_FILE);
     if (commitLsn() < lsn || !hasPagesFor(base, pageMap)) return undefined;
@@ -62,10 +69,12 @@ export class RunningLender {
       return (await (await sessions.shared()).query<{ answer: boolean }>(sql)).rows[0]!.answer;
     };
     await this.#mutex.run(async () => {
-      // A primary that started from a kept cache has every change before that start in its files.
       const hasCheckpoint = `SELECT redo_lsn >= '${formatLsn(lsn)}' AS answer FROM pg_control_checkpoint()`;
-      if (lsn > startLsn && !(await ask(hasCheckpoint)))
-        await sessions.visit(ADMIN_DATABASE, (client) => client.query('CHECKPOINT'));
+      if (lsn > this.#stampedLsn && !(await ask(hasCheckpoint))) {
+        const committedLsn = commitLsn();
+        await sessions.visit(ADMIN_DATABASE, (client) => client.query(STAMP_DIRTY_BUFFERS));
+        this.#stampedLsn = committedLsn;
+      }
       while (await ask(IS_DISCARDING)) await sleep(DISCARD_POLL_MS, undefined, { signal, ref: false });
     });
     return pageMap;
@@ -74,7 +83,7 @@ export class RunningLender {
 
 /**
  * Resolves to the path of a kept cache's page map if `base` can borrow from that cache. A clean shutdown has written
- * all pages, so no checkpoint is needed. The caller must check that the cache is at the end of its branch.
+ * all pages, so none needs a stamp. The caller must check that the cache is at the end of its branch.
  */
 export async function lendKeptCache(
   cacheDir: string,

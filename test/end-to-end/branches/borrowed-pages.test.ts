@@ -1,12 +1,15 @@
 /** Tests that a new branch reads unchanged pages from its parent's compute, and never a page of a later state. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
-import { closeSync, openSync, readSync, writeSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { closeSync, existsSync, openSync, readSync, writeSync } from 'node:fs';
+import { basename, dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
+import { isBaseOpen } from '../../../src/compute/pgdata/base-files.ts';
+import { readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { rounds } from '../../extent.ts';
+import { waitUntil } from '../../harness/platform.ts';
 import { randomFrom } from '../pool/random-pipelines.ts';
 import { valueOf } from './tree-checks.ts';
 import { type Endpoint, TreePlatform } from './tree-platform.ts';
@@ -89,6 +92,41 @@ test("a branch scans a table from its parent's files or base, and neither fetche
   await withBorrower(async () => {}, scan);
 });
 
+test('a branch borrows while its parent writes no buffers, and fetches the pages that are dirty there', async () => {
+  const tables = ['in_base', 'in_file'];
+  await onParent((client) => client.query(`${create('in_base')}; ${fill('in_base')}`));
+  await world.suspend(root.primary, 'drop cache');
+  world.deleteBases();
+  await onParent(async (client) => {
+    await client.query(`${create('in_file')}; ${fill('in_file')}`);
+    await client.query('SELECT count(pad) FROM in_base; SELECT count(pad) FROM in_file');
+  });
+  await preventPrefetching();
+  const admin = await world.platform.connectAdmin(root.primary.id);
+  const writers = `SELECT array_agg(pid) FROM pg_stat_activity WHERE backend_type ~ 'checkpointer|background writer'`;
+  const pids = await valueOf<number[]>(admin, writers).finally(() => admin.end());
+  for (const pid of pids) process.kill(pid, 'SIGSTOP');
+  try {
+    // In the second round, the pages of the first are still dirty, and their stamps are before the new base.
+    for (const deleted of [1000, 2000]) {
+      for (const table of tables)
+        await onParent((client) => client.query(`DELETE FROM ${table} WHERE id <= ${deleted}`));
+      await withBorrower(
+        async () => {},
+        async (client, endpoint) => {
+          for (const table of tables) {
+            const earlier = world.cacheUse(endpoint).borrowed;
+            assert.equal(await count(client, `SELECT count(pad) FROM ${table}`), ROWS - deleted, table);
+            assert(world.cacheUse(endpoint).borrowed - earlier > 200, `the clean pages of ${table} were borrowed`);
+          }
+        },
+      );
+    }
+  } finally {
+    for (const pid of pids) process.kill(pid, 'SIGCONT');
+  }
+});
+
 test("a branch ignores hint bits and dead index entries that its parent's later commits have caused", async () => {
   await onParent(async (open) => {
     await open.query(`${['inserted', 'prepared', 'deleted'].map(create).join(';')}; ${fill('deleted')}`);
@@ -150,6 +188,30 @@ test('a parent stops lending if its stamps are lost while it is suspended', asyn
       },
     );
   });
+});
+
+test("a deleted branch's base is removed once a later one exists, and a suspended branch's base is kept", async () => {
+  const branch = async (name: string): Promise<{ id: string; primary: Endpoint; base: string }> => {
+    // Change too many pages for any earlier base.
+    await onParent((client) => client.query('CREATE TABLE churn (pad char(1000)) WITH (fillfactor = 10)'));
+    await onParent((client) => client.query(`INSERT INTO churn SELECT '' FROM generate_series(1, 1500)`));
+    await onParent((client) => client.query(`ALTER TABLE churn RENAME TO churn_${name}`));
+    const created = await world.createBranch(name, root.id);
+    await world.session(created.primary, async () => {});
+    const { baseId } = readLending(world.pageMapOf(created.primary));
+    return { ...created, base: world.baseDirectories().find((path) => basename(path) === baseId)! };
+  };
+  const suspended = await branch('suspended');
+  await world.suspend(suspended.primary, 'keep cache');
+  const deleted = await branch('deleted');
+  const newest = await branch('newest');
+  assert.equal(new Set([suspended.base, deleted.base, newest.base]).size, 3);
+  for (const { id } of [newest, deleted]) await world.deleteBranch(id);
+  await waitUntil(() => !existsSync(deleted.base), "the deleted branch's base is removed");
+  assert.deepEqual([suspended.base, newest.base].map(isBaseOpen), [true, true]);
+  await world.deleteBranch(suspended.id);
+  await waitUntil(() => !existsSync(suspended.base), 'the base is removed with the last cache that refers to it');
+  assert(isBaseOpen(newest.base));
 });
 
 test('random branches that borrow pages equal computes that fetch them, whatever their parents do', async (context) => {

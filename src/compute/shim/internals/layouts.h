@@ -752,7 +752,10 @@ DERIVED(BUFFER_HEADER_BYTES, 64, sizeof(BufferDescPadded))
 DERIVED(BUFFER_STATE_OFFSET, 24, offsetof(BufferDesc, state))
 CONSTANT(BUF_USAGECOUNT_SHIFT, 18)
 CONSTANT(BUF_USAGECOUNT_MASK, 15 << 18)
+CONSTANT(BM_DIRTY, 1 << 23)
 CONSTANT(BM_TAG_VALID, 1 << 25)
+CONSTANT(DELAY_CHKPT_START, 1)
+CONSTANT(DELAY_CHKPT_COMPLETE, 2)
 
 /* --- Pages, for hints.c: bufpage.h, htup_details.h, nbtree.h, hash.h, gist.h --- */
 

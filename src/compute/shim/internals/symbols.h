@@ -396,3 +396,5 @@ FUNCTION(bool, IsLogicalWorker, (void))
 
 VARIABLE(const void *, BufferDescriptors)
 VARIABLE(int, NBuffers)
+FUNCTION(void *, GetVirtualXIDsDelayingChkpt, (int *count, int phase))
+FUNCTION(bool, HaveVirtualXIDsDelayingChkpt, (void *transactions, int count, int phase))

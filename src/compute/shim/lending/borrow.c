@@ -3,10 +3,11 @@
  * the primary that wrote the WAL up to the base's LSN. The lender's files are only read, and no lock is taken, so the
  * lender never waits for a borrower and can stop at any time.
  *
- * The agent sets `is_borrowing` in the page map once the lender has written out every change up to the base's LSN
- * (compute/lending.ts). `<page map>.lender` then has the path of the lender's page map. A page can be borrowed from:
+ * The agent sets `is_borrowing` in the page map once the lender has stamped the pages of its dirty buffers
+ * (compute/lending.ts). `<page map>.lender` then has the path of the lender's page map. A page whose stamp (stamps.c)
+ * is not after the base's LSN can be borrowed from:
  *
- *   the lender's file   if the lender has the page locally, and its stamp (stamps.c) is not after the base's LSN
+ *   the lender's file   if the lender has the page locally
  *   the lender's base   if the lender has never written the page, and that base has it
  *
  * These conditions are checked before and after each read, and the page must match the lender's checksum. Any other
@@ -131,7 +132,7 @@ enum page_place borrow_place(const struct map_entry *entry, uint32_t block)
 {
 	/* A relation with a single block may be a sequence, whose page does not match its WAL. */
 	if (!has_lender() || !map_is_logged(entry) || entry->base_blocks < 2 ||
-	    stamp_of_relation(lender.stamps, entry) > base_lsn())
+	    stamp_of_relation(lender.stamps, entry) > base_lsn() || stamp_of_page(lender.stamps, entry, block) > base_lsn())
 		return MISSING_FROM_BASE;
 	const struct map_entry *lent = lenders_entry(entry);
 	uint32_t name = lent == NULL ? NAME_GONE : map_name_in(lender.map, lent);
@@ -142,7 +143,7 @@ enum page_place borrow_place(const struct map_entry *entry, uint32_t block)
 	                    ? PAGE_PRESENT
 	                    : atomic_load((const _Atomic uint8_t *)lender.map + lent->states_offset + block);
 	if (is_present(state))
-		return stamp_of_page(lender.stamps, entry, block) <= base_lsn() ? IN_LENDERS_FILE : MISSING_FROM_BASE;
+		return IN_LENDERS_FILE;
 	bool is_in_base = state == PAGE_ABSENT && lender.base != NULL && block < lent->base_blocks &&
 	                  base_has(lender.base, lent->base_first + block);
 	return is_in_base ? IN_LENDERS_BASE : MISSING_FROM_BASE;

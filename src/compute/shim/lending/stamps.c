@@ -6,6 +6,8 @@
  * Stamps are kept in a hash table in a shared file (compute/pgdata/stamps.ts), and only ever increase. Pages that share
  * a slot get the latest of their stamps, so a collision only makes a borrower fetch a page.
  *
+ * A file is outdated while its page is dirty in shared buffers. Before a branch borrows, those pages get a stamp too.
+ *
  * Postgres discards the dirty buffers of a dropped or truncated relation, which leaves outdated pages in its files.
  * Such a relation is stamped as a whole. If anything cannot be stamped, the compute stops lending.
  */
@@ -161,6 +163,46 @@ void stamps_note_removal(const struct file_key *key)
 {
 	if (is_stamped(key))
 		raise_slot(relation_slot(key->db, key->rel), insert_lsn());
+}
+
+/* --- dirty buffers --- */
+
+/* Waits for the operations that are running now, and that would delay the given phase of a checkpoint. */
+static void await_delaying(int phase)
+{
+	int count;
+	void *transactions = GetVirtualXIDsDelayingChkpt(&count, phase);
+	while (count > 0 && HaveVirtualXIDsDelayingChkpt(transactions, count, phase)) {
+		if (InterruptPending)
+			ProcessInterrupts();
+		pause_ms(1);
+	}
+	pfree(transactions);
+}
+
+/*
+ * Finds the buffers as a checkpoint does, and waits for the same operations: first for those that log a change before
+ * they mark its buffer dirty, and at the end for truncations that have discarded buffers.
+ *
+ * No buffer header is locked. A buffer keeps its tag and stays dirty until its page is written or discarded. If the tag
+ * changes during the read, the page therefore needs no stamp, and a stamp on another page only causes a fetch.
+ */
+void stamps_note_dirty_buffers(void)
+{
+	/* A base can be exactly at the insert position, and must not borrow these pages. */
+	uint64_t lsn = GetXLogInsertRecPtr() + 1;
+	await_delaying(DELAY_CHKPT_START);
+	for (int i = 0; i < NBuffers; i++) {
+		const uint8_t *header = (const uint8_t *)BufferDescriptors + (size_t)i * BUFFER_HEADER_BYTES;
+		if ((atomic_load((const _Atomic uint32_t *)(header + BUFFER_STATE_OFFSET)) & BM_DIRTY) == 0)
+			continue;
+		uint32_t tag[5];
+		memcpy(tag, header, sizeof tag);
+		struct file_key key = {.spc = tag[0], .db = tag[1], .rel = tag[2], .fork = tag[3]};
+		if (is_stamped(&key))
+			stamp_pages(&key, tag[4], tag[4] + 1, lsn);
+	}
+	await_delaying(DELAY_CHKPT_COMPLETE);
 }
 
 /* --- dirty buffers that Postgres discards before it removes their files --- */

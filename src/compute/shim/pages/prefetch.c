@@ -4,6 +4,7 @@
  *
  *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   ascending block ranges [FIRST, END) of a main fork
  *   LOAD 'strata: list buffers'                                lists the pages for a new branch to prefetch (warm.c)
+ *   LOAD 'strata: stamp dirty buffers'                         prepares to lend pages to a new branch (stamps.c)
  *
  * Prefetching is advisory: a missing file or a failed fetch is not an error. The commands are recognized only as
  * top-level statements of the platform's superuser.
@@ -14,12 +15,16 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "../lending/lending.h"
 #include "../server.h"
 #include "pages.h"
 #include "warm.h"
 
 #define FETCH "LOAD 'strata: fetch "
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
+#define STAMP_BUFFERS "LOAD 'strata: stamp dirty buffers'"
+/* A new branch or replica prefetches at most 128 MB, however many buffers the primary has. */
+#define LISTED_PAGES 16384
 
 static ProcessUtility_hook_type next;
 
@@ -71,12 +76,13 @@ static void fetch(const char *text)
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
 {
-	if (context == PROCESS_UTILITY_TOPLEVEL && strncmp(query, FETCH, strlen(FETCH)) == 0 &&
-	    GetSessionUserId() == BOOTSTRAP_SUPERUSERID)
+	bool is_command = context == PROCESS_UTILITY_TOPLEVEL && GetSessionUserId() == BOOTSTRAP_SUPERUSERID;
+	if (is_command && strncmp(query, FETCH, strlen(FETCH)) == 0)
 		fetch(query + strlen(FETCH));
-	else if (context == PROCESS_UTILITY_TOPLEVEL && strcmp(query, LIST_BUFFERS) == 0 &&
-	         GetSessionUserId() == BOOTSTRAP_SUPERUSERID)
-		warm_save();
+	else if (is_command && strcmp(query, LIST_BUFFERS) == 0)
+		warm_save(LISTED_PAGES);
+	else if (is_command && strcmp(query, STAMP_BUFFERS) == 0)
+		stamps_note_dirty_buffers();
 	else
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 }

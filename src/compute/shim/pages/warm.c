@@ -60,6 +60,20 @@ static size_t find_pages(struct page *pages)
 	return count;
 }
 
+/* Moves the `most` most used pages to the front, and returns their number. That is much faster than sorting all. */
+static size_t keep_most_used(struct page *pages, size_t count, size_t most)
+{
+	size_t kept = 0;
+	for (uint32_t disuse = 0; kept < count && kept < most; disuse++)
+		for (size_t i = kept; i < count && kept < most; i++)
+			if (pages[i].disuse == disuse) {
+				struct page page = pages[i];
+				pages[i] = pages[kept];
+				pages[kept++] = page;
+			}
+	return kept;
+}
+
 static void write_run(FILE *list, const struct page *first, uint32_t count)
 {
 	static const char *const forks[] = {"", "_fsm", "_vm"};
@@ -73,7 +87,7 @@ static void write_run(FILE *list, const struct page *first, uint32_t count)
 	fprintf(list, " %u %u\n", first->block % map->blocks_per_segment, count);
 }
 
-void warm_save(void)
+void warm_save(size_t most)
 {
 	if (&BufferDescriptors == NULL || &NBuffers == NULL || BufferDescriptors == NULL)
 		return;
@@ -82,6 +96,8 @@ void warm_save(void)
 	FILE *list = pages == MAP_FAILED ? NULL : real.fopen(LIST, "w");
 	if (list != NULL) {
 		size_t count = find_pages(pages);
+		if (count > most)
+			count = keep_most_used(pages, count, most);
 		qsort(pages, count, sizeof *pages, compare);
 		for (size_t i = 0, next, runs = 0; i < count && runs < MAX_RUNS; i = next, runs++) {
 			for (next = i + 1; next < count; next++) {
@@ -101,7 +117,7 @@ void warm_save(void)
 void warm_before_rename(const char *to)
 {
 	if (strcmp(to, "pg_stat/pgstat.stat") == 0)
-		warm_save();
+		warm_save(SIZE_MAX);
 }
 
 /*
